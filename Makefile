@@ -6,10 +6,10 @@
 CARGO ?= cargo
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 BIN = $(CARGO_TARGET_DIR)/debug/quorate
-RELEASE = $(CARGO_TARGET_DIR)/optimised/quorate
+RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example test flaws foreign differential fuzz simulate soak verify fix restart release bench clean
+.PHONY: help setup build demo example test flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned bench clean
 
 help:
 	@echo "make demo    build, then show a three-member cluster at work on this machine"
@@ -20,12 +20,15 @@ help:
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
 	@echo "make flaws SEEDS=20  put one bug after the other in, and count the seeds until each is found"
 	@echo "make soak HOURS=8  real members under load and faults, checked minute by minute (MINUTES=5 for less)"
+	@echo "make pauses MINUTES=60  pause the leader every second under clients that repeat calls; fails on a double write or stale read"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
 	@echo "make fix     format and mend what can be mended by itself"
 	@echo "make restart measure restarts of one and of three members with a million keys"
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
+	@echo "make release-tuned  the same with less CPU for each request; it takes twice as long, and needs llvm-profdata"
 	@echo "make bench   compare with etcd on this machine (QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
+	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
 
 setup:
 	@scripts/setup
@@ -70,11 +73,11 @@ simulate: setup
 	@scripts/announce-build
 	$(if $(SEED),QUORATE_SEED=$(SEED),QUORATE_SEEDS=$(SEEDS)) $(if $(SCENARIO),QUORATE_SCENARIO=$(SCENARIO)) \
 	$(if $(SEED),$(CARGO) test --workspace,scripts/optimised test --profile simulate --package quorate-tests) \
-	--locked --test simulation -- --nocapture $(if $(SCENARIO),what_is_written_down,whatever_goes_wrong)
+	--locked --test simulation -- --nocapture $(if $(SCENARIO),scenarios_break,random_faults_break)
 
 flaws: setup
 	@scripts/announce-build
-	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --nocapture a_bug_that
+	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --nocapture every_planted_bug
 
 # Hours, not for CI: docs/reliability.md.
 HOURS ?= 1
@@ -82,6 +85,10 @@ MINUTES ?= $(shell expr $(HOURS) \* 60)
 soak: build
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/soak $(MINUTES)
+
+pauses: build foreign
+	$(CARGO) build --locked --workspace --examples
+	$(CARGO_TARGET_DIR)/debug/examples/pauses $(MINUTES)
 
 verify: setup
 	@scripts/announce-build
@@ -95,10 +102,14 @@ fix:
 	$(CARGO) fmt --all
 
 release: setup
-	scripts/release
+	scripts/optimised build --locked --release --package quorate-cli --package quorate-bench
+
+release-tuned: setup
+	scripts/release-tuned
 
 bench: export QUICK := $(QUICK)
 bench: export WORKS := $(WORKS)
+bench: export SECURED := $(SECURED)
 bench: export PEER := $(PEER)
 bench: export OUT := $(OUT)
 bench: export DATA := $(DATA)

@@ -1,9 +1,10 @@
 //! A typed configuration that is reloaded while the program runs.
 //!
-//! The settings stand at keys below one directory. A reflector keeps them in memory; after each change, which is seen whole,
-//! the program reads them into its own type. What makes no sense is reported and not used: the last good configuration
-//! stays. Run it against a cluster on 127.0.0.1:2379 (`quorate serve`), or name others in `QUORATE_ENDPOINTS`. It plays the
-//! operator too, ends by itself, and fails if the story does not go as told.
+//! The settings are keys below one directory. A reflector keeps them in memory. After each change, the program reads
+//! all settings into its own type. It reports invalid settings and keeps the last valid configuration.
+//!
+//! The example also plays the operator who changes the settings. It needs a cluster on 127.0.0.1:2379 (`quorate serve`),
+//! or the endpoints in `QUORATE_ENDPOINTS`. It ends by itself, with an error if a step has an unexpected result.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ type Error = Box<dyn std::error::Error>;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What the program wants to know.
+/// The configuration of the program.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
@@ -27,7 +28,7 @@ struct Settings {
 }
 
 impl Settings {
-    /// Out of the keys directly below `directory`, whose values are JSON or plain text.
+    /// Reads the settings from the keys directly below `directory`. Their values are JSON or plain text.
     fn read(tree: &Tree, directory: &str) -> Result<Self, String> {
         let mut fields = Map::new();
         for kv in tree.iter() {
@@ -54,19 +55,19 @@ async fn main() -> Result<(), Error> {
     let reflector = client.reflector(&directory).await?;
     let mut changes = reflector.changes();
     let mut now = Settings::read(changes.begins_with(), &directory)?;
-    println!("begins with {now:?}");
+    println!("first configuration: {now:?}");
     check(now.pool == 20 && !now.read_only, "the first reading is complete")?;
 
-    // The operator: two settings that belong together, then a mistake, then its correction.
+    // The operator changes two settings that belong together, then makes a mistake, then corrects it.
     client.txn(Txn::new().then(Op::put(key("pool"), "40")).then(Op::put(key("read_only"), "true"))).await?;
     client.put(key("pool"), "many").await?;
     let last = client.put(key("pool"), "60").await?.header.revision;
 
-    // The program.
+    // The program follows the changes.
     let (mut applied, mut refused) = (Vec::new(), 0);
     loop {
         let change = tokio::time::timeout(PATIENCE, changes.next()).await?.ok_or("the changes ended")??;
-        // What a change brings in detail does not matter here; the tree is always whole.
+        // The program does not need the single events, because the tree is always complete.
         let tree = match change {
             quorate::Change::Events(_) => reflector.snapshot(),
             quorate::Change::Reset(tree) => tree,
@@ -75,12 +76,12 @@ async fn main() -> Result<(), Error> {
             Ok(settings) if settings == now => {}
             Ok(settings) => {
                 println!("at revision {}: {settings:?}", tree.revision());
-                check(settings.read_only == (settings.pool > 20), "what was written together is seen together")?;
+                check(settings.read_only == (settings.pool > 20), "settings written together are seen together")?;
                 now = settings;
                 applied.push(now.pool);
             }
             Err(error) => {
-                println!("at revision {}: not used, {error}", tree.revision());
+                println!("at revision {}: ignored, {error}", tree.revision());
                 refused += 1;
             }
         }
@@ -88,8 +89,8 @@ async fn main() -> Result<(), Error> {
             break;
         }
     }
-    check(now.pool == 60 && now.read_only, "the last configuration is in force")?;
-    check(!applied.contains(&0), "a mistake is never in force")?;
+    check(now.pool == 60 && now.read_only, "the last configuration is active")?;
+    check(!applied.contains(&0), "an invalid configuration is never active")?;
     println!("{} configurations applied, {refused} refused; in force: {now:?}", applied.len());
     client.delete_subtree(&directory).await?;
     Ok(())

@@ -1,15 +1,16 @@
-//! A lock, a pause, and what fencing is good for, shown by numbers.
+//! A lock, a paused worker, and why fencing is necessary.
 //!
-//! Four workers, each a process of its own, add to one number: lock, read, write one more, unlock. One of them is stopped
-//! (SIGSTOP) between its read and its write for longer than its lease lives, as a long garbage collection or a suspended
-//! machine would do; the others go on, and then it wakes and writes what it believes. Three times:
+//! Four worker processes increment one number: they lock, read, write the next number and unlock. The example stops one
+//! of them (SIGSTOP) between its read and its write, for longer than its lease lives. A long garbage collection or a
+//! suspended machine has the same effect. The other workers continue. Then the stopped worker wakes up and writes an
+//! old number. The example runs three times:
 //!
-//! 1. the number lies outside the cluster and takes every write: increments are lost;
-//! 2. a `FenceGate` stands before it and refuses tokens that are too old: nothing is lost;
-//! 3. the number is a key of the cluster, written with `LockGuard::txn`: nothing is lost, and no gate is needed.
+//! 1. The number is outside the cluster and accepts every write: increments are lost.
+//! 2. A `FenceGate` protects the number and refuses old tokens: nothing is lost.
+//! 3. The number is a key of the cluster, written with `LockGuard::txn`: nothing is lost, and no gate is needed.
 //!
-//! Run it against a cluster on 127.0.0.1:2379 (`quorate serve`), or name others in `QUORATE_ENDPOINTS`. It ends by itself, and
-//! fails if a number is not as told.
+//! The example needs a cluster on 127.0.0.1:2379 (`quorate serve`), or the endpoints in `QUORATE_ENDPOINTS`. It ends by
+//! itself, with an error if a number is not as expected.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -25,12 +26,12 @@ use tokio::process::{Child, Command};
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 const WORKERS: u64 = 4;
-/// Increments of each worker.
+/// The number of increments of each worker.
 const ROUNDS: u64 = 8;
 const TTL: Duration = Duration::from_secs(1);
-/// In this round the first worker is stopped …
+/// In this round the first worker is stopped, …
 const PAUSED_ROUND: u64 = 3;
-/// … until the others have written so often.
+/// … until the others have written this often.
 const WRITES_MEANWHILE: u64 = 5;
 
 #[tokio::main]
@@ -41,9 +42,7 @@ async fn main() -> Result<(), Error> {
     {
         return worker(lock, resource, number.parse()?, kind).await;
     }
-    println!(
-        "{WORKERS} workers add 1 to a number {ROUNDS} times each, under one lock; the first is stopped in between.\n"
-    );
+    println!("{WORKERS} workers each increment a number {ROUNDS} times under one lock; the first is stopped once.\n");
     println!("{:<32}{:>14}{:>10}{:>10}{:>8}", "", "acknowledged", "number", "refused", "lost");
     let plain = run("plain", "no fencing").await?;
     let gate = run("gate", "fenced by a FenceGate").await?;
@@ -55,29 +54,29 @@ async fn main() -> Result<(), Error> {
         check(fenced.refused >= 1, "the late write is refused")?;
     }
     println!(
-        "\nThe lock was never held twice by the cluster's account. Only the token keeps out who is late without knowing."
+        "\nThe cluster never granted the lock twice. Only the token keeps out a worker that does not know it is late."
     );
     Ok(())
 }
 
-/// What one run came to.
+/// The result of one run.
 struct Outcome {
     acknowledged: u64,
     number: u64,
     refused: u64,
 }
 
-/// The number, and who guards it.
+/// The number outside the cluster, with its protection and statistics.
 struct Resource {
     number: AtomicU64,
     gate: Option<FenceGate>,
     acknowledged: AtomicU64,
     refused: AtomicU64,
-    /// It was stopped: once is enough.
+    /// The worker was stopped. This happens only once.
     stopped: AtomicBool,
-    /// They begin together.
+    /// All workers start together.
     start: tokio::sync::Barrier,
-    /// Process of the worker that is to be stopped.
+    /// The process of the worker that will be stopped.
     victim: Pid,
 }
 
@@ -121,7 +120,7 @@ async fn run(kind: &str, title: &str) -> Result<Outcome, Error> {
 }
 
 impl Resource {
-    /// One worker's connection: a line each for what it wants and what it gets.
+    /// Serves the connection of one worker: one line for each request and each answer.
     async fn serve(&self, stream: TcpStream) -> Result<(), Error> {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();
@@ -141,7 +140,7 @@ impl Resource {
                     number.to_string()
                 }
                 ["write", token, number] => self.write(Token(token.parse()?), number.parse()?),
-                // It has written to the cluster itself.
+                // The worker has written to the cluster itself.
                 ["wrote"] => self.count(true),
                 ["refused"] => self.count(false),
                 _ => "what?".to_owned(),
@@ -172,7 +171,7 @@ impl Resource {
         if written { "ok" } else { "refused" }.to_owned()
     }
 
-    /// Stops the worker, which has read, until the others have got the lock and written.
+    /// Stops the worker after its read, until the others have acquired the lock and written.
     async fn stop_for_a_while(&self) -> Result<(), Error> {
         kill_process(self.victim, Signal::STOP)?;
         let enough = self.acknowledged.load(Ordering::SeqCst) + WRITES_MEANWHILE;
@@ -184,7 +183,7 @@ impl Resource {
     }
 }
 
-/// A worker: its lock is from a library that does all that a lock can do.
+/// Runs one worker.
 async fn worker(lock: &str, resource: &str, number: u64, kind: &str) -> Result<(), Error> {
     let client = connect().await?;
     let mut resource = BufReader::new(TcpStream::connect(resource).await?);
@@ -195,7 +194,7 @@ async fn worker(lock: &str, resource: &str, number: u64, kind: &str) -> Result<(
     Ok(())
 }
 
-/// One more, under the lock. `false`: it was refused, and is to be done again.
+/// Increments the number once under the lock. Returns `false` if the write was refused and must be repeated.
 async fn increment(
     client: &Client,
     lock: &str,
@@ -207,10 +206,10 @@ async fn increment(
     let guard = client.lock(lock).ttl(TTL).owner(format!("worker {number}")).acquire().await?;
     let key = number_key(lock);
     let in_cluster = if kind == "txn" { client.get(&key).await?.into_value() } else { None };
-    // Looked at just before it is used: as careful as one can be without a token.
+    // Without a token, this check just before the write is the best that a worker can do.
     guard.check()?;
     let answer = ask(resource, &format!("read {number} {round}")).await?;
-    // Here the first worker is stopped, and does not know.
+    // The first worker is stopped here and does not notice it.
     let written = if kind == "txn" {
         let read: u64 = in_cluster.map_or(Ok(0), |value| String::from_utf8_lossy(&value).parse())?;
         let done = client.txn(guard.txn().then(Op::put(&key, (read + 1).to_string()))).await?.succeeded;
@@ -220,7 +219,7 @@ async fn increment(
         let read: u64 = answer.parse()?;
         ask(resource, &format!("write {} {}", guard.token(), read + 1)).await? == "ok"
     };
-    // That it was lost, if it was, is known already or does not matter any more.
+    // If the lock was lost, the refused write has already shown it, or the run without fencing ignores it.
     let _ = guard.release().await;
     Ok(written)
 }

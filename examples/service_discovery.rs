@@ -1,6 +1,8 @@
-//! Three instances of a service register themselves and are called through one channel; one of them dies in the middle,
-//! with its sockets, while its registration stays. No call fails. Run it against members on 127.0.0.1:2379 (`quorate
-//! serve`), or name others in `QUORATE_ENDPOINTS`. It ends with an error if what it claims is not so.
+//! Calls three registered instances of a service through one channel. One instance is killed in the middle, while it is
+//! still registered. No call fails.
+//!
+//! The example needs a cluster on 127.0.0.1:2379 (`quorate serve`), or the endpoints in `QUORATE_ENDPOINTS`. It ends with
+//! an error if a call fails.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use quorate::{Client, Instance, Registration, ServiceChannel};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
-// Any service would do. This one needs no code to be generated.
+// Any service would do. This one needs no generated code.
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
@@ -22,14 +24,14 @@ const CALLERS: usize = 16;
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let endpoints = std::env::var("QUORATE_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:2379".to_owned());
     let client = Client::connect(endpoints.split(',')).await?;
-    // A name of its own for each run.
+    // Each run uses a service name of its own.
     let service = format!("example-{}", std::process::id());
     let mut instances = Vec::new();
     for number in 1..=3 {
         instances.push(Running::start(&client, &service, number).await?);
     }
 
-    // From here on: what a caller writes. The calls may be made twice without harm, so they may be tried again.
+    // A caller only needs this line. The calls are idempotent, so the channel may repeat them.
     let channel = client.service(&service).channel().await?.idempotent();
     println!("{} instances of {service} are known", channel.snapshot().instances.len());
     let done = Arc::new(AtomicUsize::new(0));
@@ -58,7 +60,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Calls until enough calls were made by all; how many failed.
+/// Makes calls until all callers together have made enough. Returns the number of failed calls.
 async fn call(channel: ServiceChannel, done: Arc<AtomicUsize>) -> usize {
     let mut client = HealthClient::new(channel);
     let mut failed = 0;
@@ -71,7 +73,7 @@ async fn call(channel: ServiceChannel, done: Arc<AtomicUsize>) -> usize {
     failed
 }
 
-/// An instance: a server on a runtime of its own, so that it can die with all its sockets.
+/// An instance whose server has its own runtime, so that it can be killed with all its sockets.
 struct Running {
     server: Server,
     served: Arc<AtomicUsize>,

@@ -1,5 +1,6 @@
-//! A first tour: keys, a watch, a lease. Run it against a member on 127.0.0.1:2379 (`quorate serve`), or name others in
-//! `QUORATE_ENDPOINTS`.
+//! A first tour: keys, a watch and a lease.
+//!
+//! The example needs a cluster on 127.0.0.1:2379 (`quorate serve`), or the endpoints in `QUORATE_ENDPOINTS`.
 
 use std::time::Duration;
 
@@ -14,11 +15,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{} = {}", child.name, child.kv.map_or_else(String::new, |kv| kv.value_text().into_owned()));
     }
 
-    // Nothing is missed and nothing comes twice, also when the member that serves the watch dies.
+    // The watch skips and repeats nothing, even if its member fails.
     let mut changes = client.watch("/workers").subtree().start().await?;
     let session = client.lease(Duration::from_secs(2)).grant().await?;
     client.put("/workers/7", "10.0.0.7:80").lease(&session).await?;
-    // The session keeps itself alive until it is dropped; then its keys go.
+    // The client keeps the session alive until it is dropped. Then the cluster deletes its keys.
     drop(session);
     let mut left = 2;
     while left > 0 {

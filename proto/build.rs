@@ -15,6 +15,7 @@ mod wire {
 
     const FILES: &[&str] = &[
         "quorate/v1/common.proto",
+        "quorate/v1/auth.proto",
         "quorate/v1/kv.proto",
         "quorate/v1/batch.proto",
         "quorate/v1/watch.proto",
@@ -32,7 +33,20 @@ mod wire {
         "etcd/election.proto",
     ];
 
-    /// The package whose services only members call.
+    /// Messages with passwords or tokens. `src/secrets.rs` implements `Debug` for them.
+    const SECRET: &[&str] = &[
+        ".quorate.v1.LoginRequest",
+        ".quorate.v1.LoginResponse",
+        ".quorate.v1.UserAddRequest",
+        ".quorate.v1.SetPasswordRequest",
+        ".quorate.v1.TokenCreateResponse",
+        ".etcdserverpb.AuthenticateRequest",
+        ".etcdserverpb.AuthenticateResponse",
+        ".etcdserverpb.AuthUserAddRequest",
+        ".etcdserverpb.AuthUserChangePasswordRequest",
+    ];
+
+    /// The package for calls between members.
     const BETWEEN_MEMBERS: &str = "quorate.peer.v1";
 
     pub fn compile() -> Result<(), Box<dyn std::error::Error>> {
@@ -44,10 +58,10 @@ mod wire {
         let (mut of_clients, mut between_members) = (descriptors.clone(), descriptors);
         of_clients.file.retain(|file| file.package() != BETWEEN_MEMBERS);
         between_members.file.retain(|file| file.package() == BETWEEN_MEMBERS);
-        // `bytes::Bytes` for bytes fields: decoding a value then shares the received buffer.
+        // With `bytes::Bytes`, a decoded value shares the received buffer.
         let configure = || tonic_prost_build::configure().bytes(".");
-        configure().codec_path("crate::CallCodec").compile_fds(of_clients)?;
-        // Long streams of many messages, for which tonic's own buffers are right.
+        configure().codec_path("crate::CallCodec").skip_debug(SECRET).compile_fds(of_clients)?;
+        // Members use long streams of many messages, for which tonic's own buffers are better.
         configure().extern_path(".quorate.v1", "crate::v1").compile_fds(between_members)?;
         Ok(())
     }

@@ -1,49 +1,28 @@
-//! What ends a run: whatever is not as a measurement needs it.
+//! The errors that end a run.
 //!
 //! Invariants:
-//! - A work that met an error gives no numbers, and the run ends with it.
+//! - A work with an error has no figures, and ends the run.
 
 use std::fmt::Display;
 
-/// Why there are no numbers.
+/// What failed, or an unexpected answer or state that makes the measurement invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    /// The machine refused something.
-    #[error("{what}: {error}")]
-    Io {
-        /// What was tried.
-        what: String,
-        /// What the machine said.
-        error: std::io::Error,
-    },
-    /// A call failed.
-    #[error("{call} failed: {message}")]
-    Call {
-        /// Which call.
-        call: &'static str,
-        /// What the member or the client library said.
-        message: String,
-    },
-    /// Something was answered or found that a measurement cannot build on.
-    #[error("{0}")]
-    Wrong(String),
-}
+#[error("{0}")]
+pub struct Failure(pub String);
 
-/// The result of whatever can end a run.
 pub type Result<T> = std::result::Result<T, Failure>;
 
-/// An error of the machine, with what was tried.
+/// Adds the failed action to an I/O error.
 pub fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Failure {
     let what = what.into();
-    move |error| Failure::Io { what, error }
+    move |error| Failure(format!("{what}: {error}"))
 }
 
-/// An error of a call.
+/// Adds the name of the call to its error.
 pub fn call<E: Display>(call: &'static str) -> impl FnOnce(E) -> Failure {
-    move |error| Failure::Call { call, message: error.to_string() }
+    move |error| Failure(format!("{call} failed: {error}"))
 }
 
-/// Something that must not be.
 pub fn wrong<T>(message: impl Into<String>) -> Result<T> {
-    Err(Failure::Wrong(message.into()))
+    Err(Failure(message.into()))
 }

@@ -1,8 +1,8 @@
-//! Figures: what is measured, in which unit, and the statistics of it.
+//! The measured figures, their units, and their statistics.
 //!
 //! Invariants:
-//! - What is shown of several rounds is their median; all rounds are kept.
-//! - A percentile is a latency that was really seen: the smallest that is not below the share of all.
+//! - The table shows the median of all rounds. `results.json` has every round.
+//! - A percentile is a latency that was measured, not an interpolated value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,38 +13,36 @@ use crate::failure::{Result, wrong};
 use crate::load::Window;
 use crate::stage::Subject;
 
-/// What a number says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Metric {
-    /// Operations (or events delivered) a second.
+    /// Operations or delivered events per second.
     Rate,
-    /// Half of the operations took no longer, in ms.
+    /// Median latency, in ms.
     P50,
-    /// 99 of 100 operations took no longer, in ms.
+    /// 99th percentile of the latency, in ms.
     P99,
-    /// CPU time of all three members an operation, in µs.
+    /// CPU time of all three members per operation, in µs.
     Cpu,
-    /// Rate during, as a share of the rate before.
+    /// Rate during an event, as a share of the rate before.
     RateKept,
-    /// p99 during, as a multiple of p99 before.
+    /// p99 during an event, as a multiple of the p99 before.
     P99Kept,
-    /// Longest time without a write, in ms.
+    /// Longest time without an acknowledged write, in ms.
     Pause,
-    /// From the start of a process to its first linearizable answer, in ms.
+    /// Time from the start of a process to its first linearizable answer, in ms.
     RestartTime,
     /// Resident memory of one member, in MB.
     MemberMemory,
-    /// Resident memory of all three members (of a work that fills them: what it added), in MB.
+    /// Resident memory of all three members, in MB. For the work with many leases, only the growth.
     Memory,
-    /// Elections.
     Elections,
-    /// Of what was to end, the share that had ended at the end of the window.
+    /// Share of the leases that had ended at the end of the window.
     Ended,
 }
 
 impl Metric {
-    /// As a table's row is called.
+    /// The name in the table.
     pub fn label(self) -> &'static str {
         match self {
             Self::Rate => "a second",
@@ -63,19 +61,15 @@ impl Metric {
     }
 }
 
-/// All values of one figure.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
-    /// The work.
     pub work: String,
-    /// What is measured.
     pub metric: Metric,
     /// One value for each round.
     pub values: BTreeMap<Subject, Vec<f64>>,
 }
 
 impl Row {
-    /// The median of a subject's rounds.
     pub fn median(&self, subject: Subject) -> Option<f64> {
         self.values.get(&subject).and_then(|values| median(values))
     }
@@ -88,13 +82,12 @@ impl Row {
     }
 }
 
-/// All figures of a run, in the order in which they were first seen.
+/// All figures of a run, in the order in which they were first added.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(transparent)]
 pub struct Figures(Vec<Row>);
 
 impl Figures {
-    /// Adds one round's value.
     pub fn add(&mut self, work: &str, metric: Metric, subject: Subject, value: f64) {
         let found = self.0.iter().position(|row| row.work == work && row.metric == metric);
         let at = found.unwrap_or_else(|| {
@@ -104,12 +97,12 @@ impl Figures {
         self.0[at].values.entry(subject).or_default().push(value);
     }
 
-    /// Takes over the figures of a work that is done.
+    /// Adds the figures of a completed work.
     pub fn append(&mut self, work: Self) {
         self.0.extend(work.0);
     }
 
-    /// Adds what a window says: rate, latencies and CPU.
+    /// Adds rate, latencies and CPU time of a window.
     pub fn add_window(&mut self, work: &str, subject: Subject, window: &mut Window) {
         self.add(work, Metric::Rate, subject, rate(window));
         window.latencies.sort_unstable();
@@ -122,7 +115,7 @@ impl Figures {
         self.add(work, Metric::Cpu, subject, cpu);
     }
 
-    /// Adds two windows, by their names, and how much of the rate and of the p99 of the first the second kept.
+    /// Adds two windows under their names, and compares the rate and the p99 of the second with those of the first.
     pub fn add_kept(
         &mut self,
         work: &str,
@@ -132,7 +125,7 @@ impl Figures {
     ) -> Result<()> {
         self.add_window(names[0], subject, before);
         self.add_window(names[1], subject, during);
-        // In order since they became figures.
+        // `add_window` has sorted the latencies.
         let p99 = [&before, &during].map(|window| percentile(&window.latencies, 0.99));
         let [Some(p99_before), Some(p99_during)] = p99 else { return wrong("a window without operations") };
         self.add(work, Metric::RateKept, subject, rate(during) / rate(before));
@@ -140,23 +133,20 @@ impl Figures {
         Ok(())
     }
 
-    /// All rows.
     pub fn rows(&self) -> &[Row] {
         &self.0
     }
 
-    /// One row.
     pub fn row(&self, work: &str, metric: Metric) -> Option<&Row> {
         self.0.iter().find(|row| row.work == work && row.metric == metric)
     }
 }
 
-/// Operations a second.
 pub fn rate(window: &Window) -> f64 {
     float(window.operations) / window.elapsed.as_secs_f64()
 }
 
-/// The latency at or below which this share of them lies. They must be in order.
+/// The smallest latency that this share of all latencies does not exceed.
 pub fn percentile(sorted: &[Duration], share: f64) -> Option<Duration> {
     let rank = (float(sorted.len() as u64) * share).ceil();
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rank within the list")]
@@ -164,7 +154,7 @@ pub fn percentile(sorted: &[Duration], share: f64) -> Option<Duration> {
     sorted.get(at).copied()
 }
 
-/// The middle value; the mean of the two middle ones of an even number.
+/// The middle value, or the mean of the two middle values.
 pub fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -176,17 +166,14 @@ pub fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
-/// A duration in ms.
 pub fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// Bytes in MB.
 pub fn mb(bytes: u64) -> f64 {
     float(bytes) / 1e6
 }
 
-/// A count as a float: counts here are far below 2^53.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
 pub fn float(count: u64) -> f64 {
     count as f64

@@ -1,8 +1,9 @@
-//! Fills a store: existing keys, or history. Not measured.
+//! Fills a store with keys or with history before a measurement.
 //!
 //! Invariants:
-//! - What is filled is there, all of it, or the run fails.
+//! - If a write fails, the run fails.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -14,23 +15,24 @@ use crate::keys::{Values, key, random};
 use crate::plan::{FILL_CALLERS, FILL_TXN_KEYS, HISTORY_CALLERS, KEYS};
 use crate::wire::Connection;
 
-/// Rounds of random numbers that no measured round uses.
+/// A round number for the random values that no measured round uses.
 const FILL_ROUND: usize = 1 << 20;
 
-/// Writes keys 0 to `keys`, many to a transaction.
-pub async fn fill(connections: &[Connection], keys: u64) -> Result<()> {
-    let next = Arc::new(AtomicU64::new(0));
+/// Writes the keys with these numbers.
+pub async fn fill(connections: &[Connection], keys: Range<u64>) -> Result<()> {
+    let Range { start, end } = keys;
+    let next = Arc::new(AtomicU64::new(start));
     let callers = (0..FILL_CALLERS).map(|caller| {
         let (connection, next) = (connections[caller % connections.len()].clone(), Arc::clone(&next));
         async move {
             let mut values = Values::new(&mut random(FILL_ROUND, caller));
             loop {
                 let from = next.fetch_add(FILL_TXN_KEYS, Ordering::Relaxed);
-                if from >= keys {
+                if from >= end {
                     return Ok(());
                 }
-                let end = (from + FILL_TXN_KEYS).min(keys);
-                connection.fill((from..end).map(|n| (key(n), values.fresh())).collect()).await?;
+                let up_to = (from + FILL_TXN_KEYS).min(end);
+                connection.fill((from..up_to).map(|n| (key(n), values.fresh())).collect()).await?;
             }
         }
     });
@@ -38,7 +40,7 @@ pub async fn fill(connections: &[Connection], keys: u64) -> Result<()> {
     Ok(())
 }
 
-/// Overwrites keys `revisions` times, one revision each; the last revision.
+/// Overwrites keys `revisions` times, each in its own revision. Returns the last revision.
 pub async fn history(connections: &[Connection], revisions: u64, round: usize) -> Result<i64> {
     let left = Arc::new(AtomicU64::new(revisions));
     let last = Arc::new(AtomicI64::new(0));

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Key `n` is the same for both systems, and byte order is the order of `n`.
-//! - Every value has `VALUE_BYTES` bytes; two writes differ.
+//! - Every value has `VALUE_BYTES` bytes, and differs from the previous one of the same caller.
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -10,41 +10,39 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::plan::{SEED, VALUE_BYTES};
 
-/// Key number `n` of those that exist from the start. 1000 to a directory.
+/// Key number `n` of the keys that exist from the start. Each directory has 1000 of them.
 pub fn key(n: u64) -> Bytes {
     Bytes::from(format!("/bench/keys/{:05}/{n:08}", n / 1_000))
 }
 
-/// The key that every store has.
+/// A key that every store has.
 pub fn first_key() -> Bytes {
     key(0)
 }
 
-/// A key of one caller's own.
+/// A key that only this caller writes.
 pub fn own_key(work: &str, caller: usize) -> Bytes {
     Bytes::from(format!("/bench/{work}/{caller:04}"))
 }
 
-/// A source of random numbers that depends only on the seed, the round and the caller.
+/// A random number generator that depends only on the seed, the round and the caller.
 pub fn random(round: usize, caller: usize) -> SmallRng {
     SmallRng::seed_from_u64(SEED ^ ((round as u64) << 32) ^ caller as u64)
 }
 
-/// Values: bytes that do not compress, in which the first eight count.
+/// Values of random bytes, which do not compress. The first eight bytes are a counter.
 pub struct Values {
     filling: [u8; VALUE_BYTES],
     count: u64,
 }
 
 impl Values {
-    /// Values of a caller.
     pub fn new(random: &mut SmallRng) -> Self {
         let mut filling = [0; VALUE_BYTES];
         random.fill_bytes(&mut filling);
         Self { filling, count: 0 }
     }
 
-    /// The next value.
     pub fn fresh(&mut self) -> Bytes {
         self.count += 1;
         self.filling[..8].copy_from_slice(&self.count.to_be_bytes());

@@ -1,47 +1,76 @@
-//! The load: callers in a closed loop, a warm-up, a measured window, and what the servers used in it.
+//! Runs callers in a closed loop, first for a warm-up and then for a measured window.
 //!
 //! Invariants:
-//! - An operation counts when it ends within the window; the window's length and the servers' CPU time are read at the
-//!   same two moments.
-//! - Each caller has one operation under way and goes over all connections in turn, so every member gets an equal share,
-//!   whoever leads.
-//! - The first failure of any caller is the failure of the run.
+//! - An operation counts if it ends within the window.
+//! - The CPU time of the members is read at the beginning and at the end of the window.
+//! - Each caller has one operation in flight, and uses all connections in turn. So every member gets an equal share.
+//! - The first failure of a caller ends the run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
+use rand::rngs::SmallRng;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::failure::{Result, call, wrong};
+use crate::keys::random;
 use crate::plan::PATIENCE;
-use crate::stage::Lane;
+use crate::stage::Pool;
 use crate::wire::Connection;
 
-/// One caller of a work.
-pub trait Caller: Send + 'static {
-    /// What must be there before the first operation. Not measured.
-    fn prepare<'a>(&'a mut self, _connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    /// One operation.
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>>;
+/// One caller of a work. The work is an async function: it prepares, begins an operation with each
+/// [`next_turn`](Self::next_turn), and returns the caller.
+pub struct Caller {
+    pub round: usize,
+    pub number: usize,
+    pool: Pool,
+    turn: usize,
+    phase: Arc<AtomicU8>,
+    /// Dropped when the first operation begins.
+    preparing: Option<mpsc::Sender<()>>,
+    /// When the current operation began.
+    begun: Instant,
+    latencies: Vec<Duration>,
 }
 
-/// What a window gave.
+impl Caller {
+    /// The connection for preparations.
+    pub fn connection(&self) -> &Connection {
+        &self.pool.connections[self.number % self.pool.connections.len()]
+    }
+
+    /// A random number generator that depends only on the seed, the round and the caller.
+    pub fn random(&self) -> SmallRng {
+        random(self.round, self.number)
+    }
+
+    /// Ends the current operation, and returns the connection for the next one. `None`: the window is over.
+    pub fn next_turn(&mut self) -> Option<&Connection> {
+        // The window begins after all callers are prepared, so the first turn never counts as the end of an operation.
+        let phase = self.phase.load(Ordering::Acquire);
+        self.preparing = None;
+        match phase {
+            WARM_UP => {}
+            MEASURED => self.latencies.push(self.begun.elapsed()),
+            _ => return None,
+        }
+        self.turn += 1;
+        self.begun = Instant::now();
+        Some(&self.pool.connections[self.turn % self.pool.connections.len()])
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct Window {
-    /// Operations that ended in it.
     pub operations: u64,
-    /// How long it was.
     pub elapsed: Duration,
-    /// CPU time of all members in it.
+    /// CPU time of all members during the window.
     pub cpu: Duration,
-    /// How long each operation took (of a work whose operations are fewer than what is timed: of each that is timed).
+    /// The latency of each operation. For watches, of each write until it has reached all watchers.
     pub latencies: Vec<Duration>,
 }
 
@@ -49,20 +78,34 @@ const WARM_UP: u8 = 0;
 const MEASURED: u8 = 1;
 const OVER: u8 = 2;
 
-/// Runs the callers for the warm-up and the measured time.
-pub async fn run(
-    lane: &Lane,
+/// Runs `count` callers of a work for the warm-up and the measured time.
+pub async fn run<F: Future<Output = Result<Caller>> + Send + 'static>(
+    pool: &Pool,
     cluster: &Cluster,
-    callers: Vec<Box<dyn Caller>>,
+    round: usize,
+    count: usize,
+    work: impl Fn(Caller) -> F,
     warm_up: Duration,
     measured: Duration,
 ) -> Result<Window> {
     let phase = Arc::new(AtomicU8::new(WARM_UP));
+    let (preparing, mut prepared) = mpsc::channel(1);
     let mut running = JoinSet::new();
-    for (i, mut caller) in callers.into_iter().enumerate() {
-        answered(caller.prepare(&lane.connections[i % lane.connections.len()])).await?;
-        running.spawn(run_caller(caller, lane.clone(), i, Arc::clone(&phase)));
+    for number in 0..count {
+        running.spawn(work(Caller {
+            round,
+            number,
+            pool: pool.clone(),
+            turn: number,
+            phase: Arc::clone(&phase),
+            preparing: Some(preparing.clone()),
+            begun: Instant::now(),
+            latencies: Vec::new(),
+        }));
     }
+    drop(preparing);
+    // Nothing is sent. The channel ends when all callers are prepared.
+    with_timeout(async { Ok(prepared.recv().await) }).await?;
     sleep(warm_up).await;
     let cpu = cluster.cpu()?;
     let begun = Instant::now();
@@ -74,11 +117,11 @@ pub async fn run(
     let mut window = Window { elapsed, cpu, ..Window::default() };
     let ended = async {
         while let Some(ended) = running.join_next().await {
-            window.latencies.extend(ended.map_err(call("running a caller"))??);
+            window.latencies.extend(ended.map_err(call("running a caller"))??.latencies);
         }
         Ok(())
     };
-    answered(ended).await?;
+    with_timeout(ended).await?;
     window.operations = window.latencies.len() as u64;
     if window.operations == 0 {
         return wrong("no operation ended within the window");
@@ -86,21 +129,7 @@ pub async fn run(
     Ok(window)
 }
 
-/// What is not answered in good time fails the run.
-pub async fn answered<T>(asked: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(PATIENCE, asked).await.unwrap_or_else(|_| wrong("a call was never answered"))
-}
-
-async fn run_caller(mut caller: Box<dyn Caller>, lane: Lane, i: usize, phase: Arc<AtomicU8>) -> Result<Vec<Duration>> {
-    let mut latencies = Vec::new();
-    for turn in i.. {
-        let begun = Instant::now();
-        caller.step(&lane.connections[turn % lane.connections.len()]).await?;
-        match phase.load(Ordering::Acquire) {
-            WARM_UP => {}
-            MEASURED => latencies.push(begun.elapsed()),
-            _ => break,
-        }
-    }
-    Ok(latencies)
+/// Fails if a call takes longer than [`PATIENCE`].
+pub async fn with_timeout<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(PATIENCE, answer).await.unwrap_or_else(|_| wrong("a call was never answered"))
 }

@@ -1,11 +1,11 @@
-//! Quorate and etcd side by side on this machine: three members of each, the same load in turns, and a table of ratios.
+//! Compares Quorate with etcd on this machine: three members of each, the same load, and a table of ratios.
 //!
-//! A run starts a cluster of each system with data on the same disk, drives them alternately in short rounds with a
-//! closed loop of callers, and reads what the servers used from /proc. The works stand in `works/`, all numbers that
-//! define them in `plan.rs`, what is to be reached in `targets.rs`.
+//! A run starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
+//! callers in a closed loop, and reads the CPU time and memory of the members from /proc. A measured workload is called a
+//! work: `works/` has their code, `plan.rs` all numbers that define them, and `targets.rs` the targets.
 //!
 //! Invariants:
-//! - An error fails the run. The table of such a run says so, and has the works that were done before it.
+//! - An error ends the run. Its table names the error, and has the figures of all works that were complete before.
 
 mod cluster;
 mod failure;
@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cluster::Places;
+use crate::cluster::Paths;
 use crate::failure::{Result, io, wrong};
 use crate::figures::Figures;
 use crate::report::Report;
@@ -36,10 +36,10 @@ use crate::works::Selection;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Threads of the load generator: it shares two cores with the servers.
+/// Threads of the load generator, which shares two cores with the members.
 const THREADS: usize = 2;
 
-/// Runs Quorate and etcd side by side and compares them.
+/// Compares Quorate with etcd on this machine
 #[derive(Debug, Parser)]
 struct Args {
     /// The quorate binary
@@ -48,19 +48,22 @@ struct Args {
     /// The etcd binary
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     peer: PathBuf,
-    /// Only these works, separated by commas
+    /// Run only these works, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     works: Vec<String>,
-    /// Only these as they are driven, separated by commas: for a profile of one, which has no ratios then
+    /// Measure only these systems and clients, separated by commas; without etcd there are no ratios
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     subjects: Vec<Subject>,
-    /// Short windows and small stores: to see that it runs, not to quote
+    /// Compare Quorate with TLS and users with Quorate without them, both on etcd's wire, instead of with etcd
+    #[arg(long, conflicts_with = "subjects")]
+    secured: bool,
+    /// Use short windows and small stores, as a test of the bench; the figures mean little
     #[arg(long)]
     quick: bool,
-    /// Where results.md, results.json and results.svg go
+    /// Directory for results.md and results.json
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// On which disk the members keep their data
+    /// Directory for the data of the members, on a disk
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     data: PathBuf,
 }
@@ -77,22 +80,23 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<()> {
     let plan = if args.quick { plan::QUICK } else { plan::FULL };
-    let selection = Selection::of(&args.works, args.subjects)?;
-    let places = Places { peer: args.peer, quorate: args.quorate, data: args.data };
+    let subjects = if args.secured { vec![Subject::Peer, Subject::QuorateEtcdWire] } else { args.subjects };
+    let selection = Selection::new(&args.works, subjects)?;
+    let paths = Paths { peer: Some(args.peer).filter(|_| !args.secured), quorate: args.quorate, data: args.data };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
     let mut figures = Figures::default();
-    let works = works::run(&places, &plan, &selection, &mut figures);
-    let done = runtime.map_err(io("cannot start"))?.block_on(unless_stopped(works));
+    let works = works::run(&paths, &plan, &selection, &mut figures);
+    let result = runtime.map_err(io("cannot start"))?.block_on(unless_stopped(works));
     if !figures.rows().is_empty() {
-        let report = Report::new(&places, plan, figures, done.as_ref().err())?;
+        let report = Report::new(&paths, plan, figures, result.as_ref().err())?;
         println!("{}", report.table());
         report.write(&args.out)?;
         println!("Written to {}.", args.out.display());
     }
-    done
+    result
 }
 
-/// Ends early when asked to stop, so that members are killed and their data is removed.
+/// Ends at SIGINT and SIGTERM, so that the members are killed and their data is removed.
 async fn unless_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut terminate = signal(SignalKind::terminate()).map_err(io("cannot listen for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("cannot listen for signals"))?;

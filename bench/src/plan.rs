@@ -1,97 +1,98 @@
-//! Every number that defines the measurements: sizes, counts, times and the seed.
+//! All numbers that define the measurements: sizes, counts, times and the seed.
 //!
 //! Invariants:
-//! - Both systems and all clients are measured with the same numbers.
-//! - `QUICK` differs from `FULL` only in how long and how often, and in how much is compacted, leased and restarted.
+//! - The numbers are the same for both systems and all clients.
+//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases and keys than `FULL`. Nothing else differs.
 
 use std::time::Duration;
 
-/// Of all random choices.
+/// The seed of all random choices.
 pub const SEED: u64 = 0x0071_75d0_7a7e;
-/// Members of each cluster.
 pub const MEMBERS: usize = 3;
 /// Connections of each client to each member.
 pub const CONNECTIONS_PER_MEMBER: usize = 2;
-/// Bytes of every value written.
 pub const VALUE_BYTES: usize = 256;
-/// Keys that exist before anything is measured; puts overwrite and gets read only these.
+/// Keys that exist before the first measurement. Puts and gets use only these.
 pub const KEYS: u64 = 10_000;
-/// Further keys, numbered after those, that are never overwritten: they have no history.
+/// The next keys by number. They are never overwritten, so they have no history.
 pub const UNTOUCHED_KEYS: u64 = 10_000;
-/// Keys of one range.
+/// Keys in one range.
 pub const RANGE_KEYS: u64 = 100;
-/// Puts among 100 operations of the mixed work.
+/// The next keys by number, which one work lists in pages. They are written when that work begins.
+pub const LISTED_KEYS: u64 = 100_000;
+/// Keys in one page. Kubernetes uses the same size.
+pub const PAGE_KEYS: u64 = 500;
+pub const LISTING_CALLERS: usize = 16;
+/// Puts per 100 operations of the mixed work.
 pub const MIXED_PUTS: u32 = 10;
-/// Streams that watch the one key.
+/// Watches in each work with watches.
 pub const WATCHERS: usize = 1_000;
-/// Keys of the directory that is watched, which change at the same time.
+/// Keys in the watched directory, which all change at the same time.
 pub const WATCHED_KEYS: usize = 16;
-/// Of granted leases: none ends while something is measured.
+/// The time to live of most leases. None of them ends during a measurement.
 pub const LEASE_TTL: Duration = Duration::from_hours(4);
-/// Instances of the service that is asked for.
+/// Instances of the service that callers resolve.
 pub const INSTANCES: usize = 10;
-/// Callers that grant and renew many leases.
+/// Callers that grant and renew leases in the works with many leases.
 pub const LEASE_CALLERS: usize = 256;
-/// Callers that put while many leases end.
+/// Callers that write while many leases end.
 pub const EXPIRY_CALLERS: usize = 16;
-/// Writers while a leader is killed, and how long each waits for an answer before it tries the next member.
+/// Writers during the failover work.
 pub const FAILOVER_WRITERS: usize = 6;
-/// See [`FAILOVER_WRITERS`].
+/// A writer waits at most this long for an answer before it tries the next member.
 pub const FAILOVER_ATTEMPT: Duration = Duration::from_millis(100);
-/// A writer's pause after a refusal.
+/// The pause of a writer after a refusal.
 pub const FAILOVER_PAUSE: Duration = Duration::from_millis(5);
-/// How long a writer passes over a connection that did not answer, while another does; the others a little longer each.
-pub const FAILOVER_SHUNNED: Duration = Duration::from_secs(1);
-/// Writing before the kill, and without a longer pause at the end.
+/// A writer avoids a connection without an answer for this time. Each further writer adds one [`FAILOVER_ATTEMPT`].
+pub const FAILOVER_AVOIDANCE: Duration = Duration::from_secs(1);
+/// Writes flow for this time before the kill.
 pub const FAILOVER_MARGIN: Duration = Duration::from_secs(1);
-/// How long is looked on after the kill; longer while nothing is acknowledged.
+/// The shortest window after the kill. It lasts until writes flow again.
 pub const FAILOVER_WINDOW: Duration = Duration::from_secs(3);
 /// Callers that write history before it is compacted.
 pub const HISTORY_CALLERS: usize = 512;
 /// Callers that read while history is compacted.
 pub const COMPACTION_CALLERS: usize = 64;
-/// Keys of one transaction, and transactions at a time, when a store is filled.
+/// Keys in each transaction that fills a store.
 pub const FILL_TXN_KEYS: u64 = 100;
-/// See [`FILL_TXN_KEYS`].
+/// Callers that fill a store at the same time.
 pub const FILL_CALLERS: usize = 32;
-/// How long a cluster may take for what is not measured (to start, to agree), and a call before the run is given up.
+/// The time limit of each call, and of steps that are not measured, such as the start of a cluster.
 pub const PATIENCE: Duration = Duration::from_mins(2);
-/// How long the members may be at work when nobody asks anything: purges and merges of all that a run has written.
+/// Without load, members may be busy for at most this time, with the compaction of their stores.
 pub const SETTLING_PATIENCE: Duration = Duration::from_mins(5);
-/// Between two looks at a state that is waited for.
-pub const LOOK: Duration = Duration::from_millis(20);
-/// etcd refuses writes at 2 GiB unless told otherwise. This is the only setting that is not its default.
+/// The pause between two checks of a state.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// By default, etcd refuses writes when its store has 2 GiB. All its other settings keep their defaults.
 pub const PEER_QUOTA_BYTES: u64 = 8 << 30;
 
-/// What depends on how long a run may take.
+/// The numbers that differ between a full and a quick run.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub struct Plan {
-    /// Rounds of each work; the median counts.
+    /// Rounds of each work.
     pub rounds: usize,
-    /// How often the keys that exist are written anew before anything is measured: 3 MiB each time, as of a cluster that
-    /// has been in use. After 30 MiB Quorate writes its log files over; etcd begins new ones all the time.
+    /// Before the first measurement, all [`KEYS`] are overwritten this many times, with 3 MiB each time. So the clusters are
+    /// like ones in use. After 30 MiB, Quorate reuses its log files, while etcd always creates new ones.
     pub run_in: usize,
-    /// Load before each measured window.
+    /// Time of load before each measured window.
     pub warm_up: Duration,
-    /// The measured window.
     pub measured: Duration,
-    /// How often history is written and compacted.
+    /// Rounds of the compaction work.
     pub compactions: usize,
-    /// Revisions compacted at once.
+    /// Revisions in each compaction.
     pub compacted_revisions: u64,
-    /// From the request to compact on.
+    /// The window, which begins with the request to compact.
     pub compacting: Duration,
-    /// Leases that live at the same time, and then end together.
+    /// Leases in the works with many leases.
     pub leases: usize,
-    /// Their time to live: longer than it takes to grant or to renew all of them.
+    /// Their time to live, which must be enough to grant or to renew all of them.
     pub lease_ttl: Duration,
-    /// From the end of the first of them on.
+    /// The window, which begins when the first of them ends.
     pub expiring: Duration,
-    /// Leaders killed, one at a time.
+    /// Leaders killed in the failover work.
     pub kills: usize,
-    /// Keys in the store of a member that is restarted.
+    /// Keys in the store of the restart work.
     pub restart_keys: u64,
-    /// Restarts.
     pub restarts: usize,
 }
 

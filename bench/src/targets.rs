@@ -1,4 +1,4 @@
-//! What Quorate sets out to reach against etcd 3.4 on two cores.
+//! What Quorate sets out to reach against etcd on two cores.
 //!
 //! Invariants:
 //! - Every target names a work and a figure that the run knows; a test checks it.
@@ -7,7 +7,6 @@ use crate::figures::{Figures, Metric};
 use crate::stage::Subject;
 use crate::works;
 
-/// A bound.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Bound {
     /// At least this multiple of etcd's.
@@ -20,14 +19,10 @@ pub enum Bound {
     AtMost(f64),
 }
 
-/// A target.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// The work.
     pub work: &'static str,
-    /// What of it.
     pub metric: Metric,
-    /// The bound.
     pub bound: Bound,
     /// Whether it is one for Quorate's own client.
     pub native: bool,
@@ -42,34 +37,45 @@ use Bound::{AtLeast, AtMost, TimesAtLeast, TimesAtMost};
 use Metric::{Cpu, Elections, MemberMemory, Memory, P50, P99Kept, Pause, Rate, RateKept, RestartTime};
 
 /// All targets.
-pub const TARGETS: [Target; 27] = [
-    same_wire("put-1", Rate, TimesAtLeast(1.3)),
-    same_wire("put-1", P50, TimesAtMost(0.75)),
-    same_wire("put-64", Rate, TimesAtLeast(2.0)),
-    same_wire("put-64", Cpu, TimesAtMost(0.38)),
+pub const TARGETS: [Target; 28] = [
+    same_wire("put-1", Rate, TimesAtLeast(1.5)),
+    same_wire("put-1", P50, TimesAtMost(0.7)),
+    same_wire("put-64", Rate, TimesAtLeast(2.3)),
+    same_wire("put-64", Cpu, TimesAtMost(0.45)),
     same_wire("put-512", Rate, TimesAtLeast(1.9)),
-    same_wire("put-512", Cpu, TimesAtMost(0.42)),
-    same_wire("get-64", Rate, TimesAtLeast(3.0)),
-    same_wire("get-64", Cpu, TimesAtMost(0.18)),
-    same_wire("get-512", Rate, TimesAtLeast(3.5)),
-    same_wire("get-512", Cpu, TimesAtMost(0.14)),
-    same_wire("compare-and-put-64", Rate, TimesAtLeast(4.0)),
-    same_wire("compare-and-put-64", Cpu, TimesAtMost(0.2)),
-    same_wire("range-100-64", Rate, TimesAtLeast(4.5)),
+    same_wire("put-512", Cpu, TimesAtMost(0.45)),
+    same_wire("get-64", Rate, TimesAtLeast(2.5)),
+    same_wire("get-64", Cpu, TimesAtMost(0.4)),
+    same_wire("get-512", Rate, TimesAtLeast(2.5)),
+    same_wire("get-512", Cpu, TimesAtMost(0.4)),
+    same_wire("compare-and-put-64", Rate, TimesAtLeast(3.2)),
+    same_wire("compare-and-put-64", Cpu, TimesAtMost(0.35)),
+    same_wire("range-100-64", Rate, TimesAtLeast(3.5)),
     same_wire("range-100-64", Cpu, TimesAtMost(0.2)),
-    same_wire("lease-put-64", Rate, TimesAtLeast(4.0)),
-    same_wire("lease-put-64", Cpu, TimesAtMost(0.2)),
-    same_wire("lock-1", P50, TimesAtMost(0.5)),
-    same_wire("lock-contended-64", Rate, TimesAtLeast(3.0)),
+    same_wire(works::LIST_PAGES, Rate, TimesAtLeast(13.0)),
+    same_wire("lease-put-64", Rate, TimesAtLeast(2.5)),
+    same_wire("lease-put-64", Cpu, TimesAtMost(0.4)),
+    same_wire("lock-1", P50, TimesAtMost(0.7)),
+    same_wire("lock-contended-64", Rate, TimesAtLeast(2.0)),
     same_wire(works::WATCH, Cpu, TimesAtMost(0.25)),
-    same_wire(works::WATCH_DIRECTORY, Cpu, TimesAtMost(0.25)),
+    same_wire(works::WATCH_DIRECTORY, Cpu, TimesAtMost(0.15)),
     same_wire(works::COMPACTION, RateKept, AtLeast(0.9)),
     same_wire(works::COMPACTION, P99Kept, AtMost(2.0)),
-    same_wire(works::MEMORY, Memory, TimesAtMost(0.4)),
-    same_wire(works::FAILOVER, Pause, TimesAtMost(0.6)),
-    same_wire(works::RESTART, RestartTime, TimesAtMost(0.25)),
-    same_wire(works::RESTART, MemberMemory, TimesAtMost(0.2)),
+    same_wire(works::MEMORY, Memory, TimesAtMost(0.3)),
+    same_wire(works::FAILOVER, Pause, TimesAtMost(0.15)),
+    same_wire(works::RESTART, RestartTime, TimesAtMost(0.025)),
+    same_wire(works::RESTART, MemberMemory, TimesAtMost(0.035)),
     same_wire(works::ELECTIONS, Elections, AtMost(0.0)),
+];
+
+/// What TLS and users may cost, compared with Quorate without them.
+pub const SECURED: [Target; 6] = [
+    same_wire("put-64", Rate, TimesAtLeast(0.8)),
+    same_wire("put-512", Rate, TimesAtLeast(0.8)),
+    same_wire("get-64", Rate, TimesAtLeast(0.8)),
+    same_wire("get-64", Cpu, TimesAtMost(1.4)),
+    same_wire("get-512", Rate, TimesAtLeast(0.8)),
+    same_wire("get-512", Cpu, TimesAtMost(1.4)),
 ];
 
 /// The target of Quorate's own client.
@@ -87,7 +93,6 @@ impl Bound {
         })
     }
 
-    /// In few characters.
     pub fn shown(self) -> String {
         match self {
             Self::TimesAtLeast(least) => format!("≥ {least}×"),
@@ -107,9 +112,11 @@ impl Target {
     }
 }
 
-/// Targets of one row.
-pub fn of(work: &str, metric: Metric) -> impl Iterator<Item = &'static Target> {
-    TARGETS.iter().chain([&NATIVE]).filter(move |target| target.work == work && target.metric == metric)
+/// The targets of a figure. `secured`: for a run that compares Quorate with itself.
+pub fn of(work: &str, metric: Metric, secured: bool) -> impl Iterator<Item = &'static Target> {
+    let targets: &[Target] = if secured { &SECURED } else { &TARGETS };
+    let native = (!secured).then_some(&NATIVE);
+    targets.iter().chain(native).filter(move |target| target.work == work && target.metric == metric)
 }
 
 #[cfg(test)]
@@ -120,7 +127,7 @@ mod tests {
     fn every_target_names_a_work() {
         let mut known = works::names();
         known.push(works::ELECTIONS);
-        for target in TARGETS.iter().chain([&NATIVE]) {
+        for target in TARGETS.iter().chain(&SECURED).chain([&NATIVE]) {
             assert!(known.contains(&target.work), "{}", target.work);
         }
     }
@@ -130,7 +137,7 @@ mod tests {
         let mut figures = Figures::default();
         figures.add("put-64", Rate, Subject::Peer, 10.0);
         figures.add("put-64", Rate, Subject::QuorateNative, 25.0);
-        let target = of("put-64", Rate).next().unwrap();
+        let target = of("put-64", Rate, false).next().unwrap();
         let met = |bound: Bound| bound.is_met(&figures, target, target.subject(&figures));
         assert_eq!(met(TimesAtLeast(2.5)), Some(true));
         assert_eq!(met(TimesAtLeast(2.6)), Some(false));
@@ -144,7 +151,7 @@ mod tests {
     fn the_same_wire_decides_once_it_is_served() {
         let mut figures = Figures::default();
         figures.add("put-64", Rate, Subject::QuorateNative, 1.0);
-        let target = of("put-64", Rate).next().unwrap();
+        let target = of("put-64", Rate, false).next().unwrap();
         assert_eq!(target.subject(&figures), Subject::QuorateNative);
         figures.add("put-64", Rate, Subject::QuorateEtcdWire, 1.0);
         assert_eq!(target.subject(&figures), Subject::QuorateEtcdWire);

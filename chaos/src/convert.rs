@@ -1,7 +1,4 @@
-//! Keys as both clients give them, as histories have them.
-//!
-//! Invariants:
-//! - Nothing is left out and nothing made up.
+//! Keys and events of both client libraries in the form of histories.
 
 use quorate_checkers::history::{Change, Event, Kv};
 
@@ -17,12 +14,12 @@ pub(crate) fn kv(kv: &quorate::KeyValue) -> Kv {
 }
 
 pub(crate) fn event(event: &quorate::Event) -> Event {
-    let found = kv(&event.kv);
+    let kv = self::kv(&event.kv);
     let change = match event.kind {
-        quorate::EventKind::Put => Change::Put(found),
-        quorate::EventKind::Delete => Change::Delete { key: found.key, revision: found.mod_revision },
+        quorate::EventKind::Put => Change::Put(kv),
+        quorate::EventKind::Delete => Change::Delete { key: kv.key, revision: kv.mod_revision },
     };
-    Event { change, previous: event.previous.as_ref().map(kv) }
+    Event { change, previous: event.previous.as_ref().map(self::kv) }
 }
 
 pub(crate) fn etcd_kv(kv: &etcd_client::KeyValue) -> Kv {
@@ -38,10 +35,10 @@ pub(crate) fn etcd_kv(kv: &etcd_client::KeyValue) -> Kv {
 
 /// `None` for an event without a key, which no member may send.
 pub(crate) fn etcd_event(event: &etcd_client::Event) -> Option<Event> {
-    let found = etcd_kv(event.kv()?);
+    let kv = etcd_kv(event.kv()?);
     let change = match event.event_type() {
-        etcd_client::EventType::Put => Change::Put(found),
-        etcd_client::EventType::Delete => Change::Delete { key: found.key, revision: found.mod_revision },
+        etcd_client::EventType::Put => Change::Put(kv),
+        etcd_client::EventType::Delete => Change::Delete { key: kv.key, revision: kv.mod_revision },
     };
     Some(Event { change, previous: event.prev_kv().map(etcd_kv) })
 }

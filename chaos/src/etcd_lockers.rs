@@ -1,112 +1,79 @@
-//! Clients that want the lock of all through etcd's wire, by the crate `etcd-client`, which knows leases and keys, and guards
-//! nothing by itself.
+//! Clients of a lock through the crate `etcd-client`, which keeps no lease alive and checks no hold by itself.
 //!
 //! Invariants:
-//! - A hold is claimed for less time than its lease lives, from before its last renewal left.
-//! - The token is the revision at which the contender's key came into being, read once it holds.
+//! - A client relies on its hold for less time than the lease lives, counted from before the last renewal left.
+//! - The fencing token is the create revision of the contender key, which the client reads once it has the lock.
 
 use std::time::Duration;
 
-use etcd_client::{Client, LeaseGrantOptions, LockOptions};
+use etcd_client::LockOptions;
 use futures::FutureExt as _;
-use quorate_checkers::history::{Done, Hold, Mode, Moment, Outcome};
-use tokio::time::timeout;
+use quorate::LeaseId;
+use quorate_checkers::history::{ActionResult, Hold, HoldMode, Outcome};
+use tokio::time::{Instant, timeout};
 
-use crate::etcd::{Etcd, Failed, PATIENCE, revision};
-use crate::holders::{Learnt, renew_etcd};
+use crate::etcd::{EtcdClient, EtcdFailure, PATIENCE, revision};
+use crate::holders::{Leases as _, Renewal};
+use crate::world::World;
 
 /// Long enough that one renewal covers a wait and a hold.
-const TTL_S: i64 = 3;
+const TTL_MS: u64 = 3_000;
 
-/// Wants the lock again and again until it is over.
-pub(crate) async fn live(mut etcd: Etcd) {
-    while etcd.town.think(&mut etcd.dice, 10).await {
-        let Some(mut client) = etcd.client().await else { continue };
-        let lease = rand::random_range(1..i64::MAX);
-        let granting = client.lease_grant(TTL_S, Some(LeaseGrantOptions::new().with_id(lease)));
-        if matches!(timeout(PATIENCE, granting.boxed()).await, Ok(Ok(_))) {
-            hold(&mut etcd, &mut client, lease).await;
-        } else {
-            etcd.move_on();
+/// Acquires the lock again and again until the run is over.
+pub(crate) async fn run(mut client: EtcdClient) {
+    while client.think(10).await {
+        let Some(lease) = LeaseId::new(rand::random_range(1..i64::MAX)) else { continue };
+        if matches!(client.grant(lease, TTL_MS).await, Renewal::Alive(_)) {
+            hold(&mut client, lease).await;
+            // Without this, a client that gave up would stay in the queue until its lease ends.
+            client.revoke(lease).await;
         }
     }
 }
 
-async fn hold(etcd: &mut Etcd, client: &mut Client, lease: i64) {
-    let recorder = etcd.town.recorder.clone();
-    let lock = etcd.town.one_lock();
-    let wait = etcd.dice.between_ms(500, 4_000);
+async fn hold(client: &mut EtcdClient, lease: LeaseId) {
+    let Some(mut api) = client.connected().await else { return };
+    let recorder = client.world.recorder.clone();
+    let lock = client.world.path(World::LOCK);
+    let wait = client.rng.between_ms(500, 4_000);
     let invoked = recorder.moment();
-    let locking = client.lock(lock.as_str(), Some(LockOptions::new().with_lease(lease)));
+    let locking = api.lock(lock.as_str(), Some(LockOptions::new().with_lease(lease.get())));
     let locked = timeout(wait, locking.boxed()).await;
-    let completed = recorder.moment();
-    let mut hold = Hold::wanted(lock.as_str(), etcd.id, Mode::Exclusive, invoked, completed);
+    let mut hold = Hold::attempt(lock.as_str(), client.id, HoldMode::Exclusive, invoked, recorder.moment());
     match locked {
         Ok(Ok(answer)) => {
             hold.key = answer.key().into();
             hold.revision = revision(answer.header()).ok();
-            if let Some(until) = sure_until(etcd, lease).await {
-                hold.token = token(etcd, client, answer.key()).await;
-                if hold.token.is_some() {
-                    keep(etcd, &mut hold, until).await;
+            let renewed = recorder.moment();
+            if let Renewal::Alive(ttl_ms) = client.renew(lease).await {
+                // A tenth less, because the clocks of two machines differ.
+                let valid_until = renewed + ttl_ms * 900;
+                hold.token = token(client, answer.key()).await;
+                let until = Instant::now() + client.rng.between_ms(5, 2_500);
+                while hold.token.is_some() && client.world.keep(&mut hold, until, || recorder.moment() < valid_until) {
+                    client.world.pause(Duration::from_millis(10)).await;
                 }
             }
             recorder.hold(hold);
-            if !matches!(timeout(PATIENCE, client.unlock(answer.key()).boxed()).await, Ok(Ok(_))) {
-                etcd.move_on();
+            if !matches!(timeout(PATIENCE, api.unlock(answer.key()).boxed()).await, Ok(Ok(_))) {
+                client.move_on();
             }
         }
         Ok(Err(error)) => {
-            // Looks whether it says that something is broken.
-            Failed::from(error).outcome(&recorder);
-            etcd.move_on();
+            // Notes a response that no member may send.
+            EtcdFailure::from(error).outcome(&recorder);
+            client.move_on();
             recorder.hold(hold);
         }
         Err(_) => recorder.hold(hold),
     }
-    // Without it, one that gave up would stand in the line till its lease ends.
-    if !matches!(timeout(PATIENCE, client.lease_revoke(lease).boxed()).await, Ok(Ok(_))) {
-        etcd.move_on();
-    }
 }
 
-/// Renews the lease; the moment up to which it surely lives then.
-async fn sure_until(etcd: &mut Etcd, lease: i64) -> Option<Moment> {
-    let asked = etcd.town.recorder.moment();
-    match renew_etcd(etcd, quorate::LeaseId::new(lease)?).await {
-        // A tenth less, as the clocks of two machines differ.
-        Ok(Learnt::Alive(ttl_ms)) => Some(asked + ttl_ms * 900),
-        Ok(Learnt::No | Learnt::Maybe) => None,
-        Err(_) => {
-            etcd.move_on();
-            None
-        }
-    }
-}
-
-/// The revision of creation of the contender's key, if that is there.
-async fn token(etcd: &mut Etcd, client: &Client, key: &[u8]) -> Option<i64> {
-    let key = std::str::from_utf8(key).ok()?;
-    let Outcome::Done { answer, .. } = etcd.get(client.clone(), key).await else { return None };
-    match answer.results.first() {
-        Some(Done::Read(found)) => found.first().map(|kv| kv.create_revision),
+/// The create revision of the contender key, if it exists.
+async fn token(client: &mut EtcdClient, key: &[u8]) -> Option<i64> {
+    let Outcome::Done { response, .. } = client.get(std::str::from_utf8(key).ok()?).await else { return None };
+    match response.results.first() {
+        Some(ActionResult::Read(found)) => found.first().map(|kv| kv.create_revision),
         _ => None,
-    }
-}
-
-/// Claims the hold for a while, no longer than it is sure of it.
-async fn keep(etcd: &mut Etcd, hold: &mut Hold, until: Moment) {
-    let wanted = etcd.dice.between_ms(5, 2_500).as_micros();
-    let enough = etcd.town.recorder.moment() + u64::try_from(wanted).unwrap_or(Moment::MAX);
-    loop {
-        let now = etcd.town.recorder.moment();
-        if now >= until {
-            return;
-        }
-        hold.ended = Some(now);
-        if now >= enough || etcd.town.is_over() {
-            return;
-        }
-        etcd.town.pause(Duration::from_millis(10)).await;
     }
 }

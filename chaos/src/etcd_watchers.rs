@@ -1,125 +1,109 @@
-//! Watchers by the crate `etcd-client`, which does not go on by itself: each begins anew elsewhere where its stream breaks.
+//! Watches through the crate `etcd-client`, which does not resume a broken stream: the watcher opens another one.
 //!
 //! Invariants:
-//! - A watcher goes on right after the last revision that it was told whole.
-//! - At the end it waits until it was told everything.
+//! - A new stream starts after the last revision that the watch has received completely.
+//! - A watch ends only after it has received every change of the run.
 
 use std::time::Duration;
 
-use etcd_client::WatchOptions;
-use quorate_checkers::history::{Span, Told, Watch};
+use etcd_client::{ResponseHeader, WatchOptions};
+use quorate_checkers::history::{Span, Watch, WatchMessage};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::convert::etcd_event;
-use crate::etcd::{Etcd, Failed};
-use crate::town::below;
+use crate::etcd::{EtcdClient, EtcdFailure};
+use crate::watchers::Received;
+use crate::world::{World, below};
 
-/// A stream that is silent for so long is left for another: marks come more often.
+/// A stream that is silent for this long is replaced, because progress comes more often.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-const MARKS: Duration = Duration::from_millis(500);
+const PROGRESS: Duration = Duration::from_millis(500);
 
-/// A watcher and what it was told.
 pub(crate) struct EtcdWatcher {
-    client: Etcd,
-    watch: Watch,
-    /// The next revision that it has not been told whole.
-    next: i64,
-    /// Where to end: the last revision of the run, once that is known.
-    goal: watch::Receiver<Option<i64>>,
+    client: EtcdClient,
+    received: Received,
 }
 
-/// Why a stream is not followed any more.
+/// Why a stream ended.
 enum End {
-    /// Everything was told, or what comes next is compacted.
-    Done,
-    /// Go on elsewhere.
+    /// The watch has received everything, or its next revision is compacted.
+    Complete,
     Broken,
 }
 
 impl EtcdWatcher {
-    /// Of all that changes on the shared keys from `start` on.
-    pub fn new(mut client: Etcd, start: i64, goal: watch::Receiver<Option<i64>>) -> Self {
-        let (first, end) = below(&client.town.keys());
-        let (name, span) =
-            (format!("of client {}, etcd's wire", client.id), Span::Range(first.into(), Some(end.into())));
-        let watch = Watch { previous: client.dice.happens(500), ..Watch::new(name, span, start) };
-        Self { client, watch, next: start, goal }
+    /// Watches all changes of the shared keys from `start`.
+    pub fn new(client: EtcdClient, start: i64, last: watch::Receiver<Option<i64>>) -> Self {
+        let (first, end) = below(&client.world.path(World::KEYS));
+        // Tests find these watches by "etcd" in the name.
+        let name = format!("of client {}, etcd's API", client.id);
+        let watch = Watch::new(name, Span::Range(first.into(), Some(end.into())), start);
+        let watch = Watch { previous: client.rng.happens(500), ..watch };
+        Self { client, received: Received::new(watch, last) }
     }
 
-    fn is_done(&self) -> bool {
-        self.goal.borrow().is_some_and(|goal| self.next > goal)
-    }
-
-    /// Watches until everything was told.
-    pub async fn live(mut self) {
+    /// Watches until every change has arrived.
+    pub async fn run(mut self) {
         loop {
             match self.follow().await {
-                Ok(End::Done) => break,
+                Ok(End::Complete) => break,
                 Ok(End::Broken) => {}
-                Err(failed) => drop(failed.outcome(&self.client.town.recorder)),
+                Err(failure) => drop(failure.outcome(&self.client.world.recorder)),
             }
-            self.client.move_on();
-            self.watch.told.push(Told::Resumed);
-            let away = self.client.dice.between_ms(10, 300);
-            self.client.town.pause(away).await;
-            if self.client.town.is_over() {
-                // The cluster is healed then, and need not be asked more often.
+            self.received.watch.messages.push(WatchMessage::Resumed);
+            self.client.world.pause(self.client.rng.between_ms(10, 300)).await;
+            if self.client.world.is_over() {
+                // Pauses end at once when the run is over, but the watch may still need more than one stream.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
-        self.client.town.recorder.watch(self.watch);
+        self.client.world.recorder.watch(self.received.watch);
     }
 
-    async fn follow(&mut self) -> Result<End, Failed> {
-        let (first, end) = below(&self.client.town.keys());
+    async fn follow(&mut self) -> Result<End, EtcdFailure> {
+        let received = &mut self.received;
+        let (first, end) = below(&self.client.world.path(World::KEYS));
         let Some(mut client) = self.client.connect().await else { return Ok(End::Broken) };
-        let options = WatchOptions::new().with_range(end).with_start_revision(self.next);
-        let options = if self.watch.previous { options.with_prev_key() } else { options };
+        let options = WatchOptions::new().with_range(end).with_start_revision(received.next);
+        let options = if received.watch.previous { options.with_prev_key() } else { options };
         let Ok(opened) = timeout(SILENCE_MAX, client.watch(first, Some(options))).await else {
             return Ok(End::Broken);
         };
-        let (mut ask, mut stream) = opened?.split();
-        let mut asked = tokio::time::Instant::now();
-        let mut heard = asked;
+        let (mut requests, mut stream) = opened?.split();
+        let mut requested = Instant::now();
+        let mut heard = requested;
         while heard.elapsed() < SILENCE_MAX {
-            if asked.elapsed() >= MARKS {
-                asked = tokio::time::Instant::now();
-                ask.request_progress().await?;
+            if requested.elapsed() >= PROGRESS {
+                requested = Instant::now();
+                requests.request_progress().await?;
             }
-            let Ok(message) = timeout(MARKS, stream.message()).await else { continue };
+            let Ok(message) = timeout(PROGRESS, stream.message()).await else { continue };
             let Some(message) = message? else { return Ok(End::Broken) };
-            heard = tokio::time::Instant::now();
-            let revision = message.header().map_or(0, etcd_client::ResponseHeader::revision);
+            heard = Instant::now();
+            let revision = message.header().map_or(0, ResponseHeader::revision);
             if message.created() {
-                self.watch.told.push(Told::Created(revision));
+                received.watch.messages.push(WatchMessage::Created(revision));
             }
             if message.canceled() {
-                return Ok(self.ended(message.compact_revision()));
+                if message.compact_revision() <= received.next {
+                    return Ok(End::Broken);
+                }
+                received.watch.messages.push(WatchMessage::Compacted(message.compact_revision()));
+                return Ok(End::Complete);
             }
             if !message.events().is_empty() {
                 let events: Option<Vec<_>> = message.events().iter().map(etcd_event).collect();
-                let events = events.ok_or(Failed::Odd("has an event without a key"))?;
-                let last = events.last().map_or(0, |event| event.change.revision());
-                self.watch.told.push(Told::Events { revision, events, fragment: false });
-                self.next = self.next.max(last + 1);
+                let events = events.ok_or(EtcdFailure::Invalid("has an event without a key"))?;
+                let through = events.last().map_or(0, |event| event.change.revision());
+                received.events(revision, events, through);
             } else if !message.created() {
-                self.watch.told.push(Told::Progress(revision));
-                self.next = self.next.max(revision + 1);
+                received.progress(revision);
             }
-            if self.is_done() {
-                return Ok(End::Done);
+            if received.is_complete() {
+                return Ok(End::Complete);
             }
         }
         Ok(End::Broken)
-    }
-
-    /// A watch whose next revision is compacted ends; one that a member ends for another reason goes on.
-    fn ended(&mut self, compacted: i64) -> End {
-        if compacted <= self.next {
-            return End::Broken;
-        }
-        self.watch.told.push(Told::Compacted(compacted));
-        End::Done
     }
 }

@@ -1,50 +1,40 @@
-//! Figures of a run: how many operations, how fast, second by second.
+//! Statistics of a run: operations and latencies, in total and for each second.
 //!
 //! Invariants:
-//! - An operation counts in the second in which it was over; what was not answered has no latency.
+//! - An operation counts in the second in which it completed. Only successful ones have a latency.
 
 use quorate_checkers::history::{History, Moment, Outcome};
 
-/// Of a run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Figures {
-    /// Operations that were answered.
     pub done: usize,
-    /// That were refused: nothing happened.
     pub refused: usize,
-    /// Of which nobody knows.
     pub unknown: usize,
-    /// Latencies of all that were answered, in µs, sorted.
+    /// Of all successful operations, in µs, sorted.
     pub latencies: Vec<u64>,
-    /// Second by second.
     pub seconds: Vec<Second>,
 }
 
-/// One second of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Second {
-    /// Answered operations.
     pub done: usize,
-    /// Not answered, or refused.
+    /// Refused, or unknown.
     pub failed: usize,
-    /// Half were faster, in µs.
+    /// Latencies in µs.
     pub p50: u64,
-    /// 99 of a hundred were faster, in µs.
     pub p99: u64,
-    /// The slowest, in µs.
     pub max: u64,
 }
 
 const SECOND: Moment = 1_000_000;
 
-/// The value below which so many of a thousand lie; 0 for none.
+/// The smallest value that is not below this share of all; 0 if there are none.
 pub fn percentile(sorted: &[u64], per_mille: usize) -> u64 {
     let rank = (sorted.len() * per_mille).div_ceil(1000).max(1) - 1;
     sorted.get(rank).or(sorted.last()).copied().unwrap_or_default()
 }
 
 impl Figures {
-    /// Of a history.
     pub fn of(history: &History) -> Self {
         let mut figures = Self::default();
         let mut latencies: Vec<Vec<u64>> = Vec::new();
@@ -55,10 +45,7 @@ impl Figures {
                 latencies.resize(at + 1, Vec::new());
             }
             match operation.outcome {
-                Outcome::Done { .. } => {
-                    figures.done += 1;
-                    latencies[at].push(operation.completed - operation.invoked);
-                }
+                Outcome::Done { .. } => latencies[at].push(operation.completed - operation.invoked),
                 Outcome::Refused(_) => figures.refused += 1,
                 Outcome::Unknown(_) => figures.unknown += 1,
             }
@@ -73,18 +60,19 @@ impl Figures {
         }
         figures.latencies = latencies.concat();
         figures.latencies.sort_unstable();
+        figures.done = figures.latencies.len();
         figures
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_checkers::history::{Answer, Input, Operation};
+    use quorate_checkers::history::{Input, Operation, Response};
 
     use super::*;
 
     #[test]
-    fn operations_count_in_the_second_in_which_they_end() {
+    fn operations_count_in_the_second_in_which_they_complete() {
         let operation = |invoked, completed, outcome| Operation {
             client: 1,
             request: None,
@@ -93,7 +81,7 @@ mod tests {
             input: Input::get("/a"),
             outcome,
         };
-        let done = || Outcome::Done { revision: 1, answer: Answer::default() };
+        let done = || Outcome::Done { revision: 1, response: Response::default() };
         let operations = vec![
             operation(0, 10, done()),
             operation(900_000, 1_100_000, done()),
@@ -106,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_is_a_value_that_was_seen() {
+    fn a_percentile_is_one_of_the_values() {
         let hundred: Vec<u64> = (1..=100).collect();
         assert_eq!((percentile(&hundred, 500), percentile(&hundred, 990), percentile(&hundred, 1000)), (50, 99, 100));
         assert_eq!(percentile(&[], 500), 0);

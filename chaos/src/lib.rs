@@ -1,48 +1,53 @@
-//! Histories of real clusters: clients of both wires that record what they ask and are told while things go wrong, and a
-//! report on what the checkers say. It serves `quorate chaos`, the fault tests and the soak alike.
+//! Histories of real clusters: clients of both APIs record their requests and responses during faults, and a report
+//! shows the verdicts of the checkers. `quorate chaos`, the fault tests and the soak test use it.
 //!
 //! | file | what |
 //! |---|---|
-//! | `load.rs` | all clients of a run, from start to the end of its history |
-//! | `native.rs`, `etcd.rs` | clients of keys: the crate `quorate`, and the crate `etcd-client` |
-//! | `watchers.rs`, `etcd_watchers.rs` | watchers of both wires |
-//! | `holders.rs`, `surveyors.rs` | leases, directories |
-//! | `lockers.rs`, `etcd_lockers.rs` | locks of both wires, permits |
-//! | `candidates.rs`, `onlookers.rs` | elections: those who want to lead, and those who want to know who does |
-//! | `observer.rs` | who leads, as members say |
-//! | `ending.rs` | what is read when all is over |
+//! | `load.rs` | all clients of a run, from the start to the end of its history |
+//! | `world.rs`, `caller.rs` | what all clients share, and what each client has |
+//! | `native.rs`, `etcd.rs` | clients of keys and leases: the crate `quorate`, and the crate `etcd-client` |
+//! | `watchers.rs`, `etcd_watchers.rs` | watches of both APIs |
+//! | `holders.rs`, `readers.rs` | leases, directories |
+//! | `lockers.rs`, `etcd_lockers.rs` | locks of both APIs, permits |
+//! | `candidates.rs`, `election_watchers.rs` | elections: the candidates, and the clients that observe the leader |
+//! | `guests.rs` | access control: clients whose right comes and goes |
+//! | `leader_changes.rs` | changes of the cluster's own leader |
+//! | `ending.rs` | reads the keys, changes and digests after all clients have ended |
 //! | `recorder.rs` | one clock, one history, one list of faults |
 //! | `report.rs`, `chart.rs`, `figures.rs` | the report |
 //!
 //! Invariants:
-//! - All moments of a run come from one monotonic clock, so the order of invocations and answers is real.
-//! - Everything is written below the run's own prefix; whatever else happens in the store is known to be of others.
+//! - All moments of a run come from one monotonic clock, so the order of requests and responses is real.
+//! - A run writes only below its own prefix. The history marks all other keys as unrecorded.
 
+mod caller;
 mod candidates;
 mod chart;
 mod convert;
-mod dice;
+mod election_watchers;
 mod ending;
 mod etcd;
 mod etcd_lockers;
 mod etcd_watchers;
 mod figures;
+mod guests;
 mod holders;
+mod leader_changes;
 mod load;
 mod lockers;
 mod native;
-mod observer;
-mod onlookers;
+mod readers;
 mod recorder;
 mod report;
-mod surveyors;
-mod town;
+mod rng;
 mod watchers;
+mod world;
 
-pub use dice::Dice;
-pub use ending::Unfinished;
+pub use ending::FinishError;
 pub use figures::{Figures, percentile};
-pub use load::{Clients, Endless, Finished, Load};
+pub use load::{Load, RunResult};
+pub use native::REPLAYED;
 pub use recorder::{Fault, Recorder};
-pub use report::{Report, Subject};
-pub use town::Plan;
+pub use report::{Report, ReportHeader};
+pub use rng::Rng;
+pub use world::Plan;

@@ -1,51 +1,47 @@
-//! Clients of keys, by the crate `quorate`: each does one thing after the other on a few keys that all share.
+//! Clients of keys and leases through the crate `quorate`.
 //!
 //! Invariants:
-//! - Every value is written by one request only, so that what is read says who wrote it.
-//! - What the library repeats by itself, under one request id, is one operation.
+//! - The library repeats a call under one request id. All its attempts are one operation.
 
-use quorate::{Client, Compare as When, Happened, Op, OpResult, Revision, Txn as Wire};
-use quorate_checkers::history::{Action, Answer, Compare, Done, Input, Kv, Outcome, Relation, Span, Target, Txn};
+use std::time::Duration;
 
+use quorate::{
+    Compare as Condition, Error, Happened, KeyValue, LeaseId, Op, OpResult, Reason, Revision, Txn as Request,
+};
+use quorate_checkers::history::{Action, ActionResult, Compare, Input, Outcome, Relation, Response, Span, Target, Txn};
+
+use crate::caller::{Caller, put};
 use crate::convert::kv;
-use crate::dice::Dice;
-use crate::town::{Town, below};
+use crate::holders::{Leases, Renewal};
+use crate::world::{World, below};
 
-/// Keys that all clients share.
-pub(crate) const KEYS: usize = 6;
+pub(crate) type NativeClient = Caller<quorate::Client>;
 
-/// One client.
-pub(crate) struct Native {
-    pub id: u64,
-    pub town: Town,
-    pub dice: Dice,
-    pub client: Client,
-    written: u64,
-    /// A version that was seen of a key, for conditions.
-    seen: Option<Kv>,
-}
+/// The unknown outcome of a transaction whose first response was lost. The response to its repetition has no reads.
+pub const REPLAYED: &str = "the response to a repeated transaction has no reads";
 
-pub(crate) fn read(span: Span) -> Action {
+fn read(span: Span) -> Action {
     Action::Read { span, limit: None }
 }
 
-pub(crate) fn put(key: &str, value: &str, lease: i64) -> Action {
-    Action::Put { key: key.into(), value: value.into(), lease }
+fn done(revision: Revision, result: ActionResult) -> Outcome {
+    Outcome::Done { revision: revision.get(), response: Response::of(vec![result]) }
 }
 
-type Answered = quorate::Result<(i64, Answer)>;
+fn found<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> ActionResult {
+    ActionResult::Read(kvs.into_iter().map(kv).collect())
+}
 
-impl Native {
-    pub fn new(id: u64, town: Town, mut dice: Dice) -> quorate::Result<Self> {
-        let client = town.client(&mut dice)?;
-        Ok(Self { id, town, dice, client, written: 0, seen: None })
-    }
+fn written(key: &[u8]) -> ActionResult {
+    ActionResult::Put { key: key.into(), previous: None }
+}
 
-    /// Asks until it is over.
-    pub async fn live(mut self) {
-        while self.town.think(&mut self.dice, 1).await {
+impl NativeClient {
+    /// Sends requests until the run is over.
+    pub async fn run(mut self) {
+        while self.think(1).await {
             let key = self.any_key();
-            match self.dice.below(100) {
+            match self.rng.below(100) {
                 0..28 => self.get(&key, false).await,
                 28..34 => self.get(&key, true).await,
                 34..42 => self.range().await,
@@ -54,172 +50,180 @@ impl Native {
                 68..76 => self.delete(&key).await,
                 76..80 => self.put_sequential().await,
                 _ => self.swap(&key).await,
-            }
+            };
         }
     }
 
-    fn any_key(&mut self) -> String {
-        format!("{}/{}", self.town.keys(), self.dice.below(KEYS))
+    /// Makes a call and records its outcome.
+    async fn call(&mut self, input: Input, call: impl Future<Output = quorate::Result<Outcome>>) -> Outcome {
+        let invoked = self.world.recorder.moment();
+        let outcome = call.await.unwrap_or_else(|error| self.world.recorder.failed(&error));
+        self.record(invoked, input, outcome)
     }
 
-    /// One that nobody else writes.
-    pub fn value(&mut self) -> String {
-        self.written += 1;
-        format!("{}.{}", self.id, self.written)
-    }
-
-    fn remember(&mut self, found: &[Kv]) {
-        self.seen = found.first().cloned().or(self.seen.take());
-    }
-
-    /// What was seen of this key last.
-    fn seen(&self, key: &str) -> Option<&Kv> {
-        self.seen.as_ref().filter(|kv| kv.key == key.into())
-    }
-
-    async fn record(&mut self, input: Input, call: impl Future<Output = Answered>) {
-        let begun = self.town.recorder.begin(self.id, input);
-        let answered = call.await;
-        let outcome = self.town.recorder.outcome(answered);
-        if let Outcome::Done { answer, .. } = &outcome
-            && let Some(Done::Read(found)) = answer.results.first()
-        {
-            self.remember(found);
-        }
-        self.town.recorder.end(begun, outcome);
-    }
-
-    async fn get(&mut self, key: &str, serializable: bool) {
+    async fn get(&mut self, key: &str, serializable: bool) -> Outcome {
         let txn = Txn { serializable, ..Txn::of(read(Span::Key(key.into()))) };
-        let call = self.client.get(key.to_owned());
-        let call = if serializable { call.serializable() } else { call };
-        self.record(Input::Txn(txn), async move {
-            let answer = call.await?;
-            let found = answer.kv.iter().map(kv).collect();
-            Ok((answer.header.revision.get(), Answer::of(vec![Done::Read(found)])))
-        })
-        .await;
+        let get = self.api.get(key.to_owned());
+        let get = if serializable { get.serializable() } else { get };
+        let call = async {
+            let answer = get.await?;
+            Ok(done(answer.header.revision, found(&answer.kv)))
+        };
+        self.call(Input::Txn(txn), call).await
     }
 
-    async fn range(&mut self) {
-        let (start, end) = below(&self.town.keys());
+    async fn range(&mut self) -> Outcome {
+        let (start, end) = below(&self.world.path(World::KEYS));
         let input = Input::range(&start, Some(end.as_str().into()));
-        let call = self.client.range(start, end);
-        self.record(input, async move {
-            let answer = call.await?;
-            let found = answer.kvs.iter().map(kv).collect();
-            Ok((answer.header.revision.get(), Answer::of(vec![Done::Read(found)])))
-        })
-        .await;
+        let range = self.api.range(start, end);
+        let call = async {
+            let answer = range.await?;
+            Ok(done(answer.header.revision, found(&answer.kvs)))
+        };
+        self.call(input, call).await
     }
 
-    async fn put(&mut self, key: &str) {
+    async fn put(&mut self, key: &str) -> Outcome {
         let value = self.value();
         let input = Input::put(key, &value);
-        let previous = self.dice.happens(500);
-        let call = self.client.put(key.to_owned(), value);
-        let call = if previous { call.previous() } else { call };
-        self.record(input, async move {
-            let answer = call.await?;
-            // Nothing is told of what stood there by a repetition.
-            let previous = (previous && !answer.replayed).then(|| answer.previous.as_ref().map(kv));
-            let done = Done::Put { key: (&answer.key).into(), previous };
-            Ok((answer.header.revision.get(), Answer::of(vec![done])))
-        })
-        .await;
+        let with_previous = self.rng.happens(500);
+        let put = self.api.put(key.to_owned(), value);
+        let put = if with_previous { put.previous() } else { put };
+        let call = async {
+            let answer = put.await?;
+            // The response to a repeated put has no previous value.
+            let previous = (with_previous && !answer.replayed).then(|| answer.previous.as_ref().map(kv));
+            Ok(done(answer.header.revision, ActionResult::Put { key: (&answer.key).into(), previous }))
+        };
+        self.call(input, call).await
     }
 
-    async fn put_sequential(&mut self) {
-        let (directory, value) = (self.town.sequence(), self.value());
+    async fn put_sequential(&mut self) -> Outcome {
+        let (directory, value) = (self.world.path(World::SEQUENTIAL), self.value());
         let action =
             Action::PutSequential { directory: directory.as_str().into(), value: value.as_str().into(), lease: 0 };
-        let call = self.client.put(directory, value).sequential();
-        self.record(Input::Txn(Txn::of(action)), async move {
-            let answer = call.await?;
-            let done = Done::Put { key: (&answer.key).into(), previous: None };
-            Ok((answer.header.revision.get(), Answer::of(vec![done])))
-        })
-        .await;
+        let put = self.api.put(directory, value).sequential();
+        let call = async {
+            let answer = put.await?;
+            Ok(done(answer.header.revision, written(&answer.key)))
+        };
+        self.call(Input::Txn(Txn::of(action)), call).await
     }
 
-    async fn delete(&mut self, key: &str) {
-        let call = self.client.delete(key.to_owned());
-        self.record(Input::delete(key), async move {
-            let answer = call.await?;
-            Ok((answer.header.revision.get(), Answer::of(vec![Done::Deleted(answer.deleted)])))
-        })
-        .await;
+    async fn delete(&mut self, key: &str) -> Outcome {
+        let delete = self.api.delete(key.to_owned());
+        let call = async {
+            let answer = delete.await?;
+            Ok(done(answer.header.revision, ActionResult::Deleted(answer.deleted)))
+        };
+        self.call(Input::delete(key), call).await
     }
 
-    /// A put that expects what was seen. One that is refused says nothing of what stood there, and so is no operation
-    /// that was done.
-    async fn put_if_unchanged(&mut self, key: &str) {
-        let mod_revision = self.seen(key).map_or(0, |kv| kv.mod_revision);
+    /// A conditional put. A refused one returns no keys, so it is recorded as refused, not as a transaction that read.
+    async fn put_if_unchanged(&mut self, key: &str) -> Outcome {
+        let (compare, mod_revision) = self.unchanged(key);
         let value = self.value();
-        let compare = Compare { key: key.into(), relation: Relation::Equal, target: Target::ModRevision(mod_revision) };
         let txn = Txn { compares: vec![compare], ..Txn::of(put(key, &value, 0)) };
-        let call = self.client.put(key.to_owned(), value);
-        let call = if mod_revision == 0 { call.expect_absent() } else { call.expect_revision(Revision(mod_revision)) };
-        self.record(Input::Txn(txn), async move {
-            let answer = call.await?;
-            let done = Done::Put { key: (&answer.key).into(), previous: None };
-            Ok((answer.header.revision.get(), Answer::of(vec![done])))
-        })
-        .await;
+        let put = self.api.put(key.to_owned(), value);
+        let put = if mod_revision == 0 { put.expect_absent() } else { put.expect_revision(Revision(mod_revision)) };
+        let call = async {
+            let answer = put.await?;
+            Ok(done(answer.header.revision, written(&answer.key)))
+        };
+        self.call(Input::Txn(txn), call).await
     }
 
-    /// Writes two keys if one is as seen; else reads both.
-    async fn swap(&mut self, key: &str) {
+    /// Writes two keys if one has the value that this client saw, else reads both.
+    async fn swap(&mut self, key: &str) -> Outcome {
         let other = self.any_key();
         let seen = self.seen(key).map(|kv| kv.value.clone());
         let (one, two) = (self.value(), self.value());
         let mut then = vec![put(key, &one, 0)];
-        let when = match &seen {
-            Some(value) => When::value_is(key.to_owned(), value.as_slice().to_vec()),
-            None => When::absent(key.to_owned()),
+        let condition = match &seen {
+            Some(value) => Condition::value_is(key.to_owned(), value.as_slice().to_vec()),
+            None => Condition::absent(key.to_owned()),
         };
-        let mut wire = Wire::when([when]).then(Op::put(key.to_owned(), one));
+        let mut request = Request::when([condition]).then(Op::put(key.to_owned(), one));
         if other != key {
             then.push(put(&other, &two, 0));
-            wire = wire.then(Op::put(other.clone(), two));
+            request = request.then(Op::put(other.clone(), two));
         }
-        wire = wire.otherwise(Op::get(key.to_owned())).otherwise(Op::get(other.clone()));
+        request = request.otherwise(Op::get(key.to_owned())).otherwise(Op::get(other.clone()));
         let both = vec![read(Span::Key(key.into())), read(Span::Key(other.as_str().into()))];
         let target = seen.map_or(Target::Exists(false), Target::Value);
         let compare = Compare { key: key.into(), relation: Relation::Equal, target };
         let txn = Txn { compares: vec![compare], then, otherwise: both, ..Txn::default() };
-        let call = self.client.txn(wire);
-        let begun = self.town.recorder.begin(self.id, Input::Txn(txn));
-        let outcome = match call.await {
-            // What was read is not remembered.
-            Ok(answer) if answer.replayed && !answer.succeeded => Outcome::Unknown("it is a repetition".to_owned()),
-            Ok(answer) => {
-                let results = answer.results.iter().filter_map(done).collect();
-                let told = Answer { succeeded: answer.succeeded, results };
-                Outcome::Done { revision: answer.header.revision.get(), answer: told }
+        let txn_call = self.api.txn(request);
+        let call = async {
+            let answer = txn_call.await?;
+            if answer.replayed && !answer.succeeded {
+                return Ok(Outcome::Unknown(REPLAYED.to_owned()));
             }
-            Err(error) => self.town.recorder.outcome(Err(error)),
+            let results = answer.results.iter().filter_map(result).collect();
+            let response = Response { succeeded: answer.succeeded, results };
+            Ok(Outcome::Done { revision: answer.header.revision.get(), response })
         };
-        if let Outcome::Done { answer, .. } = &outcome
-            && let Some(Done::Read(found)) = answer.results.first()
-        {
-            let found = found.clone();
-            self.remember(&found);
-        }
-        self.town.recorder.end(begun, outcome);
+        self.call(Input::Txn(txn), call).await
+    }
+
+    fn lease_failed(&self, error: &Error) -> Renewal {
+        self.world.recorder.inspect(error);
+        if error.happened() == Happened::No { Renewal::Refused } else { Renewal::Unknown }
     }
 }
 
-/// `None` for what was not asked for: then the answer has too few results, which the checkers see.
-fn done(result: &OpResult) -> Option<Done> {
+/// `None` for a result of another operation. Then the response has too few results, which the checkers reject.
+fn result(result: &OpResult) -> Option<ActionResult> {
     match result {
-        OpResult::Get(found) => Some(Done::Read(found.iter().map(kv).collect())),
-        OpResult::Put(put) => Some(Done::Put { key: (&put.key).into(), previous: None }),
+        OpResult::Get(kv) => Some(found(kv)),
+        OpResult::Put(put) => Some(written(&put.key)),
         OpResult::Range(_) | OpResult::Delete(_) | OpResult::Txn(_) => None,
     }
 }
 
-/// Whether an error says that it certainly did not happen.
-pub(crate) fn did_not(error: &quorate::Error) -> bool {
-    error.happened() == Happened::No
+impl Leases for NativeClient {
+    const TTLS_MS: &[u64] = &[1_000, 1_500, 2_000, 2_500, 3_000];
+
+    async fn grant(&mut self, lease: LeaseId, ttl_ms: u64) -> Renewal {
+        match self.api.lease(Duration::from_millis(ttl_ms)).id(lease).grant_unattended().await {
+            Ok(granted) => Renewal::Alive(ms(granted.ttl)),
+            Err(error) => self.lease_failed(&error),
+        }
+    }
+
+    async fn renew(&mut self, lease: LeaseId) -> Renewal {
+        match self.api.lease_keep_alive(lease).await {
+            Ok(ttl) => Renewal::Alive(ms(ttl)),
+            Err(error) if error.reason() == Some(Reason::LeaseNotFound) => Renewal::Refused,
+            Err(error) => {
+                self.world.recorder.inspect(&error);
+                // The library reports only for writes whether they happened, and a renewal is none.
+                Renewal::Unknown
+            }
+        }
+    }
+
+    async fn revoke(&mut self, lease: LeaseId) {
+        if let Err(error) = self.api.lease_revoke(lease).await {
+            self.world.recorder.inspect(&error);
+        }
+    }
+
+    async fn put_leased(&mut self, key: &str, value: String, lease: LeaseId) -> Outcome {
+        let input = Input::Txn(Txn::of(put(key, &value, lease.get())));
+        let put = self.api.put(key.to_owned(), value).lease(lease);
+        let call = async {
+            let answer = put.await?;
+            Ok(done(answer.header.revision, written(&answer.key)))
+        };
+        self.call(input, call).await
+    }
+
+    async fn read(&mut self, key: &str) -> Outcome {
+        self.get(key, false).await
+    }
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

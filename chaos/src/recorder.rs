@@ -1,138 +1,98 @@
-//! Records what clients ask and are told, in the form that the checkers read, and what was done to the cluster meanwhile.
+//! Records the requests and responses of clients in the form that the checkers read, and the faults of the cluster.
 //!
 //! Invariants:
-//! - An operation is begun before anything of it leaves the client, and over after its answer is there.
-//! - Moments are of one monotonic clock and differ from each other.
+//! - `invoked` is taken before anything leaves the client, and an operation is recorded after its response has arrived.
+//! - Moments come from one monotonic clock, and no two are equal.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate::{Error, ErrorKind, Reason};
+use quorate::{Error, ErrorKind, Happened, Reason};
 use quorate_checkers::history::{
-    Answer, Directory, Elected, ElectionFact, History, Hold, Input, Learned, LeaseFact, Moment, Operation, Outcome,
-    Watch,
+    ElectionEvent, ElectionFact, History, Hold, Input, LeaseEvent, LeaseFact, Moment, Operation, Outcome, RightEvent,
+    RightFact, Watch,
 };
 
-/// Cheap to clone; clones share what they record.
+/// Clones share their records.
 #[derive(Debug, Clone)]
-pub struct Recorder(Arc<Shared>);
-
-#[derive(Debug)]
-struct Shared {
+pub struct Recorder {
     began: Instant,
-    last: Mutex<Moment>,
-    history: Mutex<History>,
-    faults: Mutex<Vec<Fault>>,
-    /// Answers that no member may give, whatever goes wrong.
-    broken: Mutex<Vec<String>>,
-    given_up: Mutex<Vec<String>>,
+    records: Arc<Mutex<Records>>,
 }
 
-/// Something that was done to the cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Records {
+    last: Moment,
+    pub history: History,
+    pub faults: Vec<Fault>,
+    pub faulty: Vec<String>,
+    pub timed_out: Vec<String>,
+}
+
+/// A fault of the cluster that the run caused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// In words.
     pub name: String,
-    /// When it began.
     pub from: Moment,
-    /// When it was over; `None`: it never was.
+    /// `None`: it was never healed.
     pub to: Option<Moment>,
-}
-
-/// An operation under way.
-pub(crate) struct Begun {
-    client: u64,
-    invoked: Moment,
-    input: Input,
 }
 
 impl Default for Recorder {
     fn default() -> Self {
-        Self(Arc::new(Shared {
-            began: Instant::now(),
-            last: Mutex::default(),
-            history: Mutex::default(),
-            faults: Mutex::default(),
-            broken: Mutex::default(),
-            given_up: Mutex::default(),
-        }))
+        Self { began: Instant::now(), records: Arc::default() }
     }
 }
 
 impl Recorder {
-    /// Time since the beginning, in µs; never the same twice.
-    pub fn moment(&self) -> Moment {
-        let mut last = self.0.last.lock();
-        let now = u64::try_from(self.0.began.elapsed().as_micros()).unwrap_or(Moment::MAX);
-        *last = now.max(*last + 1);
-        *last
+    /// The time since the start in µs, adjusted so that each moment is later than the one before.
+    pub(crate) fn moment(&self) -> Moment {
+        let mut records = self.records.lock();
+        let now = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(Moment::MAX);
+        records.last = now.max(records.last + 1);
+        records.last
     }
 
-    /// Something is done to the cluster; gives its number, for [`over`](Self::over).
+    /// Notes that a fault begins. The number is for [`Recorder::over`].
     pub fn fault(&self, name: impl Into<String>) -> usize {
         let from = self.moment();
-        let mut faults = self.0.faults.lock();
-        faults.push(Fault { name: name.into(), from, to: None });
-        faults.len() - 1
+        let mut records = self.records.lock();
+        records.faults.push(Fault { name: name.into(), from, to: None });
+        records.faults.len() - 1
     }
 
-    /// A fault is healed.
+    /// Notes that a fault is healed.
     pub fn over(&self, fault: usize) {
         let now = self.moment();
-        if let Some(fault) = self.0.faults.lock().get_mut(fault) {
+        if let Some(fault) = self.records.lock().faults.get_mut(fault) {
             fault.to = Some(now);
         }
     }
 
-    /// What was done to the cluster so far.
-    pub fn faults(&self) -> Vec<Fault> {
-        self.0.faults.lock().clone()
-    }
-
-    /// The longest fault so far.
-    pub fn longest_fault(&self) -> Duration {
-        let faults = self.0.faults.lock();
-        let longest = faults.iter().filter_map(|fault| fault.to.map(|to| to.saturating_sub(fault.from))).max();
-        Duration::from_micros(longest.unwrap_or_default())
-    }
-
-    /// Answers that say that something is broken.
-    pub fn broken(&self) -> Vec<String> {
-        self.0.broken.lock().clone()
-    }
-
-    /// Native calls that could be repeated, and failed all the same when their time was over.
-    pub fn given_up(&self) -> Vec<String> {
-        self.0.given_up.lock().clone()
-    }
-
-    /// A copy of all that was recorded.
     pub fn history(&self) -> History {
-        self.0.history.lock().clone()
+        self.records.lock().history.clone()
+    }
+
+    pub(crate) fn records(&self) -> Records {
+        self.records.lock().clone()
     }
 
     pub(crate) fn with<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
-        change(&mut self.0.history.lock())
+        change(&mut self.records.lock().history)
     }
 
-    pub(crate) fn begin(&self, client: u64, input: Input) -> Begun {
-        Begun { client, invoked: self.moment(), input }
-    }
-
-    pub(crate) fn end(&self, begun: Begun, outcome: Outcome) {
-        let Begun { client, invoked, input } = begun;
-        let completed = self.moment();
-        let operation = Operation { client, request: None, invoked, completed, input, outcome };
+    pub(crate) fn operation(&self, client: u64, invoked: Moment, input: Input, outcome: Outcome) {
+        let operation = Operation { client, request: None, invoked, completed: self.moment(), input, outcome };
         self.with(|history| history.operations.push(operation));
     }
 
-    pub(crate) fn lease(&self, lease: i64, invoked: Moment, what: Learned) {
+    pub(crate) fn lease(&self, lease: i64, invoked: Moment, what: LeaseEvent) {
         let fact = LeaseFact { lease, invoked, completed: self.moment(), what };
         self.with(|history| history.leases.push(fact));
     }
 
-    /// From here on leases may have begun their time anew.
+    /// Notes that a new leader may have restarted the time of all leases.
     pub(crate) fn leader(&self) {
         let moment = self.moment();
         self.with(|history| history.leaders.push(moment));
@@ -146,45 +106,52 @@ impl Recorder {
         self.with(|history| history.holds.push(hold));
     }
 
-    /// Records something of an election that has an answer now; the moment of that.
-    pub(crate) fn election(&self, election: &str, client: u64, invoked: Moment, what: Elected) -> Moment {
+    /// Records an event of an election, and returns the moment of its response.
+    pub(crate) fn election(&self, election: &str, client: u64, invoked: Moment, what: ElectionEvent) -> Moment {
         let completed = self.moment();
         let fact = ElectionFact { election: election.into(), client, invoked, completed, what };
         self.with(|history| history.elections.push(fact));
         completed
     }
 
-    pub(crate) fn directory(&self, directory: Directory) {
-        self.with(|history| history.directories.push(directory));
+    /// Records a change of the right on a directory, or its use.
+    pub(crate) fn right(&self, client: u64, directory: &str, invoked: Moment, what: RightEvent) {
+        let fact = RightFact { directory: directory.into(), client, invoked, completed: self.moment(), what };
+        self.with(|history| history.rights.push(fact));
     }
 
-    /// What came of a native call.
-    pub(crate) fn outcome(&self, answer: quorate::Result<(i64, Answer)>) -> Outcome {
-        match answer {
-            Ok((revision, answer)) => Outcome::Done { revision, answer },
-            Err(error) => {
-                self.look_at(&error);
-                if matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId) {
-                    self.0.given_up.lock().push(error.to_string());
-                }
-                if error.happened() == quorate::Happened::No {
-                    Outcome::Refused(error.to_string())
-                } else {
-                    Outcome::Unknown(error.to_string())
-                }
-            }
+    /// The outcome of a native call that failed.
+    pub(crate) fn failed(&self, error: &Error) -> Outcome {
+        self.inspect(error);
+        if matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId) {
+            self.records.lock().timed_out.push(error.to_string());
+        }
+        if error.happened() == Happened::No {
+            Outcome::Refused(error.to_string())
+        } else {
+            Outcome::Unknown(error.to_string())
         }
     }
 
-    /// Notes an error that no member may answer.
-    pub(crate) fn look_at(&self, error: &Error) {
-        if matches!(error.reason(), Some(Reason::Internal)) || matches!(error, Error::Protocol { .. }) {
-            self.is_broken(format!("a client was told: {error}"));
+    /// Notes errors that no member may return, whatever fails around it. A missing right is one of them:
+    /// guests, who may lack their right, do not report that here.
+    pub(crate) fn inspect(&self, error: &Error) {
+        let is_wrong =
+            matches!(error.reason(), Some(Reason::Internal | Reason::PermissionDenied | Reason::Unauthenticated));
+        if is_wrong || matches!(error, Error::Protocol { .. }) {
+            self.faulty(format!("a client received: {error}"));
         }
     }
 
-    pub(crate) fn is_broken(&self, what: String) {
-        self.0.broken.lock().push(what);
+    pub(crate) fn faulty(&self, what: String) {
+        self.records.lock().faulty.push(what);
+    }
+}
+
+impl Records {
+    pub(crate) fn longest_fault(&self) -> Duration {
+        let lengths = self.faults.iter().filter_map(|fault| Some(fault.to?.saturating_sub(fault.from)));
+        Duration::from_micros(lengths.max().unwrap_or_default())
     }
 }
 
@@ -193,14 +160,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_grow_and_the_longest_fault_is_told() {
+    fn moments_increase_and_healed_faults_have_a_length() {
         let recorder = Recorder::default();
         let (one, two) = (recorder.moment(), recorder.moment());
         assert!(one < two);
         let fault = recorder.fault("kill n1");
-        assert_eq!(recorder.longest_fault(), Duration::ZERO, "it is not over yet");
+        assert_eq!(recorder.records().longest_fault(), Duration::ZERO, "it is not healed yet");
         recorder.over(fault);
-        assert!(recorder.longest_fault() > Duration::ZERO);
-        assert_eq!(recorder.faults()[0].name, "kill n1");
+        assert!(recorder.records().longest_fault() > Duration::ZERO);
+        assert_eq!(recorder.records().faults[0].name, "kill n1");
     }
 }

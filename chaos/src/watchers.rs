@@ -1,104 +1,119 @@
-//! Watchers by the crate `quorate`, which goes on elsewhere by itself where a stream breaks: without a gap, it says, and
-//! without a repetition.
+//! Watches through the crate `quorate`, which resumes a broken stream at another member and guarantees that no event is
+//! missing or repeated.
 //!
 //! Invariants:
-//! - At the end a watcher waits until it was told everything.
+//! - A watch ends only after it has received every change of the run.
 
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use quorate::{Error, Revision, WatchStream};
-use quorate_checkers::history::{Span, Told, Watch};
+use quorate_checkers::history::{Event, Span, Watch, WatchMessage};
 use tokio::sync::watch;
 
 use crate::convert::event;
-use crate::native::Native;
-use crate::town::below;
+use crate::native::NativeClient;
+use crate::world::{World, below};
 
-/// How often a silent watch is told how far it is.
-const MARKS: Duration = Duration::from_millis(300);
+/// How often a silent watch reports its progress.
+const PROGRESS: Duration = Duration::from_millis(300);
 
-/// A watcher and what it was told.
+/// The messages that a watch has received.
+pub(crate) struct Received {
+    pub watch: Watch,
+    /// The first revision that the watch has not received completely.
+    pub next: i64,
+    /// The last revision of the run, once it is known.
+    last: watch::Receiver<Option<i64>>,
+}
+
+impl Received {
+    pub fn new(watch: Watch, last: watch::Receiver<Option<i64>>) -> Self {
+        Self { next: watch.start, watch, last }
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.last.borrow().is_some_and(|last| self.next > last)
+    }
+
+    /// Adds events. `revision` is that of the message, and `through` the last one that is complete.
+    pub fn events(&mut self, revision: i64, events: Vec<Event>, through: i64) {
+        self.watch.messages.push(WatchMessage::Events { revision, events, fragment: false });
+        self.next = self.next.max(through + 1);
+    }
+
+    pub fn progress(&mut self, revision: i64) {
+        self.watch.messages.push(WatchMessage::Progress(revision));
+        self.next = self.next.max(revision + 1);
+    }
+}
+
 pub(crate) struct Watcher {
-    client: Native,
-    watch: Watch,
-    /// The next revision that it has not been told whole.
-    next: i64,
-    /// Where to end: the last revision of the run, once that is known.
-    goal: watch::Receiver<Option<i64>>,
-    /// It reads slowly now and then, so that it falls behind.
-    slow: bool,
+    client: NativeClient,
+    received: Received,
+    /// Reads slowly now and then, so that it falls behind.
+    is_slow: bool,
 }
 
 impl Watcher {
-    /// Of all that changes from `start` on: the shared keys, or everything below the prefix.
-    pub fn new(mut client: Native, start: i64, goal: watch::Receiver<Option<i64>>) -> Self {
-        let everything = client.dice.happens(500);
-        let span = if everything {
-            Span::Subtree(client.town.plan.prefix.as_str().into())
+    /// Watches all changes from `start`: of the shared keys, or of the whole run.
+    pub fn new(client: NativeClient, start: i64, last: watch::Receiver<Option<i64>>) -> Self {
+        let span = if client.rng.happens(500) {
+            Span::Subtree(client.world.plan.prefix.as_str().into())
         } else {
-            let (start, end) = below(&client.town.keys());
+            let (start, end) = below(&client.world.path(World::KEYS));
             Span::Range(start.into(), Some(end.into()))
         };
         let watch = Watch {
-            previous: client.dice.happens(500),
-            no_deletes: client.dice.happens(200),
+            previous: client.rng.happens(500),
+            no_deletes: client.rng.happens(200),
             ..Watch::new(format!("of client {}", client.id), span, start)
         };
-        let slow = client.dice.happens(300);
-        Self { client, watch, next: start, goal, slow }
+        let is_slow = client.rng.happens(300);
+        Self { client, received: Received::new(watch, last), is_slow }
     }
 
-    fn is_done(&self) -> bool {
-        self.goal.borrow().is_some_and(|goal| self.next > goal)
-    }
-
-    /// Watches until everything was told.
-    pub async fn live(mut self) {
-        while !self.is_done() {
+    /// Watches until every change has arrived.
+    pub async fn run(mut self) {
+        while !self.received.is_complete() {
             if let Err(error) = self.follow().await {
-                self.client.town.recorder.look_at(&error);
+                self.client.world.recorder.inspect(&error);
                 if let Error::Compacted { compact_revision, .. } = error {
-                    self.watch.told.push(Told::Compacted(compact_revision.get()));
+                    self.received.watch.messages.push(WatchMessage::Compacted(compact_revision.get()));
                     break;
                 }
-                self.watch.told.push(Told::Resumed);
-                self.client.town.pause(Duration::from_millis(50)).await;
+                self.received.watch.messages.push(WatchMessage::Resumed);
+                self.client.world.pause(Duration::from_millis(50)).await;
             }
         }
-        self.client.town.recorder.watch(self.watch);
+        self.client.world.recorder.watch(self.received.watch);
     }
 
     async fn start(&self) -> Result<WatchStream, Error> {
-        let create = match &self.watch.span {
-            Span::Range(start, Some(end)) => {
-                self.client.client.watch(start.as_slice().to_vec()).range_to(end.as_slice().to_vec())
-            }
-            _ => self.client.client.watch(self.client.town.plan.prefix.clone()).subtree(),
+        let (api, watch) = (&self.client.api, &self.received.watch);
+        let create = match &watch.span {
+            Span::Range(start, Some(end)) => api.watch(start.as_slice().to_vec()).range_to(end.as_slice().to_vec()),
+            _ => api.watch(self.client.world.plan.prefix.clone()).subtree(),
         };
-        let create = create.from(Revision(self.next)).progress(MARKS);
-        let create = if self.watch.previous { create.previous() } else { create };
-        let create = if self.watch.no_deletes { create.no_deletes() } else { create };
+        let create = create.from(Revision(self.received.next)).progress(PROGRESS);
+        let create = if watch.previous { create.previous() } else { create };
+        let create = if watch.no_deletes { create.no_deletes() } else { create };
         create.start().await
     }
 
     async fn follow(&mut self) -> Result<(), Error> {
         let mut stream = self.start().await?;
-        while !self.is_done() {
-            let Ok(item) = tokio::time::timeout(MARKS, stream.next()).await else { continue };
-            let Some(item) = item else { return Ok(()) };
-            let changes = item?;
+        while !self.received.is_complete() {
+            let Ok(item) = tokio::time::timeout(PROGRESS, stream.next()).await else { continue };
+            let Some(changes) = item.transpose()? else { return Ok(()) };
             let revision = changes.revision.get();
-            self.next = self.next.max(revision + 1);
             if changes.is_progress() {
-                self.watch.told.push(Told::Progress(revision));
+                self.received.progress(revision);
             } else {
-                let events = changes.events.iter().map(event).collect();
-                self.watch.told.push(Told::Events { revision, events, fragment: false });
+                self.received.events(revision, changes.events.iter().map(event).collect(), revision);
             }
-            if self.slow && self.client.dice.happens(3) {
-                let pause = self.client.dice.between_ms(200, 2_000);
-                self.client.town.pause(pause).await;
+            if self.is_slow && self.client.rng.happens(3) {
+                self.client.world.pause(self.client.rng.between_ms(200, 2_000)).await;
             }
         }
         Ok(())

@@ -1,15 +1,14 @@
-//! What is compacted is gone: once a compaction was answered, no read of an older revision is.
+//! Compacted revisions cannot be read: once a compaction was acknowledged, reads of older revisions fail.
 //!
 //! Invariants:
-//! - A read that began before the answer may have been either way.
+//! - A read that started before the acknowledgement may succeed or fail.
 
 use super::history::{History, Input, Outcome};
 use super::{Verdict, Violation};
 
-const RULE: &str = "compacted is gone";
+const RULE: &str = "compacted revisions cannot be read";
 
-/// Checks it.
-pub fn check(history: &History) -> Verdict {
+pub(crate) fn check(history: &History) -> Verdict {
     for operation in &history.operations {
         let (Input::Txn(txn), Outcome::Done { .. }) = (&operation.input, &operation.outcome) else { continue };
         if txn.at == 0 || txn.serializable {
@@ -19,7 +18,7 @@ pub fn check(history: &History) -> Verdict {
         if let Some(compaction) = known.max_by_key(|compaction| compaction.revision)
             && txn.at < compaction.revision
         {
-            return Err(Violation::new(RULE, format!("after {compaction:?} this was answered: {operation:?}")));
+            return Err(Violation::new(RULE, format!("after {compaction:?} this read succeeded: {operation:?}")));
         }
     }
     Ok(())
@@ -27,31 +26,30 @@ pub fn check(history: &History) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::history::{Action, Answer, Compaction, Done, Operation, Span, Txn};
+    use super::super::history::{Action, ActionResult, Compaction, Operation, Response, Span, Txn};
     use super::*;
 
-    fn read(at: i64, invoked: u64) -> Operation {
+    /// The verdict on a read of revision `at`, after compactions to 10 (acknowledged at 100) and to 7 (at 200).
+    fn broken_rule(at: i64, invoked: u64) -> Option<&'static str> {
         let action = Action::Read { span: Span::Key("/k".into()), limit: None };
-        let outcome = Outcome::Done { revision: 20, answer: Answer::of(vec![Done::Read(Vec::new())]) };
+        let outcome = Outcome::Done { revision: 20, response: Response::of(vec![ActionResult::Read(Vec::new())]) };
         let input = Input::Txn(Txn { at, ..Txn::of(action) });
-        Operation { client: 1, request: None, invoked, completed: invoked + 5, input, outcome }
-    }
-
-    fn history(read: Operation) -> History {
+        let read = Operation { client: 1, request: None, invoked, completed: invoked + 5, input, outcome };
         let compactions = vec![Compaction { revision: 10, completed: 100 }, Compaction { revision: 7, completed: 200 }];
-        History { compactions, operations: vec![read], ..History::default() }
+        let history = History { compactions, operations: vec![read], ..History::default() };
+        check(&history).err().map(|violation| violation.rule)
     }
 
     #[test]
-    fn a_read_below_an_answered_compaction_is_rejected() {
-        assert!(check(&history(read(9, 101))).is_err());
-        assert!(check(&history(read(9, 300))).is_err());
+    fn a_read_below_an_acknowledged_compaction_is_rejected() {
+        assert_eq!(broken_rule(9, 101), Some(RULE));
+        assert_eq!(broken_rule(9, 300), Some(RULE));
     }
 
     #[test]
-    fn the_mark_itself_the_present_and_reads_that_began_before_pass() {
-        assert_eq!(check(&history(read(10, 101))), Ok(()));
-        assert_eq!(check(&history(read(0, 101))), Ok(()));
-        assert_eq!(check(&history(read(9, 100))), Ok(()));
+    fn reads_of_the_compacted_revision_itself_of_the_newest_and_of_earlier_clients_pass() {
+        assert_eq!(broken_rule(10, 101), None);
+        assert_eq!(broken_rule(0, 101), None);
+        assert_eq!(broken_rule(9, 100), None);
     }
 }

@@ -1,22 +1,22 @@
-//! Members whose content is the same say so.
+//! Members with the same content report the same digest.
 //!
 //! Invariants:
-//! - Only what was told of one index is compared; after healing all members must have told of one and the same.
+//! - Only digests of one index are compared. After healing, all members must have reported one and the same index.
 
 use std::collections::BTreeMap;
 
 use super::history::{Digest, History};
 use super::{Verdict, Violation};
 
-const RULE: &str = "equal digests";
+pub(crate) const DIFFERENT: &str = "members have equal digests";
+pub(crate) const BEHIND: &str = "healed members reach one index";
 
-/// Checks it.
-pub fn check(history: &History) -> Verdict {
+pub(crate) fn check(history: &History) -> Verdict {
     let mut first: BTreeMap<u64, &Digest> = BTreeMap::new();
     for digest in &history.digests {
         let known = *first.entry(digest.index).or_insert(digest);
         if known.digest != digest.digest {
-            return Err(Violation::new(RULE, format!("{known:?} and {digest:?}")));
+            return Err(Violation::new(DIFFERENT, format!("{known:?} and {digest:?}")));
         }
     }
     let mut healed: BTreeMap<&str, u64> = BTreeMap::new();
@@ -24,12 +24,9 @@ pub fn check(history: &History) -> Verdict {
         let highest = healed.entry(&digest.member).or_default();
         *highest = digest.index.max(*highest);
     }
-    let mut reached = healed.values();
-    let one = reached.next();
-    if reached.all(|index| Some(index) == one) {
-        return Ok(());
-    }
-    Err(Violation::new(RULE, format!("after healing the members are not at one index: {healed:?}")))
+    let mut indexes = healed.values();
+    let first = indexes.next();
+    if indexes.all(|index| Some(index) == first) { Ok(()) } else { Err(Violation::new(BEHIND, format!("{healed:?}"))) }
 }
 
 #[cfg(test)]

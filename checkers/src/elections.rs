@@ -1,87 +1,94 @@
-//! Elections: one leader a term, terms that only grow, and nobody who hears of a leader that is over.
+//! Elections: each term has one leader, terms increase, and no client sees a deposed leader again.
 //!
-//! That leaders do not lead together, and that who came first leads first, is what [`locks`](super::locks) says of the same
-//! leaderships as holds. Here is what they say and what others are told. All that is known of an election has a place: a term,
-//! and how far the leader had come in it, counted by what it said; that a term is over is its last place. What was known before
-//! something was asked, and answered by the cluster as a whole, must not be later than the answer.
+//! The checker of [`locks`](super::locks) already ensures that leaderships do not overlap and follow the queue. This
+//! one checks the values of leaders, and which leaders other clients saw. Every fact has a position: the term, and the
+//! number of values that its leader had set. The end of a term is its last position. If a client knew a position before
+//! a linearizable request started, the response must not be older.
 //!
 //! Invariants:
-//! - What a leader says counts in the order in which it asked: the library promises that a proclamation that comes late
-//!   never counts after a later one.
-//! - What comes unasked may be old; only its order is judged.
+//! - A leader's values count in the order in which it sent them. The library guarantees that a delayed proclamation
+//!   never replaces a later one.
+//! - Messages to observers may be old. Only their order is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::{Change, Elected, ElectionFact, History, Leading, Moment, Octets, Said};
+use super::before::KnownBefore;
+use super::history::{Change, ElectionEvent, ElectionFact, History, Leader, LeaderOutcome, Moment, Octets};
 use super::{Verdict, Violation};
 
-/// A term, and how far it had come.
-type Place = (i64, usize);
+pub(crate) const ONE_LEADER: &str = "a term has one leader";
+pub(crate) const PROCLAIMED: &str = "leaders have only values that they set";
+pub(crate) const OBSERVED: &str = "observers see leaders and their values in order";
+pub(crate) const DEPOSED: &str = "a deposed leader does not lead";
+pub(crate) const FIRST_LEADS: &str = "the first contender leads";
+pub(crate) const WRITTEN_ONCE: &str = "a proclamation is written once, by the leader, or refused";
 
-/// The place after all of a term.
+/// A term, and the rank of the leader's value in it.
+type Position = (i64, usize);
+
+/// The rank after all values of a term.
 const OVER: usize = usize::MAX;
 
-/// Checks it.
-pub fn check(history: &History) -> Verdict {
+pub(crate) fn check(history: &History) -> Verdict {
     let mut by_election: BTreeMap<&Octets, Vec<&ElectionFact>> = BTreeMap::new();
     for fact in &history.elections {
         by_election.entry(&fact.election).or_default().push(fact);
     }
     for (name, mut facts) in by_election {
         facts.sort_by_key(|fact| (fact.completed, fact.invoked));
-        let sayings = Sayings::of(&facts);
-        one_leader_a_term(&facts)?;
-        sayings.were_asked_for(&facts)?;
-        sayings.observed_in_order(&facts)?;
-        sayings.known_before(&facts)?;
-        logged(history, name, &facts)?;
+        let values = Values::of(&facts);
+        one_leader_per_term(&facts)?;
+        values.were_set(&facts)?;
+        values.are_observed_in_order(&facts)?;
+        values.never_go_back(&facts)?;
+        matches_log(history, name, &facts)?;
     }
     Ok(())
 }
 
-/// Who was seen to lead.
-fn seen(fact: &ElectionFact) -> Option<&Leading> {
+/// The leader that a client saw.
+fn seen(fact: &ElectionFact) -> Option<&Leader> {
     match &fact.what {
-        Elected::Read(leading) | Elected::Observed(leading) => leading.as_ref(),
+        ElectionEvent::Read(leader) | ElectionEvent::Observed(leader) => leader.as_ref(),
         _ => None,
     }
 }
 
-fn one_leader_a_term(facts: &[&ElectionFact]) -> Verdict {
+fn one_leader_per_term(facts: &[&ElectionFact]) -> Verdict {
     let mut keys: BTreeMap<i64, &Octets> = BTreeMap::new();
     for fact in facts {
-        let said = match &fact.what {
-            Elected::Campaigned { leads, .. } => leads.as_ref().map(|(key, term)| (*term, key)),
-            _ => seen(fact).map(|leading| (leading.term, &leading.key)),
+        let leader = match &fact.what {
+            ElectionEvent::Campaigned { won, .. } => won.as_ref().map(|(key, term)| (*term, key)),
+            _ => seen(fact).map(|leader| (leader.term, &leader.key)),
         };
-        let Some((term, key)) = said else { continue };
+        let Some((term, key)) = leader else { continue };
         if *keys.entry(term).or_insert(key) != key {
-            let text = format!("{} led in term {term} too: {fact:?}", keys[&term]);
-            return Err(Violation::new("a term has one leader", text));
+            return Err(Violation::new(ONE_LEADER, format!("{} led in term {term} too: {fact:?}", keys[&term])));
         }
     }
     Ok(())
 }
 
-/// What leaders said of themselves.
-struct Sayings<'a> {
-    /// Of a term: what was asked to be said, in order, and when.
+/// The values that candidates and leaders set.
+struct Values<'a> {
+    /// For each term, the values in the order of the requests, and when the leader sent them.
     by_term: BTreeMap<i64, Vec<(&'a Octets, Moment)>>,
-    /// Of candidates that were not told whether they lead.
+    /// Values of candidates that did not learn whether they lead.
     without_term: BTreeMap<&'a Octets, Moment>,
 }
 
-impl<'a> Sayings<'a> {
+impl<'a> Values<'a> {
     fn of(facts: &[&'a ElectionFact]) -> Self {
-        let mut asked = facts.to_vec();
-        asked.sort_by_key(|fact| fact.invoked);
+        let mut by_start = facts.to_vec();
+        by_start.sort_by_key(|fact| fact.invoked);
         let mut all = Self { by_term: BTreeMap::new(), without_term: BTreeMap::new() };
-        for fact in asked {
+        for fact in by_start {
             match &fact.what {
-                Elected::Campaigned { value, leads: Some((_, term)) } | Elected::Proclaimed { term, value, .. } => {
+                ElectionEvent::Campaigned { value, won: Some((_, term)) }
+                | ElectionEvent::Proclaimed { term, value, .. } => {
                     all.by_term.entry(*term).or_default().push((value, fact.invoked));
                 }
-                Elected::Campaigned { value, leads: None } => {
+                ElectionEvent::Campaigned { value, won: None } => {
                     all.without_term.entry(value).or_insert(fact.invoked);
                 }
                 _ => {}
@@ -90,129 +97,128 @@ impl<'a> Sayings<'a> {
         all
     }
 
-    /// How far the leader had come when it said this. The last of equal ones: that only makes checks weaker.
+    /// The position of a value in its term. Of equal values the last counts, which only makes the checks weaker.
     fn rank(&self, term: i64, value: &Octets) -> usize {
-        let said = self.by_term.get(&term).map_or(&[][..], Vec::as_slice);
-        said.iter().rposition(|(said, _)| *said == value).unwrap_or_default()
+        let values = self.by_term.get(&term).map_or(&[][..], Vec::as_slice);
+        values.iter().rposition(|(known, _)| *known == value).unwrap_or_default()
     }
 
-    fn place(&self, leading: &Leading) -> Place {
-        (leading.term, self.rank(leading.term, &leading.value))
+    fn position(&self, leader: &Leader) -> Position {
+        (leader.term, self.rank(leader.term, &leader.value))
     }
 
-    fn were_asked_for(&self, facts: &[&ElectionFact]) -> Verdict {
+    fn were_set(&self, facts: &[&ElectionFact]) -> Verdict {
         for fact in facts {
-            let Some(leading) = seen(fact) else { continue };
-            let said = self.by_term.get(&leading.term).into_iter().flatten();
-            let mut in_term = said.filter(|(value, _)| *value == &leading.value).map(|(_, asked)| *asked);
-            let without = self.without_term.get(&leading.value).copied();
-            if !in_term.any(|asked| asked < fact.completed) && without.is_none_or(|asked| asked >= fact.completed) {
-                let text = format!("nobody had asked for that to be said in this term: {fact:?}");
-                return Err(Violation::new("leaders say what is told of them", text));
+            let Some(leader) = seen(fact) else { continue };
+            let in_term = self.by_term.get(&leader.term).into_iter().flatten();
+            let in_term = in_term.filter(|(value, _)| *value == &leader.value).map(|(_, sent)| *sent);
+            let mut sent = in_term.chain(self.without_term.get(&leader.value).copied());
+            if !sent.any(|sent| sent < fact.completed) {
+                let text = format!("no candidate or leader of this term had sent this value: {fact:?}");
+                return Err(Violation::new(PROCLAIMED, text));
             }
         }
         Ok(())
     }
 
-    fn observed_in_order(&self, facts: &[&ElectionFact]) -> Verdict {
-        let mut last: BTreeMap<u64, (Place, &ElectionFact)> = BTreeMap::new();
+    fn are_observed_in_order(&self, facts: &[&ElectionFact]) -> Verdict {
+        let mut last: BTreeMap<u64, (Position, &ElectionFact)> = BTreeMap::new();
         for fact in facts {
-            let Elected::Observed(leading) = &fact.what else { continue };
+            let ElectionEvent::Observed(leader) = &fact.what else { continue };
             let before = last.get(&fact.client);
-            let place = match leading {
-                Some(leading) => self.place(leading),
+            let position = match leader {
+                Some(leader) => self.position(leader),
                 None => (before.map_or(0, |((term, _), _)| *term), OVER),
             };
-            if let Some((was, told)) =
-                before.filter(|(was, _)| *was > place || leading.is_some() && was.1 == OVER && was.0 == place.0)
-            {
-                let text = format!("{was:?} was told before {place:?}: {told:?}, then {fact:?}");
-                return Err(Violation::new("observers see terms, and what is said in them, in order", text));
+            let is_back = |was: &Position| *was > position || leader.is_some() && *was == (position.0, OVER);
+            if let Some((was, earlier)) = before.filter(|(was, _)| is_back(was)) {
+                let text = format!("position {position:?} came after {was:?}: {earlier:?}, then {fact:?}");
+                return Err(Violation::new(OBSERVED, text));
             }
-            last.insert(fact.client, (place, fact));
+            last.insert(fact.client, (position, fact));
         }
         Ok(())
     }
 
-    /// What a fact says for all that come later; nothing, if it is of nobody's term, or may not have been.
-    fn told(&self, fact: &ElectionFact) -> Option<Place> {
+    /// The oldest position that later responses may have, if this fact proves one.
+    fn proven(&self, fact: &ElectionFact) -> Option<Position> {
         match &fact.what {
-            Elected::Campaigned { leads: Some((_, term)), .. } => Some((*term, 0)),
-            Elected::Proclaimed { term, value, said: Said::Done } => Some((*term, self.rank(*term, value))),
-            Elected::Resigned { term, said: Said::Done } => Some((*term, OVER)),
-            _ => seen(fact).map(|leading| self.place(leading)),
+            ElectionEvent::Campaigned { won: Some((_, term)), .. } => Some((*term, 0)),
+            ElectionEvent::Proclaimed { term, value, outcome: LeaderOutcome::Done } => {
+                Some((*term, self.rank(*term, value)))
+            }
+            ElectionEvent::Resigned { term, outcome: LeaderOutcome::Done } => Some((*term, OVER)),
+            _ => seen(fact).map(|leader| self.position(leader)),
         }
     }
 
-    /// What the cluster as a whole answers is not before what was known when it was asked.
-    fn known_before(&self, facts: &[&ElectionFact]) -> Verdict {
-        let told = facts.iter().filter_map(|fact| Some((fact.completed, self.told(fact)?, *fact)));
-        let mut known: Vec<_> = told.collect();
-        // That nobody leads ends every term that was known when it was asked.
-        let nobody: Vec<_> = facts.iter().filter(|fact| fact.what == Elected::Read(None)).collect();
-        for fact in nobody {
-            let terms = known.iter().filter(|(completed, ..)| *completed < fact.invoked).map(|(_, place, _)| place.0);
-            if let Some(term) = terms.max() {
-                known.push((fact.completed, (term, OVER), *fact));
+    /// A linearizable response is not older than what any client knew when the request started.
+    fn never_go_back(&self, facts: &[&ElectionFact]) -> Verdict {
+        // Each known position, and the index of the fact that proves it.
+        let proven = facts.iter().enumerate();
+        let mut known: Vec<_> =
+            proven.filter_map(|(index, fact)| Some((fact.completed, (self.proven(fact)?, index)))).collect();
+        // A read without a leader ends every term that was known when it started.
+        for (index, fact) in facts.iter().enumerate().filter(|(_, fact)| fact.what == ElectionEvent::Read(None)) {
+            let before = known.iter().filter(|(completed, _)| *completed < fact.invoked);
+            if let Some(term) = before.map(|(_, ((term, _), _))| *term).max() {
+                known.push((fact.completed, ((term, OVER), index)));
             }
         }
-        known.sort_by_key(|(completed, place, _)| (*completed, *place));
-        let mut asked = facts.to_vec();
-        asked.sort_by_key(|fact| fact.invoked);
-        let (mut known, mut highest) = (known.into_iter().peekable(), None);
-        for fact in asked {
-            while let Some((_, place, by)) = known.next_if(|(completed, ..)| *completed < fact.invoked) {
-                if highest.is_none_or(|(highest, _)| place > highest) {
-                    highest = Some((place, by));
-                }
-            }
-            let answer = match &fact.what {
-                // It says nothing of a place that was not its own.
-                Elected::Observed(_) | Elected::Resigned { .. } => None,
-                _ => self.told(fact),
+        let mut known = KnownBefore::of(known.into_iter());
+        let mut by_start = facts.to_vec();
+        by_start.sort_by_key(|fact| fact.invoked);
+        for fact in by_start {
+            let position = match &fact.what {
+                // Observers may be late, and a resignation succeeds after the term is over, too.
+                ElectionEvent::Observed(_) | ElectionEvent::Resigned { .. } => None,
+                _ => self.proven(fact),
             };
-            let (Some(answer), Some((highest, by))) = (answer, highest) else { continue };
-            if answer < highest {
-                let text = format!("{highest:?} was known before this was asked, by {by:?}: {fact:?}");
-                return Err(Violation::new("who is deposed does not lead", text));
+            let (Some(position), Some((highest, by))) = (position, known.at(fact.invoked)) else { continue };
+            if position < highest {
+                let text =
+                    format!("position {highest:?} was known before this request, from {:?}: {fact:?}", facts[by]);
+                return Err(Violation::new(DEPOSED, text));
             }
         }
         Ok(())
     }
 }
 
-/// Terms whose campaign was asked for more than once: an attempt that comes late writes the contender again, as it is.
-fn asked_again(facts: &[&ElectionFact]) -> BTreeSet<i64> {
-    let campaigns = |fact: &&ElectionFact| match &fact.what {
-        Elected::Campaigned { leads, .. } => Some(((fact.client, fact.invoked), leads.as_ref().map(|(_, term)| *term))),
+/// Terms whose campaign had more than one attempt. A late attempt may write the contender key again, unchanged.
+fn repeated_campaigns(facts: &[&ElectionFact]) -> BTreeSet<i64> {
+    let campaigns = facts.iter().filter_map(|fact| match &fact.what {
+        ElectionEvent::Campaigned { won, .. } => {
+            Some(((fact.client, fact.invoked), won.as_ref().map(|(_, term)| *term)))
+        }
         _ => None,
-    };
-    let campaigns: Vec<_> = facts.iter().filter_map(campaigns).collect();
+    });
+    let campaigns: Vec<_> = campaigns.collect();
     let unanswered: BTreeSet<_> = campaigns.iter().filter(|(_, term)| term.is_none()).map(|(of, _)| *of).collect();
     campaigns.into_iter().filter(|(of, _)| unanswered.contains(of)).filter_map(|(_, term)| term).collect()
 }
 
-/// Who led at every revision, by the log, if that covers all that happened below the name.
-fn logged(history: &History, name: &Octets, facts: &[&ElectionFact]) -> Verdict {
+/// Compares the facts with the leader at every revision. The log must have all changes below the election's name.
+fn matches_log(history: &History, name: &Octets, facts: &[&ElectionFact]) -> Verdict {
     let below = [name.as_slice(), b"/"].concat();
     let (Some(log), Some(start)) = (&history.log, &history.start) else { return Ok(()) };
-    let stood = start.keys.iter().any(|kv| kv.key.as_slice().starts_with(&below));
-    if log.from != start.revision + 1 || stood {
+    let had_contenders = start.keys.iter().any(|kv| kv.key.as_slice().starts_with(&below));
+    if log.from != start.revision + 1 || had_contenders {
         return Ok(());
     }
-    let mut contenders: BTreeMap<i64, Leading> = BTreeMap::new();
-    let mut led: BTreeSet<(i64, Octets, Octets)> = BTreeSet::new();
+    let mut contenders: BTreeMap<i64, Leader> = BTreeMap::new();
+    let mut leaders: BTreeSet<(i64, Octets, Octets)> = BTreeSet::new();
+    // For each value, the term of the contender that wrote it, and whether that contender led.
     let mut written: BTreeMap<&Octets, Vec<(i64, bool)>> = BTreeMap::new();
-    let touched = asked_again(facts);
-    let changes = log.changes.iter().filter(|change| change.key().as_slice().starts_with(&below));
-    let changes: Vec<_> = changes.collect();
-    for at in changes.chunk_by(|a, b| a.revision() == b.revision()) {
-        for change in at {
+    let repeated = repeated_campaigns(facts);
+    let changes: Vec<_> = log.changes.iter().filter(|change| change.key().as_slice().starts_with(&below)).collect();
+    for revision in changes.chunk_by(|a, b| a.revision() == b.revision()) {
+        for change in revision {
             match change {
                 Change::Put(kv) => {
                     let (term, key, value) = (kv.create_revision, kv.key.clone(), kv.value.clone());
-                    let before = contenders.insert(term, Leading { key, term, value });
-                    if touched.contains(&term) && before.is_some_and(|before| before.value == kv.value) {
+                    let before = contenders.insert(term, Leader { key, term, value });
+                    if repeated.contains(&term) && before.is_some_and(|before| before.value == kv.value) {
                         continue;
                     }
                     let leads = contenders.first_key_value().is_some_and(|(first, _)| *first == term);
@@ -222,24 +228,25 @@ fn logged(history: &History, name: &Octets, facts: &[&ElectionFact]) -> Verdict 
             }
         }
         let first = contenders.first_key_value();
-        led.extend(first.map(|(term, leading)| (*term, leading.key.clone(), leading.value.clone())));
+        leaders.extend(first.map(|(term, leader)| (*term, leader.key.clone(), leader.value.clone())));
     }
     for fact in facts {
-        if let Some(leading) = seen(fact)
-            && !led.contains(&(leading.term, leading.key.clone(), leading.value.clone()))
+        if let Some(leader) = seen(fact)
+            && !leaders.contains(&(leader.term, leader.key.clone(), leader.value.clone()))
         {
-            return Err(Violation::new("who leads is who came first", format!("it never led like this: {fact:?}")));
+            return Err(Violation::new(FIRST_LEADS, format!("the log never has this leader: {fact:?}")));
         }
-        let Elected::Proclaimed { term, value, said } = &fact.what else { continue };
-        let times = written.get(value).map_or(&[][..], Vec::as_slice);
-        let kept = match said {
-            Said::Done => times == [(*term, true)],
-            Said::Lost => times.is_empty(),
-            Said::Unknown => times.is_empty() || times == [(*term, true)],
+        let ElectionEvent::Proclaimed { term, value, outcome } = &fact.what else { continue };
+        let writes = written.get(value).map_or(&[][..], Vec::as_slice);
+        let is_written_once = writes == [(*term, true)];
+        let is_possible = match outcome {
+            LeaderOutcome::Done => is_written_once,
+            LeaderOutcome::Lost => writes.is_empty(),
+            LeaderOutcome::Unknown => writes.is_empty() || is_written_once,
         };
-        if !kept {
-            let text = format!("written in (term, led): {times:?}: {fact:?}");
-            return Err(Violation::new("a proclamation is written once, by who leads, or refused", text));
+        if !is_possible {
+            let text = format!("the log has this value from (term, led) {writes:?}: {fact:?}");
+            return Err(Violation::new(WRITTEN_ONCE, text));
         }
     }
     Ok(())

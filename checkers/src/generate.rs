@@ -1,42 +1,40 @@
-//! Random histories that keep every promise: a store of ordered maps, clients that overlap, answers that get lost.
+//! Random valid histories: a reference store, clients whose operations overlap, and responses that get lost.
 //!
 //! Invariants:
-//! - One seed, one history. Values are unique, so that every value tells who wrote it.
+//! - A seed always gives the same history. Values are unique, so a value identifies its write.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::history::{
-    Action, Answer, Change, ChangeLog, Compare, Done, Event, History, Input, Moment, Octets, Operation, Outcome,
-    Picture, Relation, RequestId, Span, Target, Told as WatchTold, Txn, Watch,
+    Action, ActionResult, Change, ChangeLog, Compare, Event, History, Input, Moment, Octets, Operation, Outcome,
+    Relation, RequestId, Response, Snapshot, Span, Target, Txn, Watch, WatchMessage,
 };
-use super::model::{self, Keys, Told};
+use super::model::{Keys, Known};
 
-/// What is to be in it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wanted {
     pub operations: usize,
     pub clients: usize,
     pub keys: usize,
-    /// Leases that end by themselves, sequential puts, reads of the past, conditions on revisions.
+    /// With leases that end, sequential puts, reads of old revisions, and conditions on revisions.
     pub rich: bool,
 }
 
-/// The seeds to try: that of `QUORATE_SEED`; with `QUORATE_SEEDS` so many from a random one on; else from 1 on. They are
-/// printed.
-pub(super) fn seeds(many: u64) -> impl Iterator<Item = u64> {
+/// The seeds to try, which are printed: only `QUORATE_SEED` if it is set; `count` random ones if `QUORATE_SEEDS` is
+/// set; else the seeds from 1 to `count`.
+pub(super) fn seeds(count: u64) -> impl Iterator<Item = u64> {
     let asked = std::env::var("QUORATE_SEED").ok().map(|seed| seed.parse::<u64>().expect("QUORATE_SEED is a number"));
     let first = match (asked, std::env::var("QUORATE_SEEDS")) {
         (Some(seed), _) => seed,
         (None, Ok(_)) => u64::from(rand::random::<u32>()),
         (None, Err(_)) => 1,
     };
-    println!("QUORATE_SEED={first} and the {many} after it");
-    first..first + if asked.is_some() { 1 } else { many }
+    println!("QUORATE_SEED={first} and the next ones, {count} in all");
+    first..first + if asked.is_some() { 1 } else { count }
 }
 
-/// A history without a fault.
 pub(super) fn history(seed: u64, wanted: Wanted) -> History {
     let mut world = World::new(seed, wanted);
     while world.begun < wanted.operations || world.clients.iter().any(Option::is_some) {
@@ -45,10 +43,10 @@ pub(super) fn history(seed: u64, wanted: Wanted) -> History {
     world.finish()
 }
 
-/// What is under way: the operation, its place among the recorded, and what it was answered, once it was done.
+/// An operation in flight: its index in the history, and its outcome once the store has applied it.
 struct Pending {
-    place: usize,
-    answered: Option<Outcome>,
+    index: usize,
+    applied: Option<Outcome>,
 }
 
 struct World {
@@ -57,7 +55,7 @@ struct World {
     now: Moment,
     begun: usize,
     clients: Vec<Option<Pending>>,
-    /// Given up by their clients, and not yet done.
+    /// Operations whose clients gave up, and which the store has not applied yet.
     late: Vec<Input>,
     states: Vec<Keys>,
     log: Vec<Change>,
@@ -69,7 +67,7 @@ impl World {
     fn new(seed: u64, wanted: Wanted) -> Self {
         let clients = (0..wanted.clients).map(|_| None).collect();
         let rng = StdRng::seed_from_u64(seed);
-        // Revision 0 is never, 1 is empty.
+        // Indexed by revision. Revision 0 does not exist, and 1 is empty.
         let states = vec![Keys::default(), Keys::default()];
         let (late, log, history) = (Vec::new(), Vec::new(), History::default());
         Self { rng, wanted, now: 0, begun: 0, clients, late, states, log, sequence: 0, history }
@@ -110,28 +108,28 @@ impl World {
             outcome: Outcome::Unknown("the history ended".into()),
         };
         self.history.operations.push(operation);
-        self.clients[client] = Some(Pending { place: self.history.operations.len() - 1, answered: None });
+        self.clients[client] = Some(Pending { index: self.history.operations.len() - 1, applied: None });
     }
 
     fn go_on(&mut self, mut pending: Pending) -> Option<Pending> {
-        let input = self.history.operations[pending.place].input.clone();
-        let outcome = match pending.answered.take() {
-            Some(answer) if self.rng.random_ratio(1, 2) => {
+        let input = self.history.operations[pending.index].input.clone();
+        let outcome = match pending.applied.take() {
+            Some(outcome) if self.rng.random_ratio(1, 2) => {
                 let lost = self.rng.random_ratio(1, 12);
-                if lost { Outcome::Unknown("the answer was lost".into()) } else { answer }
+                if lost { Outcome::Unknown("the response was lost".into()) } else { outcome }
             }
-            Some(answer) => return Some(Pending { answered: Some(answer), ..pending }),
+            Some(outcome) => return Some(Pending { applied: Some(outcome), ..pending }),
             None if self.rng.random_ratio(1, 15) => {
                 self.late.push(input);
                 Outcome::Unknown("gave up".into())
             }
             None if self.rng.random_ratio(1, 20) => Outcome::Refused("not now".into()),
             None => {
-                pending.answered = Some(self.apply(&input));
+                pending.applied = Some(self.apply(&input));
                 return Some(pending);
             }
         };
-        let operation = &mut self.history.operations[pending.place];
+        let operation = &mut self.history.operations[pending.index];
         (operation.completed, operation.outcome) = (self.now, outcome);
         None
     }
@@ -145,8 +143,8 @@ impl World {
             at = if txn.at > 0 { txn.at } else { at };
         }
         let name = Octets::from(format!("/q/{:020}", self.sequence));
-        let told = Told { revision: at + 1, verdict: None, names: std::slice::from_ref(&name) };
-        let effect = self.states[at as usize].evaluate(input, told).expect("a name is there");
+        let known = Known { revision: at + 1, succeeded: None, names: std::slice::from_ref(&name) };
+        let effect = self.states[at as usize].evaluate(input, known).expect("a sequential put has a name");
         if effect.changes.iter().any(|change| *change.key() == name) {
             self.sequence += 1;
         }
@@ -159,7 +157,7 @@ impl World {
             self.log.extend(effect.changes);
             revision = self.revision();
         }
-        Outcome::Done { revision, answer: effect.answer }
+        Outcome::Done { revision, response: effect.response }
     }
 
     fn key(&mut self) -> Octets {
@@ -208,7 +206,7 @@ impl World {
             };
             let branch = if self.rng.random() && !clash && !same { &mut txn.then } else { &mut txn.otherwise };
             branch.push(second);
-        } else if txn.only_reads() && self.wanted.rich {
+        } else if self.wanted.rich && matches!(txn.then[0], Action::Read { .. }) {
             txn.serializable = self.rng.random_ratio(1, 3);
             txn.at = if self.rng.random_ratio(1, 4) { self.rng.random_range(1..=self.revision()) } else { 0 };
         }
@@ -217,8 +215,8 @@ impl World {
 
     fn finish(mut self) -> History {
         let revision = self.revision();
-        let keys = self.states[revision as usize].select(&EVERYTHING).cloned().collect();
-        self.history.end = Some(Picture { revision, keys });
+        let keys = self.states[revision as usize].iter().cloned().collect();
+        self.history.end = Some(Snapshot { revision, keys });
         for number in 0..4 {
             let watch = self.watch(number);
             self.history.watches.push(watch);
@@ -227,69 +225,58 @@ impl World {
         self.history
     }
 
-    /// A watch that was told the log, in messages and fragments of random lengths.
+    /// A watch that received the log, in messages and fragments of random lengths.
     fn watch(&mut self, number: usize) -> Watch {
-        let spans =
-            [Span::Subtree("/k".into()), Span::Key("/k/0".into()), EVERYTHING.clone(), Span::Children("/q".into())];
+        let everything = Span::Range(Octets::EMPTY, None);
+        let spans = [Span::Subtree("/k".into()), Span::Key("/k/0".into()), everything, Span::Children("/q".into())];
         let span = spans.choose(&mut self.rng).expect("not empty").clone();
         let created = self.rng.random_range(1..=self.revision());
         let start = if self.rng.random() { 0 } else { self.rng.random_range(1..=created) };
         let no_puts = self.rng.random_ratio(1, 6);
-        let name = format!("w{number}");
         let mut watch = Watch {
-            name,
-            span,
-            start,
             previous: true,
             no_puts,
-            no_deletes: false,
-            told: vec![WatchTold::Created(created)],
+            messages: vec![WatchMessage::Created(created)],
+            ..Watch::new(format!("w{number}"), span, start)
         };
         let from = if start == 0 { created + 1 } else { start };
         for revision in from..=self.revision() {
-            // In order of revisions, and long.
             let begin = self.log.partition_point(|change| change.revision() < revision);
             let changes = self.log[begin..].iter().take_while(|change| change.revision() == revision);
-            let wanted = changes.filter(|change| {
-                model::holds(&watch.span, change.key()) && !(no_puts && matches!(change, Change::Put(_)))
-            });
+            let wanted = changes
+                .filter(|change| watch.span.contains(change.key()) && !(no_puts && matches!(change, Change::Put(_))));
             let before = &self.states[revision as usize - 1];
             let mut events: Vec<_> = wanted
                 .map(|change| Event { change: change.clone(), previous: before.get(change.key()).cloned() })
                 .collect();
             if events.len() > 1 && self.rng.random_ratio(1, 3) {
                 let rest = events.split_off(1);
-                watch.told.push(WatchTold::Events { revision: 0, events, fragment: true });
+                watch.messages.push(WatchMessage::Events { revision: 0, events, fragment: true });
                 events = rest;
             }
             if !events.is_empty() {
-                watch.told.push(WatchTold::Events { revision: 0, events, fragment: false });
+                watch.messages.push(WatchMessage::Events { revision: 0, events, fragment: false });
             }
             if self.rng.random_ratio(1, 5) && revision >= created {
-                watch.told.push(WatchTold::Progress(revision));
+                watch.messages.push(WatchMessage::Progress(revision));
             }
         }
-        watch.told.push(WatchTold::Progress(self.revision()));
+        watch.messages.push(WatchMessage::Progress(self.revision()));
         watch
     }
 }
 
-static EVERYTHING: Span = Span::Range(Octets::EMPTY, None);
-
-/// Places of operations that were done and are of this kind.
-pub(super) fn done(history: &History, of: impl Fn(&Operation, &Answer) -> bool) -> Vec<usize> {
+/// Indexes of successful operations of this kind.
+pub(super) fn done(history: &History, is_wanted: impl Fn(&Operation, &Response) -> bool) -> Vec<usize> {
     let all = history.operations.iter().enumerate();
-    let found = all.filter(|(_, operation)| match &operation.outcome {
-        Outcome::Done { answer, .. } => of(operation, answer),
-        Outcome::Refused(_) | Outcome::Unknown(_) => false,
-    });
-    found.map(|(place, _)| place).collect()
+    let found = all.filter(|(_, it)| it.outcome.done().is_some_and(|(_, response)| is_wanted(it, response)));
+    found.map(|(index, _)| index).collect()
 }
 
-/// Reads of the newest that showed a key.
+/// Linearizable reads that found a key.
 pub(super) fn reads(history: &History) -> Vec<usize> {
-    done(history, |operation, answer| {
+    done(history, |operation, response| {
         let newest = matches!(&operation.input, Input::Txn(txn) if !txn.serializable && txn.at == 0);
-        newest && answer.results.iter().any(|done| matches!(done, Done::Read(kvs) if !kvs.is_empty()))
+        newest && response.results.iter().any(|result| matches!(result, ActionResult::Read(kvs) if !kvs.is_empty()))
     })
 }

@@ -1,22 +1,23 @@
-//! Checkers of the promises: pure functions over a recorded [`history::History`], one file for each guarantee.
+//! Checkers of recorded histories: pure functions, one file for each guarantee.
 //!
 //! | file | what it rejects |
 //! |---|---|
-//! | `linearizable.rs` | answers that no order of the operations explains, with the revisions as witness |
-//! | `search.rs` | the same without believing any revision, for small histories |
+//! | `linearizable.rs` | responses that no order of the operations explains; the revisions say what the order was |
+//! | `search.rs` | the same without trusting any revision, for small histories |
 //! | `once.rs` | writes that were applied twice, or acknowledged and lost |
-//! | `revisions.rs` | revisions that go back, metadata that contradicts itself |
-//! | `watches.rs` | events out of order, twice, torn, missing, before the start; marks and previous values that lie |
-//! | `leases.rs` | leases that ended early, or never |
-//! | `locks.rs` | two holders at a time, tokens that do not grow, who came later served first |
-//! | `elections.rs` | two leaders of one term, leaders that are deposed and still heard, observers that are told what is over |
-//! | `holds.rs` | the same, of processes that hold a lock by its own clock, and fenced writes that are lost |
-//! | `digests.rs` | members that differ after healing |
-//! | `compactions.rs` | reads of what is compacted |
-//! | `directories.rs` | directories that do not say what the keys say |
+//! | `revisions.rs` | revisions that fall, and key metadata that contradicts itself |
+//! | `watches.rs` | events that are missing, repeated, out of order, split or before the start; wrong progress and previous values |
+//! | `leases.rs` | leases that end early, or never |
+//! | `locks.rs` | two holders at a time, tokens that do not increase, waiters that overtake others |
+//! | `elections.rs` | two leaders in one term, deposed leaders that still write, observers that see old leaders again |
+//! | `digests.rs` | members whose content differs after healing |
+//! | `compactions.rs` | reads of compacted revisions |
+//! | `rights.rs` | calls that succeed after their right was revoked, or fail while it is granted |
+//! | `directories.rs` | directories that do not match the keys |
+//! | `fencing.rs` | fenced writes that arrive late or get lost; only the tests of locks use it |
 //!
 //! Invariants:
-//! - No network, no clock, no task: a history in, a [`Verdict`] out, always the same.
+//! - A checker has no network, clock or task. The same history always gives the same [`Verdict`].
 //! - Each checker has tests with histories that it must reject.
 
 #![cfg_attr(
@@ -35,21 +36,23 @@
 
 use std::fmt;
 
-pub mod compactions;
-pub mod digests;
-pub mod directories;
-pub mod elections;
+mod before;
+mod compactions;
+mod digests;
+mod directories;
+mod elections;
+pub mod fencing;
 pub mod history;
-pub mod holds;
-pub mod leases;
-pub mod linearizable;
-pub mod locks;
-pub mod model;
-pub mod once;
-pub mod order;
-pub mod revisions;
-pub mod search;
-pub mod watches;
+mod leases;
+mod linearizable;
+mod locks;
+mod model;
+mod once;
+mod order;
+mod revisions;
+mod rights;
+mod search;
+mod watches;
 
 #[cfg(test)]
 mod generate;
@@ -58,20 +61,18 @@ mod random;
 
 use history::History;
 
-/// A promise that was not kept.
+/// A broken guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which promise, in a word or two.
+    /// The guarantee, in a few words.
     pub rule: &'static str,
-    /// What was seen, and what should have been.
+    /// The evidence.
     pub text: String,
 }
 
-/// What a checker says.
 pub type Verdict = Result<(), Violation>;
 
 impl Violation {
-    /// Says what was seen and what should have been.
     pub fn new(rule: &'static str, text: impl Into<String>) -> Self {
         Self { rule, text: text.into() }
     }
@@ -83,12 +84,10 @@ impl fmt::Display for Violation {
     }
 }
 
-impl std::error::Error for Violation {}
-
-/// How exact things must be that depend on time.
+/// How exact the guarantees about time must be.
 #[derive(Debug, Clone, Copy)]
 pub struct Tolerance {
-    /// How much later than its time a lease may end, in ms: an election, a tick, a round. See [`leases`].
+    /// A lease may end this much later than its time to live says, in ms: an election, a tick and a round take time.
     pub lease_late_ms: u64,
 }
 
@@ -98,17 +97,17 @@ impl Default for Tolerance {
     }
 }
 
-/// Runs every checker; gives what was not kept, in the order of the table above.
+/// Runs every checker and returns all violations.
 pub fn check(history: &History, tolerance: Tolerance) -> Vec<Violation> {
     verdicts(history, tolerance).into_iter().filter_map(|(_, verdict)| verdict.err()).collect()
 }
 
-/// Runs every checker; what each is called and says, in the order of the table above. The search is left out where it could
-/// look at nothing: it would say that all is well.
+/// Runs every checker and returns their names and verdicts. The search is left out if it could not judge any key: its
+/// verdict would say that all is well.
 pub fn verdicts(history: &History, tolerance: Tolerance) -> Vec<(&'static str, Verdict)> {
-    let searched = search::check(history, search::STATES_MAX);
-    let looked = searched.as_ref().map_or(true, |searched| searched.explained > 0);
-    let searched = looked.then(|| ("linearizable, by search", searched.map(|_| ())));
+    let searched = search::check(history);
+    let has_judged = searched.as_ref().map_or(true, |searched| searched.explained > 0);
+    let searched = has_judged.then(|| ("linearizable, by search", searched.map(|_| ())));
     let first = std::iter::once(("linearizable", linearizable::check(history))).chain(searched);
     let others = [
         ("exactly once", once::check(history)),
@@ -119,6 +118,7 @@ pub fn verdicts(history: &History, tolerance: Tolerance) -> Vec<(&'static str, V
         ("elections", elections::check(history)),
         ("equal digests", digests::check(history)),
         ("compactions", compactions::check(history)),
+        ("rights", rights::check(history)),
         ("directories", directories::check(history)),
     ];
     first.chain(others).collect()

@@ -1,125 +1,118 @@
-//! Linearizability of keys and transactions, with the revisions of the answers as witness.
+//! Linearizability of keys and transactions. The revisions in the responses give the order to check.
 //!
-//! The revisions put all writes into one order. What is left to check is that this order explains every answer, that it
-//! respects real time, and that every change was asked for. Writes whose outcome is unknown may stand anywhere after
-//! their beginning, once, or nowhere.
+//! The revisions put all writes into one order. Three things are left to check: the order explains every response, it
+//! respects real time, and a client asked for every change. A write with an unknown outcome may have happened once at
+//! any time after it started, or never.
 //!
 //! Invariants:
-//! - Only what must be wrong is rejected: where revisions are not known whole, an answer may be what either side of the
-//!   hole explains. With a whole log nothing is left open.
-//! - Cost: the operations' own, and one look at every unknown write for each change that nobody acknowledged.
+//! - Only provable errors are rejected. If a revision is incomplete, a response may show the keys with or without its
+//!   unknown changes. A complete log leaves nothing open.
+//! - Cost: linear in the operations, and for each unacknowledged revision one evaluation of every unknown write that
+//!   may have made it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use super::history::{Action, Answer, Change, Done, History, Input, Kv, Octets, Operation, Outcome, Span, Txn};
-use super::model::{self, Keys, Told};
-use super::order::{self, Claims, Entry, Order, Source};
+use super::before::KnownBefore;
+use super::history::{
+    Action, ActionResult, Change, History, Input, Kv, Octets, Operation, Outcome, Response, Span, Txn,
+};
+use super::model::{Effect, Keys, Known};
+use super::order::{self, AcknowledgedWrites, Entry, Order, Source};
 use super::{Verdict, Violation};
 
-const RULE: &str = "linearizability";
+pub(crate) const RULE: &str = "linearizability";
 
-/// Checks it.
-pub fn check(history: &History) -> Verdict {
+pub(crate) fn check(history: &History) -> Verdict {
     let order = Order::of(history)?;
-    let claims = order::claims(history)?;
-    let floors = floors(&history.operations, order.start.revision);
-    real_time(&history.operations, &floors)?;
-    let keys = Keys::of(&order.start.keys);
-    let unknown = Unknown::of(&history.operations);
+    let writes = order::acknowledged_writes(history)?;
+    let newest_before = newest_before(&history.operations, order.start.revision);
+    real_time(&history.operations, &newest_before)?;
     let mut walk = Walk {
         history,
         order: &order,
-        claims: &claims,
-        unknown,
-        floors,
-        keys,
-        gone: HashMap::new(),
-        hole: 0,
-        doubtful: BTreeSet::new(),
+        writes: &writes,
+        unknown: UnknownWrites::of(&history.operations),
+        newest_before,
+        keys: Keys::of(&order.start.keys),
+        absent_since: HashMap::new(),
+        incomplete: 0,
+        uncertain: BTreeSet::new(),
     };
     walk.go()
 }
 
-/// For each operation, the highest revision that anybody had heard of before it began.
-fn floors(operations: &[Operation], start: i64) -> Vec<i64> {
-    let mut begun: Vec<usize> = (0..operations.len()).collect();
-    begun.sort_by_key(|index| operations[*index].invoked);
-    let heard = operations.iter().filter_map(|operation| Some((operation.completed, revision(operation)?)));
-    let mut heard: Vec<_> = heard.collect();
-    heard.sort_unstable();
-    let mut heard = heard.into_iter().peekable();
-    let (mut floors, mut floor) = (vec![start; operations.len()], start);
-    for index in begun {
-        while let Some((_, revision)) = heard.next_if(|(completed, _)| *completed < operations[index].invoked) {
-            floor = floor.max(revision);
-        }
-        floors[index] = floor;
+/// For each operation, the newest revision that any client had seen before it started.
+fn newest_before(operations: &[Operation], start: i64) -> Vec<i64> {
+    let seen = operations.iter().filter_map(|operation| Some((operation.completed, operation.outcome.done()?.0)));
+    let mut seen = KnownBefore::of(seen);
+    let mut by_start: Vec<usize> = (0..operations.len()).collect();
+    by_start.sort_by_key(|index| operations[*index].invoked);
+    let mut newest = vec![start; operations.len()];
+    for index in by_start {
+        newest[index] = seen.at(operations[index].invoked).unwrap_or(start).max(start);
     }
-    floors
+    newest
 }
 
-/// No answer is older than what was known when it was asked for.
-fn real_time(operations: &[Operation], floors: &[i64]) -> Verdict {
-    for (operation, floor) in operations.iter().zip(floors) {
-        let Outcome::Done { revision, answer } = &operation.outcome else { continue };
-        let (least, why) = match &operation.input {
-            _ if answer.changed() => (floor + 1, "a change must come after all that was heard of before"),
-            Input::Txn(txn) if txn.serializable => (txn.min_revision, "that was asked for"),
-            Input::Txn(txn) => (txn.min_revision.max(*floor), "that was heard of before it began"),
-            Input::Revoke { .. } => (*floor, "that was heard of before it began"),
+/// No response is older than the newest revision that a client had seen before the request.
+fn real_time(operations: &[Operation], newest_before: &[i64]) -> Verdict {
+    for (operation, newest) in operations.iter().zip(newest_before) {
+        let Some((revision, response)) = operation.outcome.done() else { continue };
+        let (least, reason) = match &operation.input {
+            _ if response.changed() => (newest + 1, "a change must come after every revision that was seen before it"),
+            Input::Txn(txn) if txn.serializable => (txn.min_revision, "the client asked for this revision"),
+            Input::Txn(txn) => (txn.min_revision.max(*newest), "a client had seen this revision before"),
+            Input::Revoke { .. } => (*newest, "a client had seen this revision before"),
         };
-        if *revision < least {
-            let text = format!("an answer has revision {revision}, not {least} or more ({why}): {operation:?}");
+        if revision < least {
+            let text = format!("a response has revision {revision}, not {least} or more ({reason}): {operation:?}");
             return Err(Violation::new(RULE, text));
         }
     }
     Ok(())
 }
 
-fn revision(operation: &Operation) -> Option<i64> {
-    match &operation.outcome {
-        Outcome::Done { revision, .. } => Some(*revision),
-        Outcome::Refused(_) | Outcome::Unknown(_) => None,
-    }
-}
-
-/// The keys as they become, revision by revision.
+/// Replays the keys, revision by revision.
 struct Walk<'a> {
     history: &'a History,
     order: &'a Order,
-    claims: &'a Claims,
-    unknown: Unknown,
-    floors: Vec<i64>,
+    writes: &'a AcknowledgedWrites,
+    unknown: UnknownWrites,
+    newest_before: Vec<i64>,
     keys: Keys,
-    /// Since when keys are known to be absent that were there before.
-    gone: HashMap<Octets, i64>,
-    /// The last revision that is not known whole; 0: none yet.
-    hole: i64,
-    /// Keys that were put after a hole, which may have deleted or made them before: since when they exist is not known,
-    /// nor how often they have changed.
-    doubtful: BTreeSet<Octets>,
+    /// Keys that existed earlier and are absent now, with the revision since which they are.
+    absent_since: HashMap<Octets, i64>,
+    /// The last incomplete revision; 0: none yet.
+    incomplete: i64,
+    /// Keys that were put after an incomplete revision, which may have created or deleted them. Their create revision
+    /// and version are not known.
+    uncertain: BTreeSet<Octets>,
 }
 
 impl Walk<'_> {
     fn go(&mut self) -> Verdict {
         let mut reads: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
         for (index, operation) in self.history.operations.iter().enumerate() {
-            if let Outcome::Done { revision, answer } = &operation.outcome
-                && !answer.changed()
+            if let Some((revision, response)) = operation.outcome.done()
+                && !response.changed()
             {
-                reads.entry(asked(&operation.input).unwrap_or(*revision)).or_default().push(index);
+                let at = match &operation.input {
+                    Input::Txn(txn) if txn.at > 0 => txn.at,
+                    _ => revision,
+                };
+                reads.entry(at).or_default().push(index);
             }
         }
-        let mut orphans = Vec::new();
+        let mut unacknowledged = Vec::new();
         let revisions: BTreeSet<_> = self.order.entries.keys().chain(reads.keys()).copied().collect();
         let mut before = self.order.start.revision;
         for revision in revisions {
             if let Some(entry) = self.order.entries.get(&revision) {
-                self.hole = if revision > before + 1 { revision - 1 } else { self.hole };
-                orphans.extend(self.change(revision, entry)?);
+                self.incomplete = if revision > before + 1 { revision - 1 } else { self.incomplete };
+                unacknowledged.extend(self.change(revision, entry)?);
                 before = revision;
             } else if revision > before {
-                self.hole = revision;
+                self.incomplete = revision;
             }
             for index in reads.get(&revision).into_iter().flatten() {
                 if revision >= self.order.start.revision {
@@ -127,176 +120,175 @@ impl Walk<'_> {
                 }
             }
         }
-        explain(&orphans)
+        assign(&unacknowledged)
     }
 
-    /// Checks who made this revision, and makes it so.
-    fn change(&mut self, revision: i64, entry: &Entry) -> Result<Option<Orphan>, Violation> {
-        let mut orphan = None;
-        if let Some(index) = self.claims.get(&revision) {
-            self.claimed(&self.history.operations[*index], revision, entry)?;
-        } else if !self.is_end_of_leases(entry) && !self.is_of_others(entry) {
-            orphan = Some(Orphan { revision, candidates: self.candidates(revision, entry) });
+    /// Checks which operation made this revision, and applies it.
+    fn change(&mut self, revision: i64, entry: &Entry) -> Result<Option<Unacknowledged>, Violation> {
+        let mut unacknowledged = None;
+        if let Some(index) = self.writes.get(&revision) {
+            self.acknowledged(&self.history.operations[*index], revision, entry)?;
+        } else if !self.is_end_of_leases(entry)
+            && !entry.changes.iter().all(|change| self.history.is_unrecorded(change.key()))
+        {
+            unacknowledged = Some(Unacknowledged { revision, candidates: self.candidates(revision, entry) });
         }
         for change in &entry.changes {
-            let is_guessed = matches!(entry.source, Source::Operation(_)) && matches!(change, Change::Put(_));
-            if !is_guessed {
-                self.doubtful.remove(change.key());
-            } else if self.hole != 0 {
-                self.doubtful.insert(change.key().clone());
+            let is_evaluated = entry.source == Source::Operation && matches!(change, Change::Put(_));
+            if !is_evaluated {
+                self.uncertain.remove(change.key());
+            } else if self.incomplete != 0 {
+                self.uncertain.insert(change.key().clone());
             }
             self.keys.apply(change);
             if matches!(change, Change::Delete { .. }) {
-                self.gone.insert(change.key().clone(), revision);
+                self.absent_since.insert(change.key().clone(), revision);
             }
         }
-        if entry.source == Source::Glimpsed {
-            self.hole = revision;
+        if entry.source == Source::Partial {
+            self.incomplete = revision;
         }
-        Ok(orphan)
+        Ok(unacknowledged)
     }
 
-    /// The write that was acknowledged with this revision must have done what is known of it.
-    fn claimed(&self, operation: &Operation, revision: i64, entry: &Entry) -> Verdict {
-        let Outcome::Done { answer, .. } = &operation.outcome else { return Ok(()) };
-        let effect = self.expected(operation, answer, revision);
-        let Some(effect) = effect else {
-            return Err(Violation::new(RULE, format!("a name that the directory does not hand out: {operation:?}")));
+    /// The write that was acknowledged with this revision must have made its changes.
+    fn acknowledged(&self, operation: &Operation, revision: i64, entry: &Entry) -> Verdict {
+        let Some((_, response)) = operation.outcome.done() else { return Ok(()) };
+        let Some(effect) = self.expected(operation, response, revision) else {
+            return Err(Violation::new(RULE, format!("the directory cannot have handed out this name: {operation:?}")));
         };
-        self.agree(operation, &effect.answer, revision)?;
+        self.matches(operation, response, &effect.response, revision)?;
         let same = match entry.source {
-            Source::Glimpsed => true,
-            Source::Operation(_) => !effect.changes.is_empty(),
+            Source::Partial => true,
+            Source::Operation => !effect.changes.is_empty(),
             Source::Log => same_changes(&effect.changes, &entry.changes),
         };
-        if same || (entry.source != Source::Log && self.unsure_of_all(&operation.input)) {
+        if same || (entry.source != Source::Log && self.is_unsure_of_effect(&operation.input)) {
             return Ok(());
         }
-        let text = format!("revision {revision} is {:?}, but {operation:?} was answered with it", entry.changes);
+        let text = format!("revision {revision} is {:?}, but it was acknowledged to {operation:?}", entry.changes);
         Err(Violation::new(RULE, text))
     }
 
-    /// What changed nothing must have answered what stood there at its revision.
+    /// An operation without a change must have returned the keys as they were at its revision.
     fn read(&mut self, operation: &Operation, revision: i64) -> Verdict {
-        let Outcome::Done { answer, .. } = &operation.outcome else { return Ok(()) };
-        let Some(effect) = self.expected(operation, answer, revision) else { return Ok(()) };
-        self.agree(operation, &effect.answer, revision)?;
-        self.learn_of_absence(operation, answer, revision);
+        let Some((_, response)) = operation.outcome.done() else { return Ok(()) };
+        let Some(effect) = self.expected(operation, response, revision) else { return Ok(()) };
+        self.matches(operation, response, &effect.response, revision)?;
+        self.learn_absent_keys(operation, response, revision);
         Ok(())
     }
 
-    fn expected(&self, operation: &Operation, answer: &Answer, revision: i64) -> Option<model::Effect> {
-        let names = order::written(operation);
-        let unsure = matches!(&operation.input, Input::Txn(txn) if self.unsure_of_compares(txn));
-        let verdict = unsure.then_some(answer.succeeded);
-        self.keys.evaluate(&operation.input, Told { revision, verdict, names: &names })
+    fn expected(&self, operation: &Operation, response: &Response, revision: i64) -> Option<Effect> {
+        let is_unsure = matches!(&operation.input, Input::Txn(txn) if self.is_unsure_of_compares(txn));
+        let succeeded = is_unsure.then_some(response.succeeded);
+        self.keys.evaluate(&operation.input, Known { revision, succeeded, names: &response.written() })
     }
 
-    /// The answer is the expected one, but for what a hole may have changed.
-    fn agree(&self, operation: &Operation, expected: &Answer, revision: i64) -> Verdict {
-        let Outcome::Done { answer, .. } = &operation.outcome else { return Ok(()) };
-        let same_shape = answer.succeeded == expected.succeeded && answer.results.len() == expected.results.len();
-        let mut pairs = answer.results.iter().zip(&expected.results);
-        if same_shape && pairs.all(|(told, expected)| self.agrees(told, expected, &operation.input)) {
+    /// The response is the expected one, except for unknown changes.
+    fn matches(&self, operation: &Operation, response: &Response, expected: &Response, revision: i64) -> Verdict {
+        let same_shape = response.succeeded == expected.succeeded && response.results.len() == expected.results.len();
+        let mut pairs = response.results.iter().zip(&expected.results);
+        if same_shape && pairs.all(|(result, expected)| self.result_matches(result, expected, &operation.input)) {
             return Ok(());
         }
-        let text = format!("at revision {revision} the answer should be {expected:?}: {operation:?}");
+        let text = format!("at revision {revision} the response should be {expected:?}: {operation:?}");
         Err(Violation::new(RULE, text))
     }
 
-    fn agrees(&self, told: &Done, expected: &Done, input: &Input) -> bool {
-        match (told, expected) {
-            (Done::Put { key, previous: None }, Done::Put { key: expected, .. }) => key == expected,
-            (Done::Put { key, previous: Some(told) }, Done::Put { key: same, previous: Some(expected) }) => {
-                key == same && self.may_be(key, told.as_ref(), expected.as_ref())
+    fn result_matches(&self, result: &ActionResult, expected: &ActionResult, input: &Input) -> bool {
+        use ActionResult::{Deleted, Put, Read};
+        match (result, expected) {
+            (Put { key, previous: None }, Put { key: expected, .. }) => key == expected,
+            (Put { key, previous: Some(previous) }, Put { key: same, previous: Some(expected) }) => {
+                key == same && self.may_be(key, previous.as_ref(), expected.as_ref())
             }
-            (Done::Deleted(told), Done::Deleted(expected)) => told == expected || self.unsure_of_all(input),
-            (Done::Read(told), Done::Read(expected)) => told == expected || self.may_be_all(told, expected, input),
+            (Deleted(count), Deleted(expected)) => count == expected || self.is_unsure_of_effect(input),
+            (Read(kvs), Read(expected)) => kvs == expected || self.may_be_all(kvs, expected, input),
             _ => false,
         }
     }
 
-    fn may_be_all(&self, told: &[Kv], expected: &[Kv], input: &Input) -> bool {
-        if self.hole == 0 {
+    fn may_be_all(&self, kvs: &[Kv], expected: &[Kv], input: &Input) -> bool {
+        if self.incomplete == 0 {
             return false;
         }
-        let in_order = told.windows(2).all(|pair| pair[0].key < pair[1].key);
-        let limited = matches!(input, Input::Txn(txn) if txn.then.iter().chain(&txn.otherwise).any(
-            |action| matches!(action, Action::Read { limit: Some(_), .. })
-        ));
-        let told: BTreeMap<_, _> = told.iter().map(|kv| (&kv.key, kv)).collect();
+        let in_order = kvs.windows(2).all(|pair| pair[0].key < pair[1].key);
+        let is_limited = |action: &Action| matches!(action, Action::Read { limit: Some(_), .. });
+        let limited = matches!(input, Input::Txn(txn) if txn.actions().any(is_limited));
+        let kvs: BTreeMap<_, _> = kvs.iter().map(|kv| (&kv.key, kv)).collect();
         let expected: BTreeMap<_, _> = expected.iter().map(|kv| (&kv.key, kv)).collect();
-        let mut all = told.keys().chain(expected.keys());
-        in_order && (limited || all.all(|key| self.may_be(key, told.get(key).copied(), expected.get(key).copied())))
+        let mut all = kvs.keys().chain(expected.keys());
+        in_order && (limited || all.all(|key| self.may_be(key, kvs.get(key).copied(), expected.get(key).copied())))
     }
 
-    /// Whether the key may be so, given what is expected and that a hole may have changed it.
-    fn may_be(&self, key: &Octets, told: Option<&Kv>, expected: Option<&Kv>) -> bool {
-        if told == expected {
+    /// Whether the key can have this state, given the expected one and the changes that are unknown.
+    fn may_be(&self, key: &Octets, found: Option<&Kv>, expected: Option<&Kv>) -> bool {
+        if found == expected {
             return true;
         }
-        if let (Some(told), Some(expected)) = (told, expected)
-            && (self.doubtful.contains(key) || self.is_put_on_a_hole(key, expected))
-            && told.mod_revision == expected.mod_revision
+        if let (Some(found), Some(expected)) = (found, expected)
+            && (self.uncertain.contains(key) || self.is_put_after_unknown(key, expected))
+            && found.mod_revision == expected.mod_revision
         {
-            return told.value == expected.value && told.lease == expected.lease;
+            return found.value == expected.value && found.lease == expected.lease;
         }
-        let since = expected.map_or_else(|| self.gone_since(key), |kv| kv.mod_revision);
-        // What was shown is in the order already, so that in a hole a key can only have gone, or come back as shown.
-        self.hole > since && told.is_none_or(|kv| kv.mod_revision > since)
+        let since = expected.map_or_else(|| self.absent_since(key), |kv| kv.mod_revision);
+        // The order has every put that any response shows. So an unknown change can only have deleted the key, or have
+        // put what this response shows.
+        self.incomplete > since && found.is_none_or(|kv| kv.mod_revision > since)
     }
 
-    /// The operation that is looked at puts the key itself, and what stood there is not known: so its age is not, either.
-    fn is_put_on_a_hole(&self, key: &Octets, expected: &Kv) -> bool {
-        let stands = self.keys.get(key).is_some_and(|kv| kv.mod_revision == expected.mod_revision);
-        !stands && self.unsure_of(key)
+    /// The operation itself puts the key, whose state before is unknown. So its create revision and version are, too.
+    fn is_put_after_unknown(&self, key: &Octets, expected: &Kv) -> bool {
+        let is_older = self.keys.get(key).is_some_and(|kv| kv.mod_revision == expected.mod_revision);
+        !is_older && self.is_unsure_of(key)
     }
 
-    fn gone_since(&self, key: &Octets) -> i64 {
-        self.gone.get(key).copied().unwrap_or(self.order.start.revision)
+    fn absent_since(&self, key: &Octets) -> i64 {
+        self.absent_since.get(key).copied().unwrap_or(self.order.start.revision)
     }
 
-    fn unsure_of(&self, key: &Octets) -> bool {
-        let since = self.keys.get(key).map_or_else(|| self.gone_since(key), |kv| kv.mod_revision);
-        self.hole > since
+    /// An unknown change may have changed this key.
+    fn is_unsure_of(&self, key: &Octets) -> bool {
+        let since = self.keys.get(key).map_or_else(|| self.absent_since(key), |kv| kv.mod_revision);
+        self.incomplete > since
     }
 
-    fn unsure_of_compares(&self, txn: &Txn) -> bool {
-        txn.compares.iter().any(|compare| self.unsure_of(&compare.key) || self.doubtful.contains(&compare.key))
+    fn is_unsure_of_compares(&self, txn: &Txn) -> bool {
+        txn.compares.iter().any(|compare| self.is_unsure_of(&compare.key) || self.uncertain.contains(&compare.key))
     }
 
-    /// Some key that the operation deletes or reads may have been changed by a hole.
-    fn unsure_of_all(&self, input: &Input) -> bool {
-        let Input::Txn(txn) = input else { return self.hole != 0 };
-        let mut actions = txn.then.iter().chain(&txn.otherwise);
-        self.unsure_of_compares(txn)
-            || actions.any(|action| match action {
-                Action::Delete { span: Span::Key(key) } => self.unsure_of(key),
-                Action::Delete { .. } => self.hole != 0,
+    /// An unknown change may have changed which list of actions ran, or which keys it deleted.
+    fn is_unsure_of_effect(&self, input: &Input) -> bool {
+        let Input::Txn(txn) = input else { return self.incomplete != 0 };
+        self.is_unsure_of_compares(txn)
+            || txn.actions().any(|action| match action {
+                Action::Delete { span: Span::Key(key) } => self.is_unsure_of(key),
+                Action::Delete { .. } => self.incomplete != 0,
                 _ => false,
             })
     }
 
-    /// A key that was seen to be absent is absent from here on, until it is written.
-    fn learn_of_absence(&mut self, operation: &Operation, answer: &Answer, revision: i64) {
+    /// A key that a read did not find is absent until the next write.
+    fn learn_absent_keys(&mut self, operation: &Operation, response: &Response, revision: i64) {
         let Input::Txn(txn) = &operation.input else { return };
-        if self.hole == 0 {
+        if self.incomplete == 0 {
             return;
         }
-        let branch = if answer.succeeded { &txn.then } else { &txn.otherwise };
-        for (action, done) in branch.iter().zip(&answer.results) {
-            let (Action::Read { span, limit: None }, Done::Read(kvs)) = (action, done) else { continue };
-            let told: BTreeSet<_> = kvs.iter().map(|kv| &kv.key).collect();
-            let absent = self.keys.select(span).filter(|kv| !told.contains(&kv.key));
+        for (action, result) in txn.branch(response.succeeded).iter().zip(&response.results) {
+            let (Action::Read { span, limit: None }, ActionResult::Read(kvs)) = (action, result) else { continue };
+            let found: BTreeSet<_> = kvs.iter().map(|kv| &kv.key).collect();
+            let absent = self.keys.select(span).filter(|kv| !found.contains(&kv.key));
             let absent: Vec<_> = absent.map(|kv| kv.key.clone()).collect();
             for key in absent {
                 self.keys.apply(&Change::Delete { key: key.clone(), revision });
-                self.gone.insert(key, revision);
+                self.absent_since.insert(key, revision);
             }
         }
     }
 
-    /// All that changed is that whole leases are gone with their keys.
+    /// The revision only deletes all keys of some leases.
     fn is_end_of_leases(&self, entry: &Entry) -> bool {
         let mut leases = BTreeSet::new();
         for change in &entry.changes {
@@ -306,82 +298,73 @@ impl Walk<'_> {
             }
             leases.insert(lease);
         }
-        let owned: usize = leases.iter().map(|lease| self.keys.owned(*lease).count()).sum();
-        owned == entry.changes.len() || self.hole != 0
+        let owned: usize = leases.iter().map(|lease| self.keys.of_lease(*lease).count()).sum();
+        owned == entry.changes.len() || self.incomplete != 0
     }
 
-    fn is_of_others(&self, entry: &Entry) -> bool {
-        entry.changes.iter().all(|change| self.history.is_of_others(change.key()))
-    }
-
-    /// Writes of unknown outcome that would have made just this change.
+    /// Writes with an unknown outcome that may have made this revision.
     fn candidates(&self, revision: i64, entry: &Entry) -> Vec<usize> {
-        let names = order::names(&entry.changes);
+        let puts = entry.changes.iter().filter(|change| matches!(change, Change::Put(_)));
+        let names: Vec<_> = puts.map(|change| change.key().clone()).collect();
         let fits = self.unknown.touching(entry).filter(|index| {
-            self.floors[*index] < revision && self.explains(&self.history.operations[*index], revision, entry, &names)
+            self.newest_before[*index] < revision
+                && self.explains(&self.history.operations[*index], revision, entry, &names)
         });
         fits.collect()
     }
 
     fn explains(&self, operation: &Operation, revision: i64, entry: &Entry, names: &[Octets]) -> bool {
-        if entry.source == Source::Glimpsed {
-            // What else it did is not known, nor what stood there: what it asked for is all that says anything.
+        if entry.source == Source::Partial {
+            // Neither the other changes nor the keys before them are known, so only the requested puts can be compared.
             return entry.changes.iter().all(|change| asks_for(&operation.input, change));
         }
-        let verdicts: &[Option<bool>] = match &operation.input {
-            Input::Txn(txn) if self.unsure_of_compares(txn) => &[Some(true), Some(false)],
+        let outcomes: &[Option<bool>] = match &operation.input {
+            Input::Txn(txn) if self.is_unsure_of_compares(txn) => &[Some(true), Some(false)],
             _ => &[None],
         };
-        verdicts.iter().any(|verdict| {
-            let told = Told { revision, verdict: *verdict, names };
-            let Some(effect) = self.keys.evaluate(&operation.input, told) else { return false };
-            same_changes(&effect.changes, &entry.changes) || self.unsure_of_all(&operation.input)
+        outcomes.iter().any(|succeeded| {
+            let known = Known { revision, succeeded: *succeeded, names };
+            let Some(effect) = self.keys.evaluate(&operation.input, known) else { return false };
+            same_changes(&effect.changes, &entry.changes) || self.is_unsure_of_effect(&operation.input)
         })
     }
 }
 
-/// The past revision that was to be read.
-fn asked(input: &Input) -> Option<i64> {
-    match input {
-        Input::Txn(txn) if txn.at > 0 => Some(txn.at),
-        _ => None,
-    }
-}
-
+/// Whether these are the same changes, in any order.
 fn same_changes(a: &[Change], b: &[Change]) -> bool {
-    let sorted = |changes: &[Change]| changes.iter().map(|change| (change.key().clone(), change.clone())).collect();
-    let (a, b): (BTreeMap<_, _>, BTreeMap<_, _>) = (sorted(a), sorted(b));
+    let by_key = |changes: &[Change]| changes.iter().map(|change| (change.key().clone(), change.clone())).collect();
+    let (a, b): (BTreeMap<_, _>, BTreeMap<_, _>) = (by_key(a), by_key(b));
     a == b
 }
 
-/// Whether the operation may have made a change that was seen: in some branch it puts this there.
-fn asks_for(input: &Input, seen: &Change) -> bool {
-    let (Input::Txn(txn), Change::Put(kv)) = (input, seen) else { return false };
-    txn.then.iter().chain(&txn.otherwise).any(|action| match action {
+/// Whether an action of the operation makes this change.
+fn asks_for(input: &Input, change: &Change) -> bool {
+    let (Input::Txn(txn), Change::Put(kv)) = (input, change) else { return false };
+    txn.actions().any(|action| match action {
         Action::Put { key, value, lease } => (key, value, *lease) == (&kv.key, &kv.value, kv.lease),
         Action::PutSequential { directory, value, lease } => {
-            model::sequence(directory, &kv.key).is_some() && (value, *lease) == (&kv.value, kv.lease)
+            kv.key.sequence_in(directory).is_some() && (value, *lease) == (&kv.value, kv.lease)
         }
         Action::Read { .. } | Action::Delete { .. } => false,
     })
 }
 
-/// Operations of unknown outcome, by the keys that they name.
-struct Unknown {
+/// Writes with an unknown outcome, by the keys that they name.
+struct UnknownWrites {
     by_key: HashMap<Octets, Vec<usize>>,
-    /// Those that may change keys that they do not name.
-    wide: Vec<usize>,
+    /// Writes that may change keys that they do not name.
+    of_any_key: Vec<usize>,
 }
 
-impl Unknown {
+impl UnknownWrites {
     fn of(operations: &[Operation]) -> Self {
-        let mut unknown = Self { by_key: HashMap::new(), wide: Vec::new() };
+        let mut unknown = Self { by_key: HashMap::new(), of_any_key: Vec::new() };
         for (index, operation) in operations.iter().enumerate() {
             if !matches!(operation.outcome, Outcome::Unknown(_)) || operation.input.only_reads() {
                 continue;
             }
-            match named(&operation.input) {
-                None => unknown.wide.push(index),
+            match written_keys(&operation.input) {
+                None => unknown.of_any_key.push(index),
                 Some(keys) => {
                     for key in keys {
                         unknown.by_key.entry(key.clone()).or_default().push(index);
@@ -392,18 +375,18 @@ impl Unknown {
         unknown
     }
 
-    /// Those that may have made this revision, by the keys alone.
+    /// Writes that may have made this revision, judged by the keys alone.
     fn touching(&self, entry: &Entry) -> impl Iterator<Item = usize> {
         let named = entry.changes.first().and_then(|change| self.by_key.get(change.key()));
-        named.into_iter().flatten().chain(&self.wide).copied()
+        named.into_iter().flatten().chain(&self.of_any_key).copied()
     }
 }
 
-/// Keys that the operation may change; `None`: others than those that it names.
-fn named(input: &Input) -> Option<BTreeSet<&Octets>> {
+/// Keys that the operation may change; `None`: also keys that it does not name.
+fn written_keys(input: &Input) -> Option<BTreeSet<&Octets>> {
     let Input::Txn(txn) = input else { return None };
     let mut keys = BTreeSet::new();
-    for action in txn.then.iter().chain(&txn.otherwise) {
+    for action in txn.actions() {
         match action {
             Action::Put { key, .. } | Action::Delete { span: Span::Key(key) } => drop(keys.insert(key)),
             Action::Read { .. } => {}
@@ -413,21 +396,22 @@ fn named(input: &Input) -> Option<BTreeSet<&Octets>> {
     Some(keys)
 }
 
-/// A change that nobody acknowledged.
-struct Orphan {
+/// A revision that was acknowledged to no client.
+struct Unacknowledged {
     revision: i64,
+    /// Unknown writes that may have made it.
     candidates: Vec<usize>,
 }
 
-/// Gives each orphan an unknown write of its own, if that is possible.
-fn explain(orphans: &[Orphan]) -> Verdict {
+/// Assigns a different unknown write to each unacknowledged revision, or fails.
+fn assign(revisions: &[Unacknowledged]) -> Verdict {
     let mut taken: HashMap<usize, usize> = HashMap::new();
-    for orphan in 0..orphans.len() {
-        if !place(orphans, orphan, &mut taken) {
-            let Orphan { revision, candidates } = &orphans[orphan];
+    for index in 0..revisions.len() {
+        if !assign_one(revisions, index, &mut taken) {
+            let Unacknowledged { revision, candidates } = &revisions[index];
             let text = format!(
-                "revision {revision} was made by no operation that was acknowledged, and by none whose outcome is unknown \
-                 and that did not happen elsewhere; those that would fit: {candidates:?}"
+                "revision {revision} was acknowledged to no operation, and every operation with an unknown outcome that \
+                 could have made it made another revision: {candidates:?}"
             );
             return Err(Violation::new(RULE, text));
         }
@@ -435,13 +419,13 @@ fn explain(orphans: &[Orphan]) -> Verdict {
     Ok(())
 }
 
-/// Finds a candidate for the orphan; one that is taken is freed if its owner finds another.
-fn place(orphans: &[Orphan], orphan: usize, taken: &mut HashMap<usize, usize>) -> bool {
-    // Breadth first, with the way back noted: long chains of exchanges need no deep stack.
+/// Finds a write for one revision. A write that is taken becomes free if its revision finds another one.
+fn assign_one(revisions: &[Unacknowledged], wanted: usize, taken: &mut HashMap<usize, usize>) -> bool {
+    // A breadth-first search that notes the way back, so that long chains of exchanges need no deep stack.
     let mut from: HashMap<usize, usize> = HashMap::new();
-    let mut queue = std::collections::VecDeque::from([orphan]);
+    let mut queue = VecDeque::from([wanted]);
     while let Some(at) = queue.pop_front() {
-        for candidate in &orphans[at].candidates {
+        for candidate in &revisions[at].candidates {
             if from.contains_key(candidate) {
                 continue;
             }
@@ -456,7 +440,7 @@ fn place(orphans: &[Orphan], orphan: usize, taken: &mut HashMap<usize, usize>) -
                 let before = taken.iter().find(|(_, of)| **of == owner).map(|(candidate, _)| *candidate);
                 taken.insert(free, owner);
                 match before {
-                    Some(before) if owner != orphan => {
+                    Some(before) if owner != wanted => {
                         taken.remove(&before);
                         free = before;
                     }

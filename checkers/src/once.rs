@@ -1,129 +1,114 @@
-//! Exactly once: no write is applied twice, whatever number of times it was sent, and none that was acknowledged is lost.
+//! Exactly once: no write is applied twice, however often it was sent, and no acknowledged write is lost.
 //!
-//! It counts values, and so needs no revision to be right: each put of a value that the log has must have been asked for
-//! by a request of its own, and each acknowledged one must be there.
+//! The checker counts values, so it does not depend on revisions. Each put in the log needs a request that asked for
+//! its value, and each acknowledged put must be in the log.
 //!
 //! Invariants:
-//! - Attempts that share a request id count as one request.
-//! - What the log does not cover is not called lost.
+//! - All attempts with one request id are one request.
+//! - A write outside the range of the log is never called lost.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::history::{Action, Change, History, Input, Octets, Operation, Outcome, RequestId};
-use super::{Verdict, Violation, model};
+use super::history::{Action, ActionResult, Change, History, Input, Octets, Operation, Outcome, RequestId};
+use super::{Verdict, Violation};
 
-const TWICE: &str = "exactly once";
-const LOST: &str = "no acknowledged write lost";
+pub(crate) const TWICE: &str = "exactly once";
+pub(crate) const LOST: &str = "no acknowledged write lost";
 
-/// Checks it.
-pub fn check(history: &History) -> Verdict {
-    one_answer_for_one_request(history)?;
-    counted(history)?;
-    acknowledged_are_there(history)
+pub(crate) fn check(history: &History) -> Verdict {
+    one_response_per_request(history)?;
+    no_put_without_request(history)?;
+    acknowledged_puts_exist(history)
 }
 
-fn one_answer_for_one_request(history: &History) -> Verdict {
-    let mut known: HashMap<RequestId, &Operation> = HashMap::new();
+fn one_response_per_request(history: &History) -> Verdict {
+    let mut first: HashMap<RequestId, &Operation> = HashMap::new();
     for operation in &history.operations {
-        let (Some(request), Outcome::Done { revision, answer }) = (operation.request, &operation.outcome) else {
+        let (Some(request), Some((revision, response))) = (operation.request, operation.outcome.done()) else {
             continue;
         };
-        let first = *known.entry(request).or_insert(operation);
-        let Outcome::Done { revision: other, answer: told } = &first.outcome else { continue };
-        let same = (answer.changed(), answer.succeeded) == (told.changed(), told.succeeded);
-        if !same || (answer.changed() && revision != other) {
-            let text = format!("one request was answered in two ways: {first:?} and {operation:?}");
+        let first = *first.entry(request).or_insert(operation);
+        let Some((first_revision, first_response)) = first.outcome.done() else { continue };
+        let same = (response.changed(), response.succeeded) == (first_response.changed(), first_response.succeeded);
+        if !same || (response.changed() && revision != first_revision) {
+            let text = format!("one request had two responses: {first:?} and {operation:?}");
             return Err(Violation::new(TWICE, text));
         }
     }
     Ok(())
 }
 
-/// A request: its id, or the operation's own place.
+/// A request: its id, or the index of an operation without an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Request {
-    Named(RequestId),
-    Nameless(usize),
+    Id(RequestId),
+    Operation(usize),
 }
 
-/// Who asked for a put of one value under one name.
-#[derive(Debug, Default)]
-struct Askers {
-    acknowledged: HashSet<Request>,
-    all: HashSet<Request>,
-}
+/// A value and where it was put: the key, or the directory of a sequential put.
+type Put = (Octets, Octets);
 
-/// A key, or the directory of a sequential put, with the value put there.
-type Target = (Octets, Octets);
-
-fn counted(history: &History) -> Verdict {
+fn no_put_without_request(history: &History) -> Verdict {
     let Some(log) = &history.log else { return Ok(()) };
-    let askers = askers(history);
-    let mut found: BTreeMap<Target, usize> = BTreeMap::new();
+    let requests = requests(history);
+    let mut counts: BTreeMap<Put, usize> = BTreeMap::new();
     for change in &log.changes {
         if let Change::Put(kv) = change
-            && !history.is_of_others(&kv.key)
+            && !history.is_unrecorded(&kv.key)
         {
-            *found.entry(target(&askers, &kv.key, &kv.value)).or_default() += 1;
+            let directory = kv.key.parent().map(Octets::from).filter(|path| kv.key.sequence_in(path).is_some());
+            let sequential = directory.map(|path| (path, kv.value.clone())).filter(|put| requests.contains_key(put));
+            *counts.entry(sequential.unwrap_or_else(|| (kv.key.clone(), kv.value.clone()))).or_default() += 1;
         }
     }
-    for ((key, value), count) in &found {
-        let asked = askers.get(&(key.clone(), value.clone())).map_or(0, |askers| askers.all.len());
-        if *count > asked {
-            let text = format!("{value:?} was put {count} times to {key:?}, and asked for {asked} times");
+    for (put, count) in &counts {
+        let requested = requests.get(put).map_or(0, HashSet::len);
+        if *count > requested {
+            let (key, value) = put;
+            let text = format!("{value:?} was put {count} times to {key:?}, and requested {requested} times");
             return Err(Violation::new(TWICE, text));
         }
     }
     Ok(())
 }
 
-fn target(askers: &HashMap<Target, Askers>, key: &Octets, value: &Octets) -> Target {
-    let directory = model::parent(key).map(Octets::from).filter(|directory| model::sequence(directory, key).is_some());
-    let sequential = directory.map(|directory| (directory, value.clone())).filter(|it| askers.contains_key(it));
-    sequential.unwrap_or_else(|| (key.clone(), value.clone()))
-}
-
-fn askers(history: &History) -> HashMap<Target, Askers> {
-    let mut askers: HashMap<Target, Askers> = HashMap::new();
+/// The requests that may have made each put.
+fn requests(history: &History) -> HashMap<Put, HashSet<Request>> {
+    let mut requests: HashMap<Put, HashSet<Request>> = HashMap::new();
     for (index, operation) in history.operations.iter().enumerate() {
         let Input::Txn(txn) = &operation.input else { continue };
-        let request = operation.request.map_or(Request::Nameless(index), Request::Named);
-        let branches = match &operation.outcome {
+        let request = operation.request.map_or(Request::Operation(index), Request::Id);
+        let actions: Vec<&Action> = match &operation.outcome {
             Outcome::Refused(_) => continue,
-            Outcome::Unknown(_) => [Some(&txn.then), Some(&txn.otherwise)],
-            Outcome::Done { answer, .. } if answer.succeeded => [Some(&txn.then), None],
-            Outcome::Done { .. } => [Some(&txn.otherwise), None],
+            Outcome::Unknown(_) => txn.actions().collect(),
+            Outcome::Done { response, .. } => txn.branch(response.succeeded).iter().collect(),
         };
-        for action in branches.into_iter().flatten().flatten() {
-            let target = match action {
+        for action in actions {
+            let put = match action {
                 Action::Put { key, value, .. } => (key.clone(), value.clone()),
                 Action::PutSequential { directory, value, .. } => (directory.clone(), value.clone()),
                 Action::Read { .. } | Action::Delete { .. } => continue,
             };
-            let askers = askers.entry(target).or_default();
-            askers.all.insert(request);
-            if matches!(operation.outcome, Outcome::Done { .. }) {
-                askers.acknowledged.insert(request);
-            }
+            requests.entry(put).or_default().insert(request);
         }
     }
-    askers
+    requests
 }
 
-/// Each acknowledged put is in the log at its revision, and its key has at the end what it, or a later change, made of it.
-fn acknowledged_are_there(history: &History) -> Verdict {
-    let mut logged: HashMap<(i64, &Octets), &Change> = HashMap::new();
+/// Each acknowledged put is in the log at its revision. At the end its key has that value, or a later change replaced
+/// it.
+fn acknowledged_puts_exist(history: &History) -> Verdict {
     let log = history.log.iter().flat_map(|log| &log.changes);
-    logged.extend(log.map(|change| ((change.revision(), change.key()), change)));
-    let covered = |revision: i64| history.log.as_ref().is_some_and(|log| (log.from..=log.to).contains(&revision));
+    let logged: HashMap<(i64, &Octets), &Change> =
+        log.map(|change| ((change.revision(), change.key()), change)).collect();
+    let is_logged = |revision: i64| history.log.as_ref().is_some_and(|log| (log.from..=log.to).contains(&revision));
     let end: Option<HashMap<_, _>> =
         history.end.as_ref().map(|end| end.keys.iter().map(|kv| (&kv.key, kv.mod_revision)).collect());
     let end_revision = history.end.as_ref().map_or(0, |end| end.revision);
-    for (operation, revision, key, value) in puts(history) {
-        let there = logged.get(&(revision, key));
-        let right = matches!(there, Some(Change::Put(kv)) if kv.value == *value);
-        if covered(revision) && !right {
-            let text = format!("the log has {there:?} at revision {revision}, which acknowledged {operation:?}");
+    for (operation, revision, key, value) in acknowledged_puts(history) {
+        let change = logged.get(&(revision, key));
+        if is_logged(revision) && !matches!(change, Some(Change::Put(kv)) if kv.value == *value) {
+            let text = format!("the log has {change:?} at revision {revision}, which acknowledged {operation:?}");
             return Err(Violation::new(LOST, text));
         }
         let Some(end) = &end else { continue };
@@ -137,40 +122,36 @@ fn acknowledged_are_there(history: &History) -> Verdict {
     Ok(())
 }
 
-/// Acknowledged puts: operation, revision, key, value.
-fn puts(history: &History) -> impl Iterator<Item = (&Operation, i64, &Octets, &Octets)> {
+/// Operation, revision, key and value of each acknowledged put.
+fn acknowledged_puts(history: &History) -> impl Iterator<Item = (&Operation, i64, &Octets, &Octets)> {
     history.operations.iter().flat_map(|operation| {
-        let (revision, pairs) = match (&operation.outcome, &operation.input) {
-            (Outcome::Done { revision, answer }, Input::Txn(txn)) => {
-                let branch = if answer.succeeded { &txn.then } else { &txn.otherwise };
-                (*revision, Some(branch.iter().zip(&answer.results)))
+        let actions = match (operation.outcome.done(), &operation.input) {
+            (Some((revision, response)), Input::Txn(txn)) => {
+                Some(txn.branch(response.succeeded).iter().zip(&response.results).map(move |pair| (revision, pair)))
             }
-            _ => (0, None),
-        };
-        let found = pairs.into_iter().flatten().filter_map(|(action, done)| match (action, done) {
-            (
-                Action::Put { value, .. } | Action::PutSequential { value, .. },
-                super::history::Done::Put { key, .. },
-            ) => Some((key, value)),
             _ => None,
-        });
-        found.map(move |(key, value)| (operation, revision, key, value))
+        };
+        actions.into_iter().flatten().filter_map(move |(revision, pair)| match pair {
+            (Action::Put { value, .. } | Action::PutSequential { value, .. }, ActionResult::Put { key, .. }) => {
+                Some((operation, revision, key, value))
+            }
+            _ => None,
+        })
     })
 }
 
-/// Whether a key that is absent at the end may have been deleted after the revision.
+/// Whether an operation may have deleted the key after this revision.
 fn may_be_deleted(history: &History, key: &Octets, revision: i64) -> bool {
     if let Some(log) = &history.log
         && log.from <= revision
     {
-        // Changes are in order, so that the later ones are found by halving.
         let later = log.changes.partition_point(|change| change.revision() <= revision);
         return log.changes[later..].iter().any(|change| change.key() == key);
     }
     history.operations.iter().any(|operation| match &operation.input {
         Input::Revoke { .. } => true,
-        Input::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(|action| match action {
-            Action::Delete { span } => model::holds(span, key),
+        Input::Txn(txn) => txn.actions().any(|action| match action {
+            Action::Delete { span } => span.contains(key),
             Action::Put { key: put, lease, .. } => put == key && *lease != 0,
             Action::PutSequential { lease, .. } => *lease != 0,
             Action::Read { .. } => false,

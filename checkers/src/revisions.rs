@@ -1,129 +1,95 @@
-//! Revisions only grow, and what is said of a key does not contradict itself.
+//! The revisions of a watch never fall, and the metadata of a key never contradicts itself. The checker of linearizability
+//! ensures that the revisions of a client never fall.
 //!
 //! Invariants:
-//! - It looks at answers alone: no order of changes, no model.
+//! - The checker uses responses alone, without an order of changes or a model.
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::history::{Answer, Change, Done, History, Input, Kv, Octets, Outcome, Told};
+use super::history::{Change, History, Input, Kv, Octets, Watch, WatchMessage};
 use super::{Verdict, Violation};
 
-const RULE: &str = "revisions only grow";
+pub(crate) const FALL: &str = "the revisions of a watch never fall";
+pub(crate) const METADATA: &str = "key metadata is consistent";
 
-/// Checks it.
-pub fn check(history: &History) -> Verdict {
-    by_client(history)?;
+pub(crate) fn check(history: &History) -> Verdict {
+    history.watches.iter().try_for_each(by_watch)?;
     let mut seen = Seen::default();
-    for picture in history.start.iter().chain(&history.end) {
-        picture.keys.iter().try_for_each(|kv| seen.add(kv, picture.revision))?;
+    for snapshot in history.start.iter().chain(&history.end) {
+        snapshot.keys.iter().try_for_each(|kv| seen.add(kv, snapshot.revision))?;
     }
     for operation in &history.operations {
-        let Outcome::Done { revision, answer } = &operation.outcome else { continue };
+        let Some((revision, response)) = operation.outcome.done() else { continue };
         let at = match &operation.input {
-            Input::Txn(txn) if txn.at > 0 => txn.at.min(*revision),
-            _ => *revision,
+            Input::Txn(txn) if txn.at > 0 => txn.at.min(revision),
+            _ => revision,
         };
-        kvs(answer).try_for_each(|kv| seen.add(kv, at))?;
+        response.kvs().try_for_each(|kv| seen.add(kv, at))?;
     }
-    for watch in &history.watches {
-        let mut before = 0;
-        for told in &watch.told {
-            let revision = match told {
-                Told::Created(revision) | Told::Progress(revision) => *revision,
-                Told::Events { revision, events, .. } => {
-                    for event in events {
-                        let at = if *revision == 0 { event.change.revision() } else { *revision };
-                        if let Change::Put(kv) = &event.change {
-                            seen.add(kv, at)?;
-                        }
-                        event.previous.iter().try_for_each(|kv| seen.add(kv, event.change.revision() - 1))?;
-                    }
-                    continue;
-                }
-                Told::Resumed => {
-                    before = 0;
-                    continue;
-                }
-                Told::Compacted(_) => continue,
-            };
-            if revision < before {
-                let text = format!("watch {} was told revision {revision} after {before}", watch.name);
-                return Err(Violation::new(RULE, text));
+    for message in history.watches.iter().flat_map(|watch| &watch.messages) {
+        let WatchMessage::Events { revision, events, .. } = message else { continue };
+        for event in events {
+            let at = if *revision == 0 { event.change.revision() } else { *revision };
+            if let Change::Put(kv) = &event.change {
+                seen.add(kv, at)?;
             }
-            before = revision;
+            event.previous.iter().try_for_each(|kv| seen.add(kv, event.change.revision() - 1))?;
         }
     }
     seen.judge()
 }
 
-/// A client that does one thing after the other sees no revision fall, serializable reads aside.
-fn by_client(history: &History) -> Verdict {
-    let mut answered: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-    for operation in &history.operations {
-        let serializable = matches!(&operation.input, Input::Txn(txn) if txn.serializable);
-        if let (Outcome::Done { revision, .. }, false) = (&operation.outcome, serializable) {
-            answered.entry(operation.client).or_default().push((operation.invoked, operation.completed, *revision));
-        }
-    }
-    for (client, mut answers) in answered {
-        let mut over: Vec<_> = answers.iter().map(|(_, completed, revision)| (*completed, *revision)).collect();
-        over.sort_unstable();
-        answers.sort_unstable();
-        let (mut over, mut highest) = (over.into_iter().peekable(), 0);
-        for (invoked, _, revision) in answers {
-            while let Some((_, before)) = over.next_if(|(completed, _)| *completed < invoked) {
-                highest = highest.max(before);
+/// Progress never goes back within one stream.
+fn by_watch(watch: &Watch) -> Verdict {
+    let mut before = 0;
+    for message in &watch.messages {
+        match message {
+            WatchMessage::Created(revision) | WatchMessage::Progress(revision) => {
+                if *revision < before {
+                    let text = format!("watch {} got revision {revision} after {before}", watch.name);
+                    return Err(Violation::new(FALL, text));
+                }
+                before = *revision;
             }
-            if revision < highest {
-                let text = format!("client {client} was answered {revision} at {invoked}, and {highest} before");
-                return Err(Violation::new(RULE, text));
-            }
+            WatchMessage::Resumed => before = 0,
+            WatchMessage::Events { .. } | WatchMessage::Compacted(_) => {}
         }
     }
     Ok(())
 }
 
-fn kvs(answer: &Answer) -> impl Iterator<Item = &Kv> {
-    answer.results.iter().flat_map(|done| match done {
-        Done::Read(kvs) => kvs.as_slice(),
-        Done::Put { previous: Some(Some(kv)), .. } => std::slice::from_ref(kv),
-        Done::Put { .. } | Done::Deleted(_) => &[],
-    })
-}
-
-/// Everything that was ever shown of each key.
+/// Every state of each key that any response showed, by its mod revision.
 #[derive(Debug, Default)]
 struct Seen {
     by_key: HashMap<Octets, BTreeMap<i64, Kv>>,
 }
 
 impl Seen {
+    /// Adds a key that was shown as of a revision.
     fn add(&mut self, kv: &Kv, at: i64) -> Verdict {
-        let new = kv.version == 1;
-        let sane = kv.create_revision >= 1 && kv.version >= 1 && kv.mod_revision <= at;
-        if !sane || (kv.create_revision == kv.mod_revision) != new || kv.create_revision > kv.mod_revision {
-            return Err(Violation::new(RULE, format!("what was shown as of {at} contradicts itself: {kv:?}")));
+        let is_new = kv.version == 1;
+        let is_valid = kv.create_revision >= 1 && kv.version >= 1 && kv.mod_revision <= at;
+        if !is_valid || (kv.create_revision == kv.mod_revision) != is_new || kv.create_revision > kv.mod_revision {
+            return Err(Violation::new(METADATA, format!("a key shown as of {at} contradicts itself: {kv:?}")));
         }
         let known = self.by_key.entry(kv.key.clone()).or_default().entry(kv.mod_revision).or_insert_with(|| kv.clone());
         if known == kv {
             return Ok(());
         }
-        Err(Violation::new(RULE, format!("one change was shown as {known:?} and as {kv:?}")))
+        Err(Violation::new(METADATA, format!("one change was shown as {known:?} and as {kv:?}")))
     }
 
-    /// Later changes of a key have no earlier creation, and within one life exactly the higher version.
+    /// Between two states, each change adds one to the version, or the key was created again.
     fn judge(&self) -> Verdict {
         for changes in self.by_key.values() {
             for (a, b) in changes.values().zip(changes.values().skip(1)) {
-                let same_life = a.create_revision == b.create_revision;
-                let right = if same_life {
-                    let between = b.mod_revision - a.mod_revision;
-                    b.version > a.version && b.version - a.version <= between
+                let is_possible = if a.create_revision == b.create_revision {
+                    b.version > a.version && b.version - a.version <= b.mod_revision - a.mod_revision
                 } else {
                     b.create_revision > a.mod_revision
                 };
-                if !right {
-                    return Err(Violation::new(RULE, format!("{a:?} cannot have become {b:?}")));
+                if !is_possible {
+                    return Err(Violation::new(METADATA, format!("{a:?} cannot have become {b:?}")));
                 }
             }
         }

@@ -1,25 +1,32 @@
-//! What watches promise: ordered, unique, atomic, reliable, resumable; marks of progress and previous values are true.
+//! Guarantees of watches: ordered, unique, atomic, reliable and resumable; correct progress and previous values.
 //!
 //! Invariants:
-//! - Changes that nobody but one watch tells of cannot be missed by it; all that the [`Order`] knows must be told.
+//! - A watch must receive every change that the [`Order`] has. Changes that only this watch shows cannot be missed by
+//!   it.
 
 use std::collections::{HashMap, HashSet};
 
-use super::history::{Change, Event, History, Kv, Octets, Told, Watch};
+use super::history::{Change, Event, History, Kv, Octets, Watch, WatchMessage};
 use super::order::{Order, Source};
-use super::{Verdict, Violation, model};
+use super::{Verdict, Violation};
 
-/// Checks them all.
-pub fn check(history: &History) -> Verdict {
+pub(crate) const ORDERED: &str = "watches are ordered, unique and atomic";
+pub(crate) const RELIABLE: &str = "watches miss nothing";
+pub(crate) const RESUMABLE: &str = "watches are resumable";
+pub(crate) const FILTERED: &str = "watches receive only what they asked for";
+pub(crate) const PREVIOUS: &str = "previous values are correct";
+pub(crate) const PROGRESS: &str = "progress is correct";
+
+pub(crate) fn check(history: &History) -> Verdict {
     if history.watches.is_empty() {
         return Ok(());
     }
     let order = Order::of(history)?;
     let past = Past::of(&order);
-    history.watches.iter().try_for_each(|watch| Listening::new(watch, &order, &past, history.compacted).listen())
+    history.watches.iter().try_for_each(|watch| Replay::new(watch, &order, &past, history.compacted).run())
 }
 
-/// What each key was, and when.
+/// Every state of each key, with its revision.
 struct Past<'a> {
     by_key: HashMap<&'a Octets, Vec<(i64, Option<&'a Kv>)>>,
 }
@@ -42,49 +49,49 @@ impl<'a> Past<'a> {
         Self { by_key }
     }
 
-    /// What the key was just before this revision.
+    /// The key just before this revision.
     fn before(&self, key: &Octets, revision: i64) -> Option<&'a Kv> {
-        let changes = self.by_key.get(key)?;
-        let later = changes.partition_point(|(at, _)| *at < revision);
-        changes[..later].last().and_then(|(_, kv)| *kv)
+        let states = self.by_key.get(key)?;
+        let later = states.partition_point(|(at, _)| *at < revision);
+        states[..later].last().and_then(|(_, kv)| *kv)
     }
 }
 
-/// A watch that is followed through all that it was told.
-struct Listening<'a> {
+/// Replays the messages of one watch.
+struct Replay<'a> {
     watch: &'a Watch,
     order: &'a Order,
     past: &'a Past<'a>,
     compacted: i64,
-    /// Revisions before the first that is not known whole.
-    whole: i64,
-    /// All of what comes before this was told.
+    /// The first incomplete revision of the order.
+    incomplete: i64,
+    /// The watch has received every revision before this one.
     next: i64,
-    /// Keys told of the revision that is being told.
+    /// The revision in progress, and its keys so far.
     open: Option<(i64, HashSet<&'a Octets>)>,
-    /// The last message said that more of its last revision comes.
+    /// The next message continues the last revision.
     fragment: bool,
 }
 
-impl<'a> Listening<'a> {
+impl<'a> Replay<'a> {
     fn new(watch: &'a Watch, order: &'a Order, past: &'a Past<'a>, compacted: i64) -> Self {
-        let whole = order.first_hole_after(order.start.revision).unwrap_or(i64::MAX);
-        Self { watch, order, past, compacted, whole, next: watch.start, open: None, fragment: false }
+        let incomplete = order.first_incomplete().unwrap_or(i64::MAX);
+        Self { watch, order, past, compacted, incomplete, next: watch.start, open: None, fragment: false }
     }
 
-    fn listen(&mut self) -> Verdict {
-        for told in &self.watch.told {
-            match told {
-                Told::Created(revision) if self.next == 0 => self.next = revision + 1,
-                Told::Events { revision, events, fragment } => self.events(*revision, events, *fragment)?,
-                Told::Progress(revision) => self.progress(*revision)?,
-                // The client drops the half of a revision that it has, and asks for the whole again.
-                Told::Resumed => (self.open, self.fragment) = (None, false),
-                Told::Compacted(revision) if self.next > 0 && self.next >= *revision => {
-                    let text = format!("ended as compacted at {revision}, and {} came next", self.next);
-                    return Err(self.broken("resumable", &text));
+    fn run(&mut self) -> Verdict {
+        for message in &self.watch.messages {
+            match message {
+                WatchMessage::Created(revision) if self.next == 0 => self.next = revision + 1,
+                WatchMessage::Events { revision, events, fragment } => self.events(*revision, events, *fragment)?,
+                WatchMessage::Progress(revision) => self.progress(*revision)?,
+                // The client drops the incomplete revision and asks for all of it again.
+                WatchMessage::Resumed => (self.open, self.fragment) = (None, false),
+                WatchMessage::Compacted(revision) if self.next > 0 && self.next >= *revision => {
+                    let text = format!("the watch ended as compacted at {revision}, but {} was next", self.next);
+                    return Err(self.violation(RESUMABLE, &text));
                 }
-                Told::Created(_) | Told::Compacted(_) => {}
+                WatchMessage::Created(_) | WatchMessage::Compacted(_) => {}
             }
         }
         Ok(())
@@ -94,7 +101,7 @@ impl<'a> Listening<'a> {
         for event in events {
             let revision = event.change.revision();
             if header != 0 && revision > header {
-                return Err(self.broken("ordered", &format!("{event:?} in a message of revision {header}")));
+                return Err(self.violation(ORDERED, &format!("{event:?} in a message of revision {header}")));
             }
             if self.open.as_ref().is_none_or(|(open, _)| *open != revision) {
                 self.begin(revision, event)?;
@@ -105,7 +112,7 @@ impl<'a> Listening<'a> {
         if fragment { Ok(()) } else { self.finish() }
     }
 
-    /// A new revision begins: it is later than all before, and all between was told.
+    /// A new revision must be later than all before, and nothing between them may be missing.
     fn begin(&mut self, revision: i64, event: &Event) -> Verdict {
         if let Some((open, _)) = &self.open
             && revision > *open
@@ -114,9 +121,9 @@ impl<'a> Listening<'a> {
         }
         let started = self.watch.start.max(self.order.start.revision);
         if revision < self.next || self.next == 0 {
-            let told_before = self.open.is_some() || self.next > started;
-            let rule = if told_before { "ordered, unique and atomic" } else { "resumable" };
-            return Err(self.broken(rule, &format!("{} or later came next, not {event:?}", self.next)));
+            let has_events = self.open.is_some() || self.next > started;
+            let rule = if has_events { ORDERED } else { RESUMABLE };
+            return Err(self.violation(rule, &format!("revision {} or later was next, not {event:?}", self.next)));
         }
         self.nothing_missed(revision)?;
         self.open = Some((revision, HashSet::new()));
@@ -124,88 +131,85 @@ impl<'a> Listening<'a> {
     }
 
     fn event(&mut self, event: &'a Event, revision: i64) -> Verdict {
-        let key = event.change.key();
-        if !self.wanted(&event.change) {
-            return Err(self.broken("only what was asked for", &format!("{event:?}")));
+        if !self.is_wanted(&event.change) {
+            return Err(self.violation(FILTERED, &format!("{event:?}")));
         }
-        let again = self.open.as_mut().is_some_and(|(_, keys)| !keys.insert(key));
-        if again {
-            return Err(self.broken("unique", &format!("told twice: {event:?}")));
+        let is_repeated = self.open.as_mut().is_some_and(|(_, keys)| !keys.insert(event.change.key()));
+        if is_repeated {
+            return Err(self.violation(ORDERED, &format!("received twice: {event:?}")));
         }
         let known = self.order.entries.get(&revision);
-        let exact = revision < self.whole || known.is_some_and(|entry| entry.source == Source::Log);
-        let same = known.is_some_and(|entry| entry.changes.contains(&event.change));
-        if exact && !same {
-            let text = format!("{event:?} was told, and {known:?} is what happened");
-            return Err(self.broken("reliable", &text));
+        let is_exact = revision < self.incomplete || known.is_some_and(|entry| entry.source == Source::Log);
+        if is_exact && !known.is_some_and(|entry| entry.changes.contains(&event.change)) {
+            let text = format!("the watch received {event:?}, but the revision has {known:?}");
+            return Err(self.violation(RELIABLE, &text));
         }
         self.previous(event, revision)
     }
 
     fn previous(&self, event: &Event, revision: i64) -> Verdict {
         let expected = self.past.before(event.change.key(), revision);
-        let right = match (&event.previous, expected) {
-            _ if revision > self.whole => true,
-            (Some(told), Some(expected)) => self.watch.previous && told == expected,
+        let is_correct = match (&event.previous, expected) {
+            _ if revision > self.incomplete => true,
+            (Some(previous), Some(expected)) => self.watch.previous && previous == expected,
             (Some(_), None) => false,
             (None, None) => true,
             (None, Some(_)) => !self.watch.previous || revision <= self.compacted,
         };
-        if right {
+        if is_correct {
             return Ok(());
         }
-        let text = format!("{expected:?} stood there before {event:?}");
-        Err(self.broken("previous value right", &text))
+        Err(self.violation(PREVIOUS, &format!("the key was {expected:?} before {event:?}")))
     }
 
-    /// The revision that is being told is over: all that was asked for of it was told.
+    /// The revision in progress is over. The watch must have received all of its wanted changes.
     fn finish(&mut self) -> Verdict {
         let Some((revision, keys)) = self.open.take() else { return Ok(()) };
         self.next = revision + 1;
         let Some(entry) = self.order.entries.get(&revision) else { return Ok(()) };
-        let mut missed = entry.changes.iter().filter(|change| self.wanted(change) && !keys.contains(change.key()));
-        match missed.next() {
+        let mut missing = entry.changes.iter().filter(|change| self.is_wanted(change) && !keys.contains(change.key()));
+        match missing.next() {
             None => Ok(()),
-            Some(missed) => Err(self.broken("atomic", &format!("a revision was told without {missed:?}"))),
+            Some(missing) => Err(self.violation(ORDERED, &format!("revision {revision} came without {missing:?}"))),
         }
     }
 
     fn progress(&mut self, revision: i64) -> Verdict {
         if self.fragment {
-            return Err(self.broken("progress truthful", &format!("a mark of {revision} within a revision")));
+            return Err(self.violation(PROGRESS, &format!("progress {revision} came inside a revision")));
         }
         self.finish()?;
         if self.next > 0 && revision + 1 < self.next {
-            // A mark may not fall behind what was told; behind the first revision wanted there is none.
-            return Err(self.broken("progress truthful", &format!("a mark of {revision}, and {} was next", self.next)));
+            let text = format!("progress {revision} came although {} was next", self.next);
+            return Err(self.violation(PROGRESS, &text));
         }
-        self.nothing_missed(revision + 1).map_err(|missed| Violation::new("progress truthful", missed.text))?;
+        self.nothing_missed(revision + 1).map_err(|missed| Violation::new(PROGRESS, missed.text))?;
         self.next = revision + 1;
         Ok(())
     }
 
-    /// Nothing that was asked for lies between what was told and this revision.
+    /// No wanted change lies between the received revisions and this one.
     fn nothing_missed(&self, before: i64) -> Verdict {
         let from = self.next.max(self.order.start.revision + 1);
         if from >= before {
             return Ok(());
         }
         let between = self.order.entries.range(from..before).flat_map(|(_, entry)| &entry.changes);
-        match between.into_iter().find(|change| self.wanted(change)) {
+        match between.into_iter().find(|change| self.is_wanted(change)) {
             None => Ok(()),
-            Some(missed) => Err(self.broken("reliable", &format!("before {before} this was not told: {missed:?}"))),
+            Some(missed) => Err(self.violation(RELIABLE, &format!("missing before revision {before}: {missed:?}"))),
         }
     }
 
-    fn wanted(&self, change: &Change) -> bool {
-        let kind = match change {
-            Change::Put(_) => !self.watch.no_puts,
-            Change::Delete { .. } => !self.watch.no_deletes,
+    fn is_wanted(&self, change: &Change) -> bool {
+        let is_filtered = match change {
+            Change::Put(_) => self.watch.no_puts,
+            Change::Delete { .. } => self.watch.no_deletes,
         };
-        kind && model::holds(&self.watch.span, change.key())
+        !is_filtered && self.watch.span.contains(change.key())
     }
 
-    fn broken(&self, rule: &'static str, text: &str) -> Violation {
+    fn violation(&self, rule: &'static str, text: &str) -> Violation {
         Violation::new(rule, format!("watch {} of {:?}: {text}", self.watch.name, self.watch.span))
     }
 }

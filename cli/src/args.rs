@@ -1,63 +1,66 @@
-//! The command line as a whole: global flags, and one variant for each verb.
+//! The definition of the command line: global flags, and one variant for each verb.
 //!
 //! Invariants:
-//! - Every verb's help shows an example; the exit codes stand in the help of the whole.
+//! - The help of every verb shows an example. `quorate --help` lists the exit codes.
 
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
-    chaos, compact, completions, demo, elect, kv, lease, lock, member, serve, service, snapshot, status, tree, txn,
-    watch,
+    at, auth, cert, chaos, compact, completions, demo, elect, kv, lease, lock, member, recover, role, serve, service,
+    snapshot, status, token, tree, txn, user, watch,
 };
-use crate::failure::EXIT_CODES;
+use crate::connection::Connection;
+use crate::failure::{EXIT_CODES, Failure};
 use crate::input;
 use crate::output::Format;
+use crate::target::TargetArgs;
 
-/// Quorate: coordination for distributed programs. A tree of keys, transactions, leases and watches over Raft.
+/// Quorate coordinates distributed programs: a tree of keys, transactions, leases and watches, replicated with Raft
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, max_term_width = 100, after_help = EXIT_CODES, subcommand_required = true)]
 #[command(arg_required_else_help = true)]
 pub struct Cli {
-    /// Flags of every verb.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Flags of every verb.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Members to talk to, host:port, separated by commas; any member serves any request
-    #[arg(long, global = true, env = "QUORATE_ENDPOINTS", default_value = "127.0.0.1:2379", value_delimiter = ',')]
-    #[arg(value_name = "HOST:PORT,…", value_parser = endpoint, hide_env_values = true)]
-    pub endpoints: Vec<String>,
+    #[command(flatten)]
+    pub target: TargetArgs,
 
-    /// How long one request may take, retries included
+    /// Time limit for one request, including retries
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", default_value = "10s", value_parser = input::duration)]
     #[arg(value_name = "DURATION", hide_env_values = true)]
     pub timeout: Duration,
 
-    /// How results are printed
+    /// Format of the results
     #[arg(long, short, global = true, env = "QUORATE_OUTPUT", default_value = "table", value_name = "FORMAT")]
     #[arg(hide_env_values = true)]
     pub output: Format,
 }
 
-/// The verbs.
+impl Global {
+    /// Reads the named cluster, if one is in use.
+    pub fn connection(&self) -> Result<Connection, Failure> {
+        Connection::new(&self.target, self.timeout)
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a member: alone by default, or one of a cluster
+    /// Run a member, alone by default or as part of a cluster
     #[command(after_help = serve::EXAMPLES)]
     Serve(Box<serve::ServeArgs>),
-    /// Start a three-member cluster here, show what it does, and check it
+    /// Start a three-member cluster on this machine, show what it does, and check it
     #[command(after_help = demo::EXAMPLES)]
     Demo(demo::DemoArgs),
-    /// Break a test cluster on purpose, and check that every promise is kept
+    /// Inject faults into a test cluster, and check that it keeps every promise
     #[command(after_help = chaos::EXAMPLES)]
     Chaos(Box<chaos::ChaosArgs>),
     /// Print the value of a key
@@ -75,13 +78,13 @@ pub enum Command {
     /// Show everything below a directory as a tree
     #[command(after_help = tree::TREE_EXAMPLES)]
     Tree(tree::TreeArgs),
-    /// Show what stands at a path: key, directory, or both
+    /// Show what exists at a path: a key, a directory, or both
     #[command(after_help = tree::STAT_EXAMPLES)]
     Stat(tree::StatArgs),
-    /// Copy a path and everything below it, in one revision
+    /// Copy a path and everything below it
     #[command(after_help = tree::CP_EXAMPLES)]
     Cp(tree::CopyArgs),
-    /// Move a path and everything below it, in one revision
+    /// Move a path and everything below it
     #[command(after_help = tree::MV_EXAMPLES)]
     Mv(tree::CopyArgs),
     /// Print changes as they happen, from now or from a revision
@@ -90,44 +93,54 @@ pub enum Command {
     /// Run a transaction, written in a small language
     #[command(after_help = txn::EXAMPLES)]
     Txn(txn::TxnArgs),
-    /// Work with leases: keys that end when nobody keeps their lease alive
+    /// Manage leases: when a lease ends, the cluster deletes its keys
     #[command(subcommand, after_help = lease::EXAMPLES)]
     Lease(lease::LeaseCommand),
-    /// Hold a lock while a command runs; see who holds it; take it away
+    /// Hold a lock while a command runs, show its holders, or release it by force
     #[command(after_help = lock::EXAMPLES)]
     Lock(Box<lock::LockArgs>),
-    /// Lead an election while a command runs; see who leads
+    /// Lead an election while a command runs, or show the leader
     #[command(after_help = elect::EXAMPLES)]
     Elect(Box<elect::ElectArgs>),
-    /// Register instances of services, find them, take them out of service
+    /// Register instances of services, find them, or take them out of service
     #[command(subcommand, after_help = service::EXAMPLES)]
     Service(service::ServiceCommand),
-    /// Show and change who belongs to the cluster
+    /// List, promote or remove members, or choose the leader
     #[command(subcommand, after_help = member::EXAMPLES)]
     Member(member::MemberCommand),
     /// Show each member: leader, term, revision, applied index, digest, store size
     #[command(after_help = status::EXAMPLES)]
     Status(status::StatusArgs),
+    /// List the clusters that have a name, for --at
+    #[command(after_help = at::EXAMPLES)]
+    At,
     /// Save a snapshot of a running cluster, or start a new cluster from one
     #[command(subcommand, after_help = snapshot::EXAMPLES)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Give up history before a revision, to free its space
+    /// Make certificates for TLS: a CA, and those of members and clients
+    #[command(subcommand, after_help = cert::EXAMPLES)]
+    Cert(cert::CertCommand),
+    /// Print a token of the user root for an operator who has lost its password
+    #[command(after_help = recover::EXAMPLES)]
+    Recover(recover::RecoverArgs),
+    /// Enable access control, or ask who may do what
+    #[command(subcommand, after_help = auth::EXAMPLES)]
+    Auth(auth::AuthCommand),
+    /// Manage users, their passwords and their roles
+    #[command(subcommand, after_help = user::EXAMPLES)]
+    User(user::UserCommand),
+    /// Manage roles, and what they allow
+    #[command(subcommand, after_help = role::EXAMPLES)]
+    Role(role::RoleCommand),
+    /// Manage API tokens, with which programs use the cluster
+    #[command(subcommand, after_help = token::EXAMPLES)]
+    Token(token::TokenCommand),
+    /// Delete the history before a revision, to free disk space
     #[command(after_help = compact::EXAMPLES)]
     Compact(compact::CompactArgs),
     /// Print a completion script for a shell
     #[command(after_help = completions::EXAMPLES)]
     Completions(completions::CompletionsArgs),
-}
-
-/// `host:port`, `[::1]:port`; a scheme is taken off, for people who paste one.
-fn endpoint(text: &str) -> Result<String, String> {
-    let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-    let form = "an endpoint is host:port, as in 127.0.0.1:2379";
-    let (host, port) = address.rsplit_once(':').ok_or_else(|| form.to_owned())?;
-    if host.is_empty() || host.contains('/') || port.parse::<u16>().is_err() {
-        return Err(form.to_owned());
-    }
-    Ok(address.to_owned())
 }
 
 #[cfg(test)]
@@ -146,15 +159,6 @@ mod tests {
         for verb in Cli::command().get_subcommands() {
             let help = verb.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(help.contains("quorate "), "{} has no example", verb.get_name());
-        }
-    }
-
-    #[test]
-    fn endpoints_are_host_and_port() {
-        assert_eq!(endpoint("127.0.0.1:2379"), Ok("127.0.0.1:2379".to_owned()));
-        assert_eq!(endpoint("http://[::1]:2379/"), Ok("[::1]:2379".to_owned()));
-        for wrong in ["localhost", "localhost:", ":2379", "a:99999", "https://a:1", "a/b:1"] {
-            assert!(endpoint(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -1,54 +1,222 @@
-//! From global flags to a client, and from its errors to exit codes.
+//! Makes a client from the global flags, and exit codes from its errors.
 //!
 //! Invariants:
-//! - "Unavailable" is said only of what certainly did not happen; a write that may have happened is "outcome unknown".
+//! - "Unavailable" means that a write certainly did not happen. If it may have happened, the outcome is "unknown".
+//! - `Debug` shows no secrets.
 
+use std::ffi::OsString;
+use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
-use quorate::{Client, Error, Happened, Reason};
+use quorate::{Client, Error, Happened, Reason, Tls, TlsFault};
 
-use crate::args::Global;
 use crate::failure::Failure;
+use crate::output::note;
+use crate::prompt;
+use crate::target::{ENDPOINT_DEFAULT, OPTIONS, PASSWORD, TargetArgs, Values, has_tls};
 
-/// Whom to talk to, and for how long.
-#[derive(Debug, Clone)]
+/// The members, how to connect to them, and the time limit of each request.
+#[derive(Clone)]
 pub struct Connection {
-    /// `host:port` each.
+    /// `host:port` of each member.
     pub endpoints: Vec<String>,
-    timeout: Duration,
+    /// `None`: the members speak plain text.
+    pub tls: Option<Tls>,
+    pub timeout: Duration,
+    credentials: Credentials,
+    /// The options from which the other fields were made.
+    values: Values,
+}
+
+/// What the client presents, apart from a certificate.
+#[derive(Clone)]
+enum Credentials {
+    None,
+    User { name: String, password: String },
+    Token(String),
 }
 
 impl Connection {
-    /// As the global flags say.
-    pub fn new(global: &Global) -> Self {
-        Self { endpoints: global.endpoints.clone(), timeout: global.timeout }
+    /// Asks for the password of the user if no option has it.
+    pub fn new(target: &TargetArgs, timeout: Duration) -> Result<Self, Failure> {
+        if target.flags.get("user").is_some_and(|user| user.contains(':')) {
+            note("other users of this machine can see the password in --user; use --password-file or QUORATE_PASSWORD");
+        }
+        if target.flags.contains_key("token") {
+            note("other users of this machine can see the token in --token; use QUORATE_TOKEN");
+        }
+        Self::with(target, timeout, |user| prompt::password(&format!("Password of {user}: ")))
     }
 
-    /// A client of all endpoints.
-    pub fn open(&self) -> Result<Client, Failure> {
-        build(&self.endpoints, self.timeout)
+    /// Fails if a password is missing, for callers that cannot ask.
+    pub fn unattended(target: &TargetArgs, timeout: Duration) -> Result<Self, Failure> {
+        Self::with(target, timeout, |user| Err(Failure::Usage(format!("the password of {user} is missing"))))
     }
 
-    /// A client for questions about single members, which are not worth waiting for as long as for a quorum.
-    pub fn open_for_questions(&self) -> Result<Client, Failure> {
-        build(&self.endpoints, self.timeout.min(Duration::from_secs(3)))
+    fn with(
+        target: &TargetArgs,
+        timeout: Duration,
+        ask: impl FnOnce(&str) -> Result<String, Failure>,
+    ) -> Result<Self, Failure> {
+        let values = target.resolve()?;
+        let endpoints = values.get("endpoints").map_or(ENDPOINT_DEFAULT, String::as_str);
+        let bare = |endpoint: &str| endpoint.split_once("://").map_or(endpoint, |(_, address)| address).to_owned();
+        let tls = tls(&values)?;
+        if target.flags.contains_key("password-file") && !values.contains_key("user") {
+            let text = "--password-file is for the user who logs in; add --user NAME (a new password comes from stdin)";
+            return Err(Failure::Usage(text.to_owned()));
+        }
+        let credentials = credentials(&values, ask)?;
+        Ok(Self { endpoints: endpoints.split(',').map(bare).collect(), tls, timeout, credentials, values })
+    }
+
+    /// The user who logs in.
+    pub fn user(&self) -> Option<&str> {
+        match &self.credentials {
+            Credentials::User { name, .. } => Some(name),
+            Credentials::None | Credentials::Token(_) => None,
+        }
+    }
+
+    /// The name and the password with which the client logs in.
+    pub fn login(&self) -> Option<(String, String)> {
+        match &self.credentials {
+            Credentials::User { name, password } => Some((name.clone(), password.clone())),
+            Credentials::None | Credentials::Token(_) => None,
+        }
+    }
+
+    /// The same cluster, with another time limit.
+    pub fn within(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Makes a client, which connects at its first request.
+    pub fn client(&self) -> Result<Client, Failure> {
+        let builder = Client::builder().endpoints(&self.endpoints).deadline(self.timeout);
+        let builder = match &self.credentials {
+            Credentials::None => builder,
+            Credentials::User { name, password } => builder.user(name, password),
+            Credentials::Token(token) => builder.token(token),
+        };
+        Ok(match &self.tls {
+            Some(tls) => builder.tls(tls.clone()).build()?,
+            None => builder.build()?,
+        })
+    }
+
+    /// The variables with which a command that this program runs reaches the same cluster.
+    pub fn environment(&self) -> Vec<(&'static str, OsString)> {
+        let scheme = if self.tls.is_some() { "https://" } else { "" };
+        let endpoints: Vec<String> = self.endpoints.iter().map(|endpoint| format!("{scheme}{endpoint}")).collect();
+        let mut variables = vec![("QUORATE_ENDPOINTS", endpoints.join(",").into())];
+        let (user, password) = self.login().unwrap_or_default();
+        for option in OPTIONS.iter().filter(|option| !["endpoints", "at"].contains(&option.name)) {
+            let inherited = std::env::var_os(option.variable).unwrap_or_default();
+            let value = match (option.name, self.values.get(option.name)) {
+                // The command may be a member, for which this variable means another directory.
+                ("tls-dir", Some(dir)) if inherited == **dir => continue,
+                ("tls-dir", _) | (_, None) => OsString::new(),
+                ("server-name" | "token", Some(text)) => text.into(),
+                ("user", Some(_)) => OsString::from(&user),
+                (_, Some(path)) => std::path::absolute(path).map_or_else(|_| path.into(), Into::into),
+            };
+            if value != inherited {
+                variables.push((option.variable, value));
+            }
+        }
+        let in_file = self.values.contains_key("password-file");
+        let password = if in_file { OsString::new() } else { password.into() };
+        if password != std::env::var_os(PASSWORD.1).unwrap_or_default() {
+            variables.push((PASSWORD.1, password));
+        }
+        variables
     }
 }
 
-/// The error table.
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown = f.debug_struct("Connection");
+        shown.field("endpoints", &self.endpoints).field("tls", &self.tls).field("user", &self.user());
+        shown.finish_non_exhaustive()
+    }
+}
+
+/// `ask` gets the name of the user whose password is missing.
+fn credentials(values: &Values, ask: impl FnOnce(&str) -> Result<String, Failure>) -> Result<Credentials, Failure> {
+    let value = |name: &str| values.get(name).map(String::as_str);
+    let user = match (value("user"), value("token")) {
+        (Some(_), Some(_)) => {
+            return Err(Failure::Usage("there are a user and a token; leave out --user or --token".to_owned()));
+        }
+        (None, Some(token)) => return Ok(Credentials::Token(token.trim().to_owned())),
+        (None, None) => return Ok(Credentials::None),
+        (Some(user), None) => user,
+    };
+    // etcdctl has the same form.
+    let (name, given) = user.split_once(':').map_or((user, None), |(name, password)| (name, Some(password)));
+    let password = match (given, value("password-file"), value("password")) {
+        (Some(password), _, _) | (None, None, Some(password)) => password.to_owned(),
+        (None, Some(file), _) => prompt::from_file(Path::new(file))?,
+        (None, None, None) => ask(name)?,
+    };
+    Ok(Credentials::User { name: name.to_owned(), password })
+}
+
+fn tls(values: &Values) -> Result<Option<Tls>, Failure> {
+    let value = |name| values.get(name);
+    if value("key").is_some() && value("cert").is_none() {
+        return Err(Failure::Usage("--key needs the certificate of the key; add --cert FILE".to_owned()));
+    }
+    if !has_tls(values) {
+        return Ok(None);
+    }
+    let mut tls = Tls::new();
+    if let Some(ca) = value("ca") {
+        tls = tls.ca_file(ca);
+    }
+    if let (Some(certificate), Some(key)) = (value("cert"), value("key")) {
+        tls = tls.identity_files(certificate, key);
+    }
+    if let Some(name) = value("server-name") {
+        tls = tls.server_name(name);
+    }
+    Ok(Some(tls))
+}
+
+/// The flag with which a user corrects the fault.
+fn flag_for(fault: TlsFault) -> &'static str {
+    match fault {
+        TlsFault::TlsRequired | TlsFault::OtherCa => " (--ca FILE)",
+        TlsFault::OtherName => " (--server-name NAME)",
+        TlsFault::ClientCertificateMissing => " (--cert FILE --key FILE)",
+        _ => "",
+    }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let text = error.to_string();
+        let mut text = error.to_string();
+        if let Error::Tls { fault, .. } = &error {
+            text.push_str(flag_for(*fault));
+        }
         match (error.happened(), error.reason()) {
             (Happened::Unknown, _) => Self::OutcomeUnknown(text),
             (_, Some(Reason::Precondition | Reason::LeaseExists | Reason::InstanceExists | Reason::LockConflict)) => {
                 Self::Precondition(text)
             }
+            (_, Some(Reason::AccountExists)) => Self::Precondition(text),
             (_, Some(Reason::InvalidArgument)) => Self::Usage(text),
-            (_, Some(Reason::KeyNotFound | Reason::LeaseNotFound | Reason::InstanceNotFound)) => Self::NotFound(text),
+            (
+                _,
+                Some(Reason::KeyNotFound | Reason::LeaseNotFound | Reason::InstanceNotFound | Reason::AccountNotFound),
+            ) => Self::NotFound(text),
+            (_, Some(Reason::Unauthenticated)) => Self::Denied(format!("{text} (--user, --token or --cert)")),
+            (_, Some(Reason::PermissionDenied)) => Self::Denied(text),
             (_, Some(Reason::LockBusy)) => Self::Busy(text),
             (_, Some(Reason::Unimplemented)) => Self::Failed(format!(
-                "{text}; is this a member's address for clients, and not the one for other members?"
+                "{text}; check that --endpoints names the client address of the member, not its peer address"
             )),
             (_, Some(Reason::LockLost)) => Self::Lost(text),
             (_, Some(Reason::NoQuorum | Reason::Overloaded | Reason::ShuttingDown | Reason::MemberFailed)) => {
@@ -66,11 +234,6 @@ impl From<Error> for Failure {
     }
 }
 
-/// Connects to nobody yet: the first call does, within its own deadline.
-fn build(endpoints: &[String], timeout: Duration) -> Result<Client, Failure> {
-    Ok(Client::builder().endpoints(endpoints).deadline(timeout).build()?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,6 +247,70 @@ mod tests {
     fn what_may_have_happened_is_never_called_unavailable() {
         assert_eq!(unreachable(Happened::No).exit_code(), 5);
         assert_eq!(unreachable(Happened::Unknown).exit_code(), 6);
+    }
+
+    fn connection(flags: &[(&'static str, &str)]) -> Result<Connection, Failure> {
+        let flags = flags.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        Connection::new(&TargetArgs { flags, variables: Values::new() }, Duration::from_secs(1))
+    }
+
+    #[test]
+    fn a_held_command_reaches_the_same_cluster() {
+        let plain = connection(&[("endpoints", "a:1,b:2")]).unwrap();
+        assert_eq!(
+            (plain.tls.is_some(), plain.environment()),
+            (false, vec![("QUORATE_ENDPOINTS", OsString::from("a:1,b:2"))])
+        );
+        let secure = connection(&[("endpoints", "https://a:1,b:2"), ("ca", "/ca.crt"), ("cert", "/both.pem")]).unwrap();
+        assert_eq!(secure.endpoints, ["a:1", "b:2"]);
+        let expected: Vec<(&str, OsString)> = vec![
+            ("QUORATE_ENDPOINTS", "https://a:1,https://b:2".into()),
+            ("QUORATE_CA", "/ca.crt".into()),
+            ("QUORATE_CERT", "/both.pem".into()),
+            ("QUORATE_KEY", "/both.pem".into()),
+        ];
+        assert_eq!(secure.environment(), expected);
+    }
+
+    #[test]
+    fn a_user_needs_a_password_from_somewhere() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "from file\r\n").unwrap();
+        let path = file.path().display().to_string();
+        let file = path.as_str();
+        let found = |options: &[(&'static str, &str)]| {
+            let values = options.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+            credentials(&values, |user| Ok(format!("asked {user}"))).map(|found| match found {
+                Credentials::None => "nothing".to_owned(),
+                Credentials::User { name, password } => format!("{name} {password}"),
+                Credentials::Token(token) => format!("token {token}"),
+            })
+        };
+        let gives = |options: &[(&'static str, &str)], expected: &str| assert_eq!(found(options).unwrap(), expected);
+        gives(&[], "nothing");
+        gives(&[("password", "p")], "nothing");
+        gives(&[("user", "a"), ("password", "p")], "a p");
+        gives(&[("user", "a:b:c"), ("password", "p")], "a b:c");
+        gives(&[("user", "a"), ("password-file", file), ("password", "p")], "a from file");
+        gives(&[("user", "a")], "a asked a");
+        gives(&[("token", "t\n")], "token t");
+        gives(&[("password-file", file)], "nothing");
+        assert_eq!(found(&[("user", "a"), ("token", "t")]).unwrap_err().exit_code(), 2);
+        assert!(connection(&[("password-file", file)]).unwrap_err().to_string().contains("--user"));
+    }
+
+    #[test]
+    fn a_held_command_has_the_same_credentials() {
+        let user = connection(&[("user", "alice:hunter2"), ("endpoints", "a:1")]).unwrap();
+        assert!(!format!("{user:?}").contains("hunter2"));
+        let given = user.environment();
+        assert!(given.contains(&("QUORATE_USER", "alice".into())), "{given:?}");
+        assert!(given.contains(&("QUORATE_PASSWORD", "hunter2".into())), "{given:?}");
+    }
+
+    #[test]
+    fn a_key_without_a_certificate_is_wrong_usage() {
+        assert_eq!(connection(&[("key", "k")]).unwrap_err().exit_code(), 2);
     }
 
     #[test]

@@ -1,66 +1,61 @@
-//! How a command can fail, and with which exit code.
+//! The ways in which a command can fail, and their exit codes.
 //!
 //! Invariants:
-//! - Each failure has one exit code; scripts rely on them, so a code never changes its meaning.
+//! - Scripts rely on the exit codes, so a code never changes its meaning.
 
 use std::io;
 
 /// Exit code of a failure that has no code of its own.
 pub const FAILED: u8 = 1;
+/// Exit code if the credentials or a right are missing.
+pub const DENIED: u8 = 10;
 
 /// The table of exit codes, shown in `quorate --help`.
 pub const EXIT_CODES: &str = "\
 Exit codes:
-  0    done
-  1    failed
-  2    wrong usage: unknown flag, bad argument, contradictory settings
+  0    success
+  1    failed, for a reason without a code of its own
+  2    wrong usage: unknown flag, invalid argument, contradictory settings
   3    not found: the key, directory, lease or member does not exist
   4    precondition failed: an --if-… condition or a compare of a transaction did not hold
   5    unavailable: no member answered, or the cluster has no quorum; nothing was changed
   6    outcome unknown: the write may or may not have happened; read before you repeat it
-  7    busy: the lock is held by others, or somebody else leads, for all of --wait; or --try was said
-  8    lost: the lock or the leadership was lost while it was held, and the command was ended
-  9    violated: chaos found a promise that was not kept
+  7    busy: another client held the lock or led the election until --wait ran out, or --try was given
+  8    lost: the lock or the leadership was lost while the command ran; the command was ended
+  9    violated: chaos found a broken promise
+  10   denied: the credentials are missing or wrong, or a right is missing
   130  interrupted by Ctrl-C
-lock and elect pass on the exit code of the command that they ran.";
+lock and elect return the exit code of the command that they ran.";
 
-/// Why a command did not succeed.
+/// Why a command did not succeed. [`EXIT_CODES`] explains each variant.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Nothing more precise.
     #[error("{0}")]
     Failed(String),
-    /// The request makes no sense as given.
     #[error("{0}")]
     Usage(String),
-    /// What was asked for does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// A stated condition did not hold; nothing was changed.
     #[error("{0}")]
     Precondition(String),
-    /// Nobody could serve it; nothing was changed.
     #[error("{0}")]
     Unavailable(String),
-    /// It may have happened.
-    #[error("{0}; the outcome is unknown: it may have happened, read before you repeat it")]
+    #[error("{0}; the outcome is unknown: the write may have happened, read before you repeat it")]
     OutcomeUnknown(String),
-    /// Others have it, and it was not to be waited for (any longer).
     #[error("{0}")]
     Busy(String),
-    /// What was held was lost.
     #[error("{0}")]
     Lost(String),
-    /// A promise was not kept.
     #[error("{0}")]
     Violated(String),
-    /// The exit code of a command that was run.
+    #[error("{0}")]
+    Denied(String),
+    /// The exit code of the user's command, which `lock`, `elect` or `service register` ran.
     #[error("the command ended with code {0}")]
     Command(u8),
-    /// Ctrl-C.
     #[error("interrupted")]
     Interrupted,
-    /// Whoever read stdout has closed it, which is no failure (`quorate ls / | head -1`).
+    /// The reader of stdout has closed it. This is no failure (`quorate ls / | head -1`).
     #[error("output closed")]
     OutputClosed,
 }
@@ -71,7 +66,6 @@ impl Failure {
         Self::Failed(format!("{what}: {error}"))
     }
 
-    /// The code of [`EXIT_CODES`].
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::OutputClosed => 0,
@@ -84,12 +78,13 @@ impl Failure {
             Self::Busy(_) => 7,
             Self::Lost(_) => 8,
             Self::Violated(_) => 9,
+            Self::Denied(_) => DENIED,
             Self::Command(code) => *code,
             Self::Interrupted => 130,
         }
     }
 
-    /// A name for programs.
+    /// The name of the failure in JSON.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::OutputClosed => "output_closed",
@@ -102,12 +97,13 @@ impl Failure {
             Self::Busy(_) => "busy",
             Self::Lost(_) => "lost",
             Self::Violated(_) => "violated",
+            Self::Denied(_) => "denied",
             Self::Command(_) => "command",
             Self::Interrupted => "interrupted",
         }
     }
 
-    /// Whether nothing is to be printed about it.
+    /// Whether the user needs no message.
     pub fn is_silent(&self) -> bool {
         matches!(self, Self::OutputClosed | Self::Interrupted | Self::Command(_))
     }
@@ -141,6 +137,7 @@ mod tests {
             Failure::Busy(text()),
             Failure::Lost(text()),
             Failure::Violated(text()),
+            Failure::Denied(text()),
             Failure::Interrupted,
         ];
         let codes: Vec<String> = all.iter().map(|failure| failure.exit_code().to_string()).collect();

@@ -1,8 +1,8 @@
-//! What people type, parsed at the edge: keys, values, durations, lease and member ids.
+//! Parsers of arguments: keys, paths, values, durations and lease ids.
 //!
 //! Invariants:
-//! - A value is taken byte for byte, whether from the argument, a file or stdin.
-//! - A duration has a unit; a bare number is refused, because nobody knows what it means.
+//! - A value keeps every byte, whether it comes from the argument, a file or stdin.
+//! - A duration needs a unit, because the meaning of a bare number is not clear.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
@@ -11,62 +11,89 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use quorate_proto::{Key, LeaseId, Path};
+use quorate::{Key, LeaseId, Path};
 
 use crate::failure::Failure;
 
-/// Parses a key: any bytes that the shell can pass.
+/// Parses a key. It may hold any bytes that a shell can pass.
 pub fn key_parser() -> impl TypedValueParser<Value = Key> {
     OsStringValueParser::new().try_map(|text| Key::new(text.into_vec()))
 }
 
-/// Parses a path that is a key, such as `/config/db`.
-pub fn path(text: &str) -> Result<String, String> {
-    Path::new(text.to_owned()).map(|_| text.to_owned()).map_err(|error| error.to_string())
+/// Parses a key or a prefix of keys. The empty prefix means all keys.
+pub fn prefix_parser() -> impl TypedValueParser<Value = Bytes> {
+    OsStringValueParser::new().map(|text| text.into_vec().into())
 }
 
-/// Parses a directory: a path, or `/` for the root.
+/// The key, from an argument that may also be a prefix.
+pub fn key(bytes: &Bytes) -> Result<Key, Failure> {
+    Key::new(bytes.clone()).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+/// Parses a path below the root, such as `/config/db`. It may end with the `/` that `ls` prints after a directory.
+pub fn path(text: &str) -> Result<String, String> {
+    let path = without_slash(text);
+    Path::new(path.to_owned()).map(|_| path.to_owned()).map_err(|error| error.to_string())
+}
+
+/// Removes the `/` that `ls` prints after a directory.
+pub fn without_slash(text: &str) -> &str {
+    text.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(text)
+}
+
+/// The common prefix of all keys below a directory. The key at the path of the directory does not have it.
+pub fn prefix_below(directory: impl AsRef<[u8]>) -> Bytes {
+    let directory = directory.as_ref();
+    [directory.strip_suffix(b"/").unwrap_or(directory), b"/"].concat().into()
+}
+
+/// Parses a path, or `/` for the root.
 pub fn directory(text: &str) -> Result<String, String> {
     if text == "/" { Ok(text.to_owned()) } else { path(text) }
 }
 
-/// Parses `250ms`, `1.5s`, `10m`, `2h` or `7d`.
+/// Parses `250ms`, `1.5s`, `10m`, `7d`, or a sum such as `1h30m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit_ms: f64 = match unit {
-        "ms" => 1.0,
-        "s" => 1e3,
-        "m" => 60e3,
-        "h" => 3_600e3,
-        "d" => 86_400e3,
-        "" if !number.is_empty() => return Err(format!("{text} has no unit; write {text}s or {text}ms")),
-        _ => return Err("a duration is a number and a unit (ms, s, m, h, d), as in 1.5s".to_owned()),
-    };
-    let number: f64 = number.parse().map_err(|_| format!("{number:?} is not a number"))?;
-    Duration::try_from_secs_f64(number * unit_ms / 1e3).map_err(|error| error.to_string())
+    let is_in_number = |c: char| c.is_ascii_digit() || c == '.';
+    let (mut seconds, mut rest) = (0.0, text);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_in_number(c)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_in_number).unwrap_or(after.len()));
+        let unit_s: f64 = match unit {
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3_600.0,
+            "d" => 86_400.0,
+            "" if !number.is_empty() => return Err(format!("{number} has no unit; write {text}s or {text}ms")),
+            _ => return Err("a duration is a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m".to_owned()),
+        };
+        seconds += number.parse::<f64>().map_err(|_| format!("{number:?} is not a number"))? * unit_s;
+        rest = after;
+        if rest.is_empty() {
+            return Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string());
+        }
+    }
 }
 
-/// Parses a lease id: hexadecimal, as every command shows it.
+/// Parses a lease id, which is hexadecimal as in all output.
 pub fn lease_id(text: &str) -> Result<LeaseId, String> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let id = u64::from_str_radix(digits, 16).map_err(|_| "a lease id is up to 16 hexadecimal digits".to_owned())?;
     LeaseId::new(id.cast_signed()).ok_or_else(|| "a lease id is not 0".to_owned())
 }
 
-/// A value as given on the command line; [`Value::read`] fetches it.
+/// Where the bytes of a value come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
-    /// The argument itself.
+    /// The argument itself is the value.
     Given(Bytes),
-    /// `@file`.
     File(OsString),
-    /// `-`.
     Stdin,
 }
 
 impl Value {
-    /// `-` is stdin, `@name` a file, `@@text` the text `@text`, everything else itself.
+    /// `-` means stdin, `@name` a file, and `@@text` the text `@text`. Any other argument is the value itself.
     pub fn parse(argument: &OsStr) -> Self {
         match argument.as_bytes() {
             b"-" => Self::Stdin,
@@ -76,12 +103,10 @@ impl Value {
         }
     }
 
-    /// A clap parser of it.
     pub fn parser() -> impl TypedValueParser<Value = Self> {
         OsStringValueParser::new().map(|text| Self::parse(&text))
     }
 
-    /// The bytes.
     pub fn read(self) -> Result<Bytes, Failure> {
         match self {
             Self::Given(bytes) => Ok(bytes),
@@ -107,8 +132,10 @@ mod tests {
         assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("2m"), Ok(Duration::from_mins(2)));
         assert_eq!(duration("1d"), Ok(Duration::from_hours(24)));
+        assert_eq!(duration("1h30m"), Ok(Duration::from_mins(90)));
+        assert_eq!(duration("1m1s500ms"), Ok(Duration::from_millis(61_500)));
         assert!(duration("5").unwrap_err().contains("5s or 5ms"));
-        for wrong in ["", "s", "5 s", "5w", "-5s", "1.2.3s", "99999999999999999999999d"] {
+        for wrong in ["", "s", "5 s", "5w", "-5s", "1.2.3s", "1h30", "1h-5m", "1h 5m", "99999999999999999999999d"] {
             assert!(duration(wrong).is_err(), "{wrong:?}");
         }
     }
@@ -142,9 +169,22 @@ mod tests {
     }
 
     #[test]
+    fn keys_below_a_directory_have_its_path_and_a_slash() {
+        assert_eq!(prefix_below("/a"), "/a/");
+        assert_eq!(prefix_below("/a/"), "/a/");
+        assert_eq!(prefix_below("/"), "/");
+    }
+
+    #[test]
     fn the_root_is_a_directory_but_not_a_path() {
         assert!(directory("/").is_ok());
         assert!(path("/").is_err());
-        assert!(directory("/a/").is_err());
+    }
+
+    #[test]
+    fn a_directory_may_be_named_as_it_is_listed() {
+        assert_eq!(directory("/a/b/"), Ok("/a/b".to_owned()));
+        assert_eq!(path("/a/b/"), Ok("/a/b".to_owned()));
+        assert!(path("/a//").is_err() && path("//").is_err() && directory("//").is_err());
     }
 }

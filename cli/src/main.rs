@@ -1,18 +1,26 @@
-//! The `quorate` command: the server, a demonstration, and every client verb.
+//! The `quorate` command: the server, the demo, and all client verbs.
 //!
 //! Invariants:
-//! - The exit code says how it ended, for scripts: see [`failure`].
+//! - Scripts can rely on the exit code: see [`failure`].
 //! - Results go to stdout, everything else (errors, progress, logs) to stderr.
+#![deny(clippy::disallowed_macros)]
 
 mod args;
+mod candidates;
+mod clusters;
 mod commands;
 mod connection;
+mod drawing;
 mod failure;
 mod input;
 mod output;
-mod pages;
-mod picture;
+mod output_file;
+mod progress;
+mod prompt;
 mod render;
+mod signals;
+mod stderr;
+mod target;
 
 use std::process::ExitCode;
 
@@ -25,6 +33,7 @@ use crate::failure::Failure;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    commands::completions::answer_shell();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
@@ -35,27 +44,29 @@ fn main() -> ExitCode {
         }
     };
     let format = cli.global.output;
-    match commands::run(cli) {
+    let code = match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             report(&failure, format);
             ExitCode::from(failure.exit_code())
         }
-    }
+    };
+    stderr::flush();
+    code
 }
 
-/// Says on stderr what went wrong.
+/// Prints the failure on stderr.
 fn report(failure: &Failure, format: output::Format) {
     if failure.is_silent() {
         return;
     }
     match format {
-        output::Format::Table => eprintln!("quorate: {failure}"),
+        output::Format::Table => output::note(&failure.to_string()),
         output::Format::Json => {
             let error = serde_json::json!({
                 "error": failure.to_string(), "kind": failure.kind(), "exit_code": failure.exit_code(),
             });
-            eprintln!("{error}");
+            stderr::print(format_args!("{error}\n"));
         }
     }
 }

@@ -1,56 +1,54 @@
-//! Printing: tables for people, JSON for programs, colours only where a terminal shows them.
+//! Printing: tables for people, JSON for programs, and colours in terminals.
 //!
 //! Invariants:
-//! - Without a terminal, or with `NO_COLOR`, no escape sequence is printed.
-//! - JSON never loses a byte: what is not UTF-8 stands base64-encoded in a field named `…_base64`.
+//! - Without a terminal, or with `NO_COLOR`, the output has no escape sequences.
+//! - JSON never loses a byte: bytes that are not UTF-8 appear as base64 in a field named `…_base64`.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
 use crate::failure::Failure;
+use crate::stderr;
 
-/// How results are printed.
+/// Prints a message for people on stderr. If stderr cannot be written, the message is lost.
+pub fn note(text: &str) {
+    stderr::print(format_args!("quorate: {text}\n"));
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Text for people
     Table,
-    /// For programs: one JSON document, or one a line where results go on and on.
+    /// One JSON document, or one on each line of a stream
     Json,
 }
 
-/// A colour or weight of text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// Headers and names of directories.
     Bold,
-    /// What matters less.
     Dim,
-    /// What came.
     Green,
-    /// What went, or is wrong.
     Red,
 }
 
-/// Colours text, or leaves it alone.
+/// Adds colours to text, or returns it unchanged.
 #[derive(Debug, Clone, Copy)]
 pub struct Paint {
     enabled: bool,
 }
 
 impl Paint {
-    /// Colours if `stream` is a terminal and nobody objects (<https://no-color.org>).
+    /// Enables colours if `stream` is a terminal and `NO_COLOR` is not set (<https://no-color.org>).
     pub fn for_stream(stream: &impl IsTerminal) -> Self {
-        let objected = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb");
-        Self { enabled: stream.is_terminal() && !objected && !dumb }
+        Self { enabled: stream.is_terminal() && !no_color && !dumb }
     }
 
-    /// `text` in `style`.
     pub fn paint(self, style: Style, text: &str) -> String {
         if !self.enabled || text.is_empty() {
             return text.to_owned();
@@ -65,35 +63,38 @@ impl Paint {
     }
 }
 
-/// Where results go.
+/// Prints results in the format of `--output`.
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
-    /// Chosen with `--output`.
-    pub format: Format,
-    /// For stdout.
+    format: Format,
     pub paint: Paint,
+    to_stderr: bool,
 }
 
 impl Output {
-    /// Prints to stdout as `format`.
     pub fn new(format: Format) -> Self {
-        Self { format, paint: Paint::for_stream(&io::stdout()) }
+        Self { format, paint: Paint::for_stream(&io::stdout()), to_stderr: false }
     }
 
-    /// Whether programs read it.
+    /// Prints to stderr instead, for commands that write data to stdout.
+    pub fn to_stderr(self) -> Self {
+        Self { paint: Paint::for_stream(&io::stderr()), to_stderr: true, ..self }
+    }
+
     pub fn is_json(self) -> bool {
         self.format == Format::Json
     }
 
-    /// One line.
-    #[expect(clippy::unused_self, reason = "all printing goes through Output")]
     pub fn line(self, text: &str) -> Result<(), Failure> {
+        if self.to_stderr {
+            return Ok(writeln!(io::stderr(), "{text}")?);
+        }
         let mut stdout = io::stdout().lock();
         writeln!(stdout, "{text}")?;
         Ok(stdout.flush()?)
     }
 
-    /// Bytes as they are; on a terminal the line is ended, so that the prompt stands on its own.
+    /// Prints bytes unchanged. A terminal also gets a newline, so that the prompt begins on a new line.
     #[expect(clippy::unused_self, reason = "all printing goes through Output")]
     pub fn raw(self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
@@ -104,19 +105,17 @@ impl Output {
         Ok(stdout.flush()?)
     }
 
-    /// A JSON document, indented.
-    pub fn json(self, document: &impl Serialize) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(document).map_err(|error| Failure::Failed(error.to_string()))?;
-        self.line(&text)
+    /// Prints an indented JSON document.
+    pub fn json(self, document: &Json) -> Result<(), Failure> {
+        self.line(&format!("{document:#}"))
     }
 
-    /// A JSON document on one line, for streams.
-    pub fn json_line(self, document: &impl Serialize) -> Result<(), Failure> {
-        let text = serde_json::to_string(document).map_err(|error| Failure::Failed(error.to_string()))?;
-        self.line(&text)
+    /// Prints a JSON document on one line, for streams.
+    pub fn json_line(self, document: &Json) -> Result<(), Failure> {
+        self.line(&document.to_string())
     }
 
-    /// The text for people, or the document for programs.
+    /// Prints the text or the JSON document, depending on the format.
     pub fn either(self, text: impl FnOnce() -> String, document: impl FnOnce() -> Json) -> Result<(), Failure> {
         match self.format {
             Format::Table => self.line(&text()),
@@ -124,7 +123,6 @@ impl Output {
         }
     }
 
-    /// A table with headers.
     pub fn table(self, headers: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         let text = render_table(headers, rows);
         let (head, body) = text.split_once('\n').unwrap_or((&text, ""));
@@ -133,7 +131,7 @@ impl Output {
     }
 }
 
-/// Columns as wide as their widest cell, two spaces between; columns of numbers are aligned to the right.
+/// Makes each column as wide as its widest cell. Columns of numbers are aligned to the right.
 fn render_table(headers: &[&str], rows: &[Vec<String>]) -> String {
     let cell = |row: &[String], column: usize| row.get(column).cloned().unwrap_or_default();
     let is_number = |column: usize| {
@@ -160,7 +158,7 @@ fn render_table(headers: &[&str], rows: &[Vec<String>]) -> String {
     lines.join("\n")
 }
 
-/// Adds `bytes` under `name`, or base64-encoded under `<name>_base64` when they are not UTF-8.
+/// Adds `bytes` as the field `name`, or as base64 in `<name>_base64` if they are not UTF-8.
 pub fn json_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), text.into()),
@@ -168,7 +166,7 @@ pub fn json_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
     };
 }
 
-/// Bytes for one line on a terminal: text as it is, what would break the line or the terminal escaped.
+/// Makes bytes safe for one line on a terminal. Text with control characters and bytes that are not UTF-8 are escaped.
 pub fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
@@ -177,7 +175,7 @@ pub fn printable(bytes: &[u8]) -> String {
     }
 }
 
-/// `1.5 MiB`.
+/// Formats a size, as in `1.5 MiB`.
 pub fn byte_count(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if bytes < 1024 {

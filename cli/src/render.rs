@@ -1,27 +1,22 @@
 //! Key-value pairs and times as text and as JSON.
 //!
 //! Invariants:
-//! - The JSON names of fields are stable: scripts rely on them.
+//! - Scripts rely on the names of JSON fields, so they never change.
 
+use prost_types::Timestamp;
 use quorate::{KeyValue, LeaseId};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
 use crate::output::{json_bytes, printable};
 
-/// All that is known of a pair. `value` is left out when only keys were asked for.
+/// A key-value pair with all its metadata. `with_value` is false if only keys were read.
 pub fn key_value(kv: &KeyValue, with_value: bool) -> Json {
-    let mut object = Map::new();
-    json_bytes(&mut object, "key", &kv.key);
-    if with_value {
-        json_bytes(&mut object, "value", &kv.value);
-    }
-    object.insert("create_revision".to_owned(), kv.create_revision.get().into());
-    object.insert("mod_revision".to_owned(), kv.mod_revision.get().into());
-    object.insert("version".to_owned(), kv.version.into());
-    object.insert("lease".to_owned(), lease(kv.lease));
-    object.insert("created_unix_ms".to_owned(), kv.created_unix_ms.into());
-    object.insert("modified_unix_ms".to_owned(), kv.modified_unix_ms.into());
-    Json::Object(object)
+    let metadata = json!({
+        "create_revision": kv.create_revision.get(), "mod_revision": kv.mod_revision.get(), "version": kv.version,
+        "lease": lease(kv.lease), "created_unix_ms": kv.created_unix_ms, "modified_unix_ms": kv.modified_unix_ms,
+    });
+    let value = with_value.then_some(("value", &kv.value[..]));
+    with_bytes([("key", &kv.key[..])].into_iter().chain(value), metadata)
 }
 
 /// A lease id as text, or null.
@@ -29,14 +24,12 @@ pub fn lease(id: Option<LeaseId>) -> Json {
     id.map_or(Json::Null, |id| json!(id.to_string()))
 }
 
-/// A key alone, for documents that name one.
-pub fn with_key(key: &[u8], rest: Json) -> Json {
-    let mut object = Map::new();
-    json_bytes(&mut object, "key", key);
-    if let Json::Object(rest) = rest {
-        object.extend(rest);
+/// Adds fields with bytes to a JSON object.
+pub fn with_bytes<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>, mut object: Json) -> Json {
+    if let Json::Object(object) = &mut object {
+        fields.into_iter().for_each(|(name, bytes)| json_bytes(object, name, bytes));
     }
-    Json::Object(object)
+    object
 }
 
 /// A lease id, or `-`.
@@ -44,10 +37,10 @@ pub fn lease_text(id: Option<LeaseId>) -> String {
     id.map_or_else(|| "-".to_owned(), |id| id.to_string())
 }
 
-/// A value for one line, cut when it is long.
+/// Formats a value for one line, and shortens it if it is long.
 pub fn short_value(value: &[u8]) -> String {
     const CHARS_MAX: usize = 80;
-    // Four bytes a character at most, so that a value of megabytes is not escaped whole.
+    // A character has at most four bytes. The rest of a long value need not be escaped.
     let head = &value[..value.len().min(4 * CHARS_MAX)];
     let head = match std::str::from_utf8(head) {
         Err(error) if error.error_len().is_none() && head.len() < value.len() => &head[..error.valid_up_to()],
@@ -61,32 +54,10 @@ pub fn short_value(value: &[u8]) -> String {
     format!("{cut}… ({} bytes)", value.len())
 }
 
-/// `2026-11-21T08:35:49.120Z`.
+/// Formats a time, as in `2026-11-21T08:35:49.120Z`.
 pub fn time(unix_ms: i64) -> String {
-    let days = unix_ms.div_euclid(86_400_000);
-    let ms_of_day = unix_ms.rem_euclid(86_400_000);
-    let (year, month, day) = civil(days);
-    let (hour, minute) = (ms_of_day / 3_600_000, ms_of_day / 60_000 % 60);
-    let (second, ms) = (ms_of_day / 1000 % 60, ms_of_day % 1000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-/// Year, month and day of a day since the Unix epoch, in the proleptic Gregorian calendar.
-fn civil(days: i64) -> (i64, i64, i64) {
-    const DAYS_OF_400_YEARS: i64 = 146_097;
-    // Years begin in March here, so that the leap day is the last day of a year.
-    let since_march_of_year_0 = days + 719_468;
-    let cycle = since_march_of_year_0.div_euclid(DAYS_OF_400_YEARS);
-    let day_of_cycle = since_march_of_year_0.rem_euclid(DAYS_OF_400_YEARS);
-    let leap_days = day_of_cycle / 1460 - day_of_cycle / 36_524 + day_of_cycle / 146_096;
-    let year_of_cycle = (day_of_cycle - leap_days) / 365;
-    let day_of_year = day_of_cycle - (365 * year_of_cycle + year_of_cycle / 4 - year_of_cycle / 100);
-    // March to July and August to December both go 31, 30, 31, 30, 31: 153 days in 5 months.
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = 400 * cycle + year_of_cycle + i64::from(month <= 2);
-    (year, month, day)
+    let second = Timestamp { seconds: unix_ms.div_euclid(1000), nanos: 0 }.to_string();
+    format!("{}.{:03}Z", second.trim_end_matches('Z'), unix_ms.rem_euclid(1000))
 }
 
 #[cfg(test)]

@@ -1,12 +1,16 @@
 //! The built command, without a cluster: help, usage errors, exit codes, completions.
 //!
 //! Invariants:
-//! - No test needs a network beyond an address on which nobody listens.
+//! - Tests connect only to an address without a listener.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::process::{Command, Output};
+mod support;
 
-const VERBS: [&str; 22] = [
+use std::process::Output;
+
+use support::command;
+
+const VERBS: [&str; 27] = [
     "serve",
     "demo",
     "get",
@@ -25,18 +29,19 @@ const VERBS: [&str; 22] = [
     "service",
     "member",
     "status",
+    "at",
     "snapshot",
+    "auth",
+    "user",
+    "role",
+    "token",
     "compact",
     "completions",
     "help",
 ];
 
 fn quorate(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
-        command.env_remove(name);
-    }
-    command.args(arguments).output().unwrap()
+    command().args(arguments).output().unwrap()
 }
 
 fn stdout(output: &Output) -> String {
@@ -47,7 +52,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-/// Refused as wrong usage, with these words.
+/// Asserts that the arguments are refused as wrong usage, with a message that contains `words`.
 #[track_caller]
 fn refused(arguments: &[&str], words: &str) {
     let output = quorate(arguments);
@@ -114,8 +119,8 @@ fn bad_arguments_are_refused_with_the_way_out() {
     refused(&["delete", "/a", "--recursive", "--prefix"], "cannot be used with");
     refused(&["ls", "config"], "\"/config\"");
     refused(&["ls", "/a//b"], "empty segment");
-    refused(&["ls", "/a/"], "ends with");
-    refused(&["stat", "//"], "empty segment");
+    refused(&["ls", "/a//"], "ends with");
+    refused(&["stat", "//"], "root directory");
     refused(&["cp", "/", "/b"], "root");
     refused(&["mv", "/a"], "TO");
     refused(&["watch", "/a", "--children", "--subtree"], "cannot be used with");
@@ -128,6 +133,11 @@ fn bad_arguments_are_refused_with_the_way_out() {
     refused(&["status", "--endpoints", "nonsense"], "host:port");
     refused(&["status", "--timeout", "5"], "5s or 5ms");
     refused(&["status", "--output", "xml"], "xml");
+    refused(&["role", "grant", "r", "read"], "KEYS");
+    refused(&["role", "grant", "r", "cluster", "/a"], "without keys");
+    refused(&["user", "add", "alice:secret"], "asks for the password");
+    refused(&["token", "create", "--role", "r", "--expires", "90"], "never");
+    refused(&["get", "/a", "--user", "a:b", "--token", "t"], "leave out");
 }
 
 #[test]
@@ -146,7 +156,7 @@ fn a_value_from_a_file_that_is_not_there_is_named() {
 }
 
 #[test]
-fn nobody_there_is_unavailable() {
+fn a_silent_cluster_is_unavailable() {
     let nobody = ["--endpoints", "127.0.0.1:1", "--timeout", "300ms"];
     for verb in [&["get", "/a"][..], &["put", "/a", "x"], &["ls"], &["status"], &["member", "list"]] {
         let output = quorate(&[verb, &nobody].concat());
@@ -163,10 +173,17 @@ fn with_json_an_error_is_json_too() {
     assert_eq!(error["exit_code"], 5);
 }
 
+/// A command without a terminal cannot ask. It must not wait for ever either.
+#[test]
+fn a_missing_password_is_wrong_usage() {
+    let output = command().args(["get", "/a", "--user", "alice"]).stdin(std::process::Stdio::null()).output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(stderr(&output).contains("--password-file"), "{}", stderr(&output));
+}
+
 #[test]
 fn settings_of_every_verb_come_from_the_environment_too() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    let output = command.args(["get", "/a"]).env("QUORATE_ENDPOINTS", "nonsense").output().unwrap();
+    let output = command().args(["get", "/a"]).env("QUORATE_ENDPOINTS", "nonsense").output().unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).contains("host:port"), "{}", stderr(&output));
 }
@@ -175,9 +192,11 @@ fn settings_of_every_verb_come_from_the_environment_too() {
 fn completions_know_the_verbs() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = quorate(&["completions", shell]);
-        let script = stdout(&output);
-        assert!(output.status.success(), "{shell}");
-        assert!(script.contains("keep-alive") && script.contains("snapshot"), "{shell}");
+        assert!(output.status.success() && stdout(&output).contains("QUORATE_COMPLETE"), "{shell}");
+        let mut asked = command();
+        asked.args(["--", "quorate", "lease", "ke"]).env("QUORATE_COMPLETE", shell).env("_CLAP_COMPLETE_INDEX", "2");
+        let output = asked.output().unwrap();
+        assert!(output.status.success() && stdout(&output).contains("keep-alive"), "{shell}: {output:?}");
     }
 }
 
@@ -190,4 +209,28 @@ fn restoring_needs_a_file_and_a_directory() {
     let output = quorate(&["snapshot", "restore", "/no/such/file", "--data-dir", &data_dir]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("/no/such/file"), "{}", stderr(&output));
+}
+
+#[test]
+fn named_clusters_are_listed_and_used() {
+    let config = tempfile::tempdir().unwrap();
+    let asked = |arguments: &[&str]| command().args(arguments).env("XDG_CONFIG_HOME", config.path()).output().unwrap();
+    let empty = asked(&["at"]);
+    assert!(empty.status.success() && stderr(&empty).contains("names no cluster yet"), "{empty:?}");
+
+    std::fs::create_dir(config.path().join("quorate")).unwrap();
+    let text = "[clusters.away]\nendpoints = '127.0.0.1:1'\n[clusters.prod]\nendpoints = 'https://a:1'\n";
+    std::fs::write(config.path().join("quorate/config.toml"), text).unwrap();
+    let listed: serde_json::Value =
+        serde_json::from_slice(&asked(&["--at", "prod", "at", "-o", "json"]).stdout).unwrap();
+    assert_eq!(listed["clusters"][0]["name"], "away");
+    assert_eq!(listed["clusters"][1]["tls"], true);
+    assert_eq!(listed["clusters"][1]["current"], true);
+
+    let used = asked(&["get", "/a", "--at", "away", "--timeout", "300ms"]);
+    assert_eq!(used.status.code(), Some(5));
+    assert!(stderr(&used).contains("127.0.0.1:1"), "{}", stderr(&used));
+    let unknown = asked(&["get", "/a", "--at", "test"]);
+    assert_eq!(unknown.status.code(), Some(2));
+    assert!(stderr(&unknown).contains("away, prod"), "{}", stderr(&unknown));
 }

@@ -1,19 +1,18 @@
-//! `quorate chaos` as a user runs it: on a cluster of its own, and what it does not do to one of others.
+//! `quorate chaos` on a local cluster, and on a cluster of the user.
 //!
 //! Invariants:
-//! - After it has ended, in whatever way, no member runs and no directory is left.
+//! - After the command has ended, no member runs and no directory is left.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod support;
+
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use quorate_tests::cluster::Cluster;
 
 fn chaos(temp_dir: &Path, flags: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
-        command.env_remove(name);
-    }
+    let mut command = support::command();
     command.arg("chaos").args(flags).env("TMPDIR", temp_dir).stdin(Stdio::null());
     command.output().unwrap()
 }
@@ -37,9 +36,10 @@ fn a_run_on_a_cluster_of_its_own_writes_a_report_and_a_history_that_can_be_check
     }
     let checked = chaos(temp_dir.path(), &["--check", files[1]]);
     assert!(checked.status.success(), "{}", said(&checked));
-
-    // As if the last change had never been: whoever was told of it was told something wrong.
     let text = std::fs::read_to_string(&history).unwrap();
+    assert!(text.contains("\"denied\"") && text.contains("\"allowed\""), "no right came and went");
+
+    // Without the last change in the log, the answers of some clients are wrong.
     let tampered: Vec<String> = text.lines().map(tampered).collect();
     std::fs::write(&history, tampered.join("\n")).unwrap();
     let checked = chaos(temp_dir.path(), &["--check", files[1]]);
@@ -47,7 +47,7 @@ fn a_run_on_a_cluster_of_its_own_writes_a_report_and_a_history_that_can_be_check
     assert!(said(&checked).contains("broken: "), "{}", said(&checked));
 }
 
-/// A line of a history; of the log, without its last change.
+/// Removes the last change from the line of the history that has the log.
 fn tampered(line: &str) -> String {
     let mut record: serde_json::Value = serde_json::from_str(line).unwrap();
     if let Some(changes) = record.get_mut("log").and_then(|log| log["changes"].as_array_mut()) {
@@ -57,7 +57,7 @@ fn tampered(line: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_others_is_broken_only_where_and_when_its_owner_says_so() {
+async fn a_user_cluster_gets_faults_only_with_consent() {
     let temp_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3).await;
     let endpoints = cluster.places.iter().map(|place| place.client.clone()).collect::<Vec<_>>().join(",");
@@ -69,11 +69,11 @@ async fn a_cluster_of_others_is_broken_only_where_and_when_its_owner_says_so() {
 
     let client = cluster.client().await;
     client.put("/mine/own", "1").await.unwrap();
-    // Not below the prefix, but before what is.
+    // This key is not below the prefix, but sorts before the keys that are.
     client.put("/mine-too", "1").await.unwrap();
     let refused = chaos(temp_dir.path(), &["--endpoints", &endpoints, consent, "--prefix", "/mine"]);
     assert_eq!(refused.status.code(), Some(4), "{}", said(&refused));
-    assert!(said(&refused).contains("/mine/own stands there"), "{}", said(&refused));
+    assert!(said(&refused).contains("/mine/own exists"), "{}", said(&refused));
 
     let (broken, mended) = (temp_dir.path().join("broken"), temp_dir.path().join("mended"));
     let hook = format!("touch=touch {}=touch {}", broken.display(), mended.display());

@@ -1,7 +1,7 @@
-//! The demonstration, as a user runs it, and cut short.
+//! `quorate demo`, complete and interrupted.
 //!
 //! Invariants:
-//! - After it has ended, in whatever way, no member runs and no directory is left.
+//! - After the demo has ended, no member runs and no directory is left.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::io::{BufRead, BufReader};
@@ -17,7 +17,7 @@ fn demo(temp_dir: &Path, flags: &[&str]) -> Child {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap()
 }
 
-/// Process ids that the demo has named so far.
+/// The process id of a member, if the demo names it in this line.
 fn process_id(line: &Json) -> Option<Pid> {
     let text = line["text"].as_str().unwrap();
     let (_, after) = text.split_once("is process ")?;

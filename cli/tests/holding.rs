@@ -1,50 +1,13 @@
-//! `quorate lock` and `quorate elect`: commands that run while something is held, and how they end.
+//! `quorate lock` and `quorate elect` with and without a command.
 //!
 //! Invariants:
-//! - Each test has a member of its own.
-#![expect(clippy::unwrap_used, reason = "the functions that tests share are tests too")]
-
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Output, Stdio};
+//! - Each test has its own member.
+mod support;
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value as Json;
-
-/// The command, for a cluster.
-fn quorate(cluster: &Cluster, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
-        command.env_remove(name);
-    }
-    command.args(arguments).env("QUORATE_ENDPOINTS", &cluster.places[0].client).stdin(Stdio::null());
-    command
-}
-
-fn run(cluster: &Cluster, arguments: &[&str]) -> (i32, String, String) {
-    let Output { status, stdout, stderr } = quorate(cluster, arguments).output().unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (status.code().unwrap(), text(stdout), text(stderr))
-}
-
-fn json(cluster: &Cluster, arguments: &[&str]) -> Json {
-    let (code, stdout, stderr) = run(cluster, &[arguments, &["-o", "json"]].concat());
-    assert_eq!(code, 0, "{stderr}");
-    serde_json::from_str(&stdout).unwrap()
-}
-
-/// Starts one that goes on, and gives the first line that it prints.
-fn start(cluster: &Cluster, arguments: &[&str]) -> (Child, String) {
-    let mut child = quorate(cluster, arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut line = String::new();
-    BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-    (child, line.trim().to_owned())
-}
-
-fn signal(child: &Child, signal: Signal) {
-    kill_process(Pid::from_child(child), signal).unwrap();
-}
+use rustix::process::Signal;
+use support::{json, quorate, run, signal, start};
 
 async fn waiting(cluster: &Cluster, lock: &str, count: u64) {
     until("waiters", || async {
@@ -54,7 +17,7 @@ async fn waiting(cluster: &Cluster, lock: &str, count: u64) {
     .await;
 }
 
-/// A wait ends as busy. On a machine that is starved the answer may come later than it is waited for.
+/// Asserts that a wait ends as busy. On a slow machine the answer may come too late, so this tries again.
 async fn busy(cluster: &Cluster, arguments: &[&str]) {
     until("a wait that ends as busy", || async {
         let code = run(cluster, arguments).0;
@@ -80,7 +43,7 @@ async fn a_command_runs_while_its_lock_is_held_and_its_exit_code_is_passed_on() 
 }
 
 #[tokio::test]
-async fn what_cannot_be_told_is_not_held() {
+async fn a_hold_ends_if_its_token_cannot_be_printed() {
     let cluster = Cluster::start(1).await;
     for verb in [&["lock", "told"][..], &["elect", "told", "me"]] {
         let full = std::fs::File::create("/dev/full").unwrap();
@@ -143,7 +106,7 @@ async fn a_lock_that_is_taken_away_ends_the_command() {
     let cluster = Cluster::start(1).await;
     let (code, _, said) = run(&cluster, &["lock", "jobs", "--force-release", "--yes"]);
     assert_eq!(code, 3, "{said}");
-    // One that does not want to end is made to.
+    // The command ignores SIGTERM, so it is killed after the grace period.
     let script = "trap '' TERM; echo begun; while :; do sleep 0.05; done";
     let arguments = ["lock", "jobs", "--owner", "stuck", "--grace", "200ms", "--", "sh", "-c", script];
     let (child, line) = start(&cluster, &arguments);

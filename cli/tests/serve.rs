@@ -1,24 +1,23 @@
-//! `quorate serve` as far as its settings: help, precedence, and what is refused before anything is touched.
+//! The settings of `quorate serve`: help, precedence, and refused values.
 //!
 //! Invariants:
-//! - No test here starts a member: every start is refused.
+//! - No test starts a member, because every start is refused.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::process::{Command, Output, Stdio};
+mod support;
+
+use std::process::{Output, Stdio};
 
 use tempfile::TempDir;
 
 /// Runs `quorate serve` in a directory of its own.
 fn serve(dir: &TempDir, flags: &[&str], variables: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
-        command.env_remove(name);
-    }
+    let mut command = support::command();
     command.arg("serve").args(flags).envs(variables.iter().copied()).current_dir(dir.path());
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-/// Refused as wrong usage with all these words, and without having made anything.
+/// Asserts that the start is refused as wrong usage, with all these words, and creates no files.
 #[track_caller]
 fn refused(flags: &[&str], variables: &[(&str, &str)], words: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
@@ -36,7 +35,7 @@ fn the_help_shows_default_unit_and_bounds_of_each_setting() {
     let dir = tempfile::tempdir().unwrap();
     let output = serve(&dir, &["--help"], &[]);
     let help = String::from_utf8(output.stdout).unwrap();
-    // Lines are wrapped at the width of the terminal.
+    // The help wraps lines at the width of the terminal.
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let expected = [
         "--name <NAME>",
@@ -62,7 +61,7 @@ fn the_help_shows_default_unit_and_bounds_of_each_setting() {
 }
 
 #[test]
-fn unknown_settings_are_refused_wherever_they_stand() {
+fn unknown_settings_are_refused_in_every_source() {
     refused(&["--lisen", "127.0.0.1:1"], &[], &["--lisen", "--listen"]);
     refused(&[], &[("QUORATE_LISEN", "127.0.0.1:1")], &["QUORATE_LISEN", "listen"]);
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -96,6 +95,8 @@ fn values_out_of_bounds_and_unreadable_files_are_refused() {
     std::fs::write(file.path(), "name = = 1\n").unwrap();
     refused(&["--config", &file.path().display().to_string()], &[], &[&file.path().display().to_string()]);
     refused(&["--log", "a=b=c"], &[], &["--log"]);
+    refused(&["--log", "inof"], &[], &["--log", "\"inof\"", "off, error, warn, info, debug or trace"]);
+    refused(&[], &[("QUORATE_LOG", "verbose")], &["QUORATE_LOG", "\"verbose\""]);
 }
 
 #[test]

@@ -1,25 +1,21 @@
 //! Every client verb of the built command against one real member: outputs, formats, exit codes.
 //!
 //! Invariants:
-//! - The member is killed and its directory removed when the test ends, also when it fails.
+//! - When a test ends or fails, its member is killed and its directory removed.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod support;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::Value as Json;
+use support::command;
 use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_mins(1);
-
-fn command() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
-        command.env_remove(name);
-    }
-    command
-}
 
 fn free_address() -> String {
     quorate_tests::address::free().to_string()
@@ -34,7 +30,7 @@ struct Member {
 }
 
 impl Member {
-    /// Starts it and waits until it answers.
+    /// Starts a member, and waits until it answers.
     fn start() -> Self {
         let (address, peer_address, dir) = (free_address(), free_address(), tempfile::tempdir().unwrap());
         let child = Self::spawn(&address, &peer_address, &dir, "d");
@@ -58,7 +54,7 @@ impl Member {
         }
     }
 
-    /// What it logged, before and after a restart.
+    /// The log, before and after a restart.
     fn log(&self) -> String {
         let logs = ["d.log", "restored.log"].map(|name| std::fs::read_to_string(self.dir.path().join(name)));
         logs.into_iter().flatten().collect()
@@ -74,7 +70,7 @@ impl Member {
         self.client(arguments).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// Runs a verb that must succeed; its stdout.
+    /// Runs a verb that must succeed, and returns its stdout.
     #[track_caller]
     fn ok(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
@@ -88,7 +84,7 @@ impl Member {
         serde_json::from_str(&self.ok(&[arguments, &["--output", "json"]].concat())).unwrap()
     }
 
-    /// Runs a verb that must end with this code and these words.
+    /// Asserts that a verb fails with this code, and with a message that contains `words`.
     #[track_caller]
     fn fails(&self, arguments: &[&str], code: i32, words: &str) {
         let output = self.run(arguments);
@@ -112,7 +108,7 @@ impl Drop for Member {
     }
 }
 
-/// Runs it with SIGINT, as Ctrl-C does.
+/// Sends SIGINT, as Ctrl-C does.
 fn interrupt(child: &Child) {
     let pid = rustix::process::Pid::from_child(child);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
@@ -264,6 +260,78 @@ fn leases_own_keys() {
     assert!(member.json(&["get", "/l/own"])["lease"].is_string());
 }
 
+/// Regression: the member ended at SIGHUP, which logrotate and closing terminals send, and at similar signals.
+#[test]
+fn only_signals_that_ask_for_an_end_end_a_member() {
+    let mut member = Member::start();
+    let pid = rustix::process::Pid::from_child(&member.child);
+    let send = |signal| rustix::process::kill_process(pid, signal).unwrap();
+    for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
+        send(signal);
+        let deadline = Instant::now() + PATIENCE;
+        while !member.log().contains(name) {
+            assert!(Instant::now() < deadline && member.child.try_wait().unwrap().is_none(), "{name} ended the member");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+    send(Signal::PIPE);
+    send(Signal::WINCH);
+    member.ok(&["put", "/a", "after all of them"]);
+    send(Signal::TERM);
+    assert_eq!(member.child.wait().unwrap().code(), Some(0), "{}", member.log());
+}
+
+#[test]
+fn services_say_which_documents_and_settings_have_no_effect() {
+    let member = Member::start();
+    let put = |key: &str, value: &str| String::from_utf8(member.run(&["put", key, value]).stderr).unwrap();
+    assert_eq!(put("/services/web/a", "{\"Address\":\"10.0.0.1\",\"Port\":\"80\",\"Tags\":null}"), "");
+    assert!(put("/services/web/b", "{\"address\":\"h\",\"port\":\"eighty\"}").contains("port is \"eighty\""));
+    assert!(put("/services/Web/a", "{}").contains("lower-case"));
+    let listed = member.run(&["service", "list", "-o", "json"]);
+    let said = String::from_utf8_lossy(&listed.stderr).into_owned();
+    assert!(said.contains("1 of the instances of web cannot be read"), "{said}");
+    let listed: Json = serde_json::from_slice(&listed.stdout).unwrap();
+    assert_eq!((&listed["services"][0]["healthy"], &listed["services"][0]["unreadable"]), (&1.into(), &1.into()));
+    assert!(member.ok(&["service", "list", "web"]).contains("eighty"));
+    let said = put("/services/web", "{\"dns_ttl_s\":\"1\",\"protect_fors\":7,\"protect\":9}");
+    assert!(said.contains("protect is no setting"), "{said}");
+    let settings = member.json(&["service", "configure", "web", "--protect-share", "0.8"]);
+    assert_eq!((&settings["dns_ttl_s"], &settings["protect_for_s"]), (&1.into(), &7.into()));
+    assert_eq!((&settings["protect_share"], settings["faults"].as_array().unwrap().len()), (&0.8.into(), 1));
+    let log = member.log();
+    assert!(log.contains("/services/web/b") && !log.contains("eighty"), "the log names keys, but no values: {log}");
+}
+
+#[test]
+fn a_registration_says_what_it_waits_for_and_what_is_not_checked() {
+    let member = Member::start();
+    let register = ["service", "register", "web", "a", "--address", "127.0.0.1", "--port", "80", "--ttl", "5s"];
+    let check = ["--check", "tcp:127.0.0.1:80"];
+    let start = || {
+        let mut client = member.client(&[&register[..], &check].concat());
+        let mut child = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+        (child, lines)
+    };
+    let (mut killed, mut lines) = start();
+    let refused = "quorate: 127.0.0.1 is not within check-networks: it is not checked";
+    assert_eq!(lines.next().unwrap(), refused);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    member.ok(&["service", "maintenance", "on", "web", "a", "--note", "disks"]);
+    let (mut again, mut lines) = start();
+    let waiting = lines.next().unwrap();
+    assert!(waiting.contains("waiting") && waiting.contains("registered by another: 127.0.0.1:80"), "{waiting}");
+    assert_eq!(lines.next().unwrap(), refused);
+    assert_eq!(lines.next().unwrap(), "quorate: callers do not see it: maintenance (disks)");
+    interrupt(&again);
+    again.wait().unwrap();
+    assert!(member.ok(&["service", "list", "web"]).contains("maintenance (not registered)"));
+    assert!(member.ok(&["service", "maintenance", "off", "web", "a"]).contains("is not registered"));
+    member.fails(&["service", "list", "web"], 3, "no instance of web");
+}
+
 #[test]
 fn status_members_and_compaction() {
     let member = Member::start();
@@ -277,7 +345,8 @@ fn status_members_and_compaction() {
     }
     assert_eq!(one["leader"], one["id"]);
     assert_eq!(one["role"], "leader");
-    assert!(member.ok(&["status"]).contains("DIGEST@INDEX"));
+    let shown = member.ok(&["status"]);
+    assert!(shown.contains("DIGEST@INDEX") && shown.contains("FREE"), "{shown}");
     let with_one_that_is_down = format!("{},127.0.0.1:1", member.address);
     let text = member.ok(&["status", "--endpoints", &with_one_that_is_down]);
     assert!(text.lines().any(|line| line.contains("127.0.0.1:1 ") && line.contains("no answer")), "{text}");
@@ -311,7 +380,7 @@ fn a_snapshot_is_saved_and_restored() {
     assert_eq!(member.ok(&["get", "/s/a"]), "kept");
     let raised = member.json(&["status"])["members"][0]["revision"].as_i64().unwrap();
     assert!(raised > revision + 900_000_000, "{raised} after {revision}");
-    // Others join it where it is now.
+    // Other members use this address to join.
     let deadline = Instant::now() + PATIENCE;
     while member.json(&["member", "list"])["members"][0]["peer_address"] != *member.peer_address {
         assert!(Instant::now() < deadline, "{}", member.ok(&["member", "list"]));

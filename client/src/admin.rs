@@ -1,7 +1,7 @@
-//! What an operator asks of one member: status, digest, snapshot.
+//! Calls for operators: the status, digest and snapshot of a member.
 //!
 //! Invariants:
-//! - A call that names an endpoint goes to that one only, and is not turned to another.
+//! - A call that names an endpoint is sent only to that endpoint.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,17 +14,19 @@ use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use quorate_proto::{MemberId, Revision, v1};
 use tokio::time::Instant;
 
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, backoff};
 use crate::client::Client;
 use crate::cluster::Member;
 use crate::endpoints::Endpoint;
-use crate::error::{Error, Happened, Result};
+use crate::error::{Error, Happened, Reason, Result};
 use crate::types::Header;
 
-/// How long a snapshot may take to begin, and each part of it to come: the member makes a checkpoint first.
+/// The longest wait for the start of a snapshot, and for each of its parts. The member first makes a checkpoint.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(1);
+/// The longest pause before a request is repeated with newer credentials.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// One member's own view of itself and the cluster.
+/// The state of a member, and its view of the cluster.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -35,43 +37,43 @@ const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// Who answered, with its revision and term.
+    /// The answering member, with its revision and term.
     pub header: Header,
     /// The member itself.
     pub member: Member,
-    /// The leader, if it knows one.
+    /// The leader, if the member knows it.
     pub leader: Option<MemberId>,
-    /// Log index up to which it has applied.
+    /// The last log index that the member has applied.
     pub applied_index: u64,
-    /// Log index up to which it knows the log to be committed.
+    /// The last log index that the member knows to be committed.
     pub committed_index: u64,
-    /// Last log index that it has.
+    /// The last index in the member's log.
     pub last_log_index: u64,
     /// The oldest readable revision.
     pub compact_revision: Revision,
-    /// The running digest.
+    /// The running digest of the store.
     pub digest: u64,
-    /// Log index of the digest.
+    /// The log index of the digest.
     pub digest_index: u64,
-    /// Size of the store on disk.
+    /// The size of the store on disk.
     pub store_bytes: u64,
-    /// Size of the log on disk.
+    /// The size of the log on disk.
     pub log_bytes: u64,
     /// Free disk space.
     pub disk_free_bytes: u64,
-    /// Version of its program.
+    /// The version of the member's program.
     pub version: String,
-    /// Version of the state machine's behaviour.
+    /// The version of the state machine's behaviour.
     pub state_version: u32,
-    /// How many keys.
+    /// The number of keys.
     pub keys: u64,
-    /// How many leases.
+    /// The number of leases.
     pub leases: u64,
-    /// How many watches it serves.
+    /// The number of watches that the member serves.
     pub watches: u64,
-    /// What is wrong; empty when all is well.
+    /// The active alarms; empty when the member is healthy.
     pub alarms: Vec<String>,
-    /// It has no vote (yet).
+    /// The member has no vote, or not yet.
     pub learner: bool,
 }
 
@@ -101,7 +103,7 @@ impl From<v1::StatusResponse> for Status {
     }
 }
 
-/// A member's digest at a log index: equal on all members, or one is damaged.
+/// A member's digest at a log index. Two members with different digests at the same index prove that one is damaged.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -111,16 +113,16 @@ impl From<v1::StatusResponse> for Status {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
     /// The log index.
     pub log_index: u64,
-    /// The digest of everything that commands wrote up to it.
+    /// The digest of everything that commands wrote up to the log index.
     pub digest: u64,
 }
 
 impl Client {
-    /// The status of the member that the client talks to now.
+    /// Reads the status of the member that the client currently uses.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -129,11 +131,11 @@ impl Client {
     /// ```
     pub async fn status(&self) -> Result<Status> {
         let answer = self.run(v1::StatusRequest {}, CallOptions::default()).await?;
-        self.shared().ids.saw(answer.applied_index);
+        self.state().ids.saw_log_index(answer.applied_index);
         Ok(answer.into())
     }
 
-    /// The status of the member at an address, be it among the client's endpoints or not.
+    /// Reads the status of the member at this address, which need not be one of the client's endpoints.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -145,7 +147,7 @@ impl Client {
         Ok(self.once(&endpoint, v1::StatusRequest {}).await?.into())
     }
 
-    /// The status of every endpoint, asked at the same time, in the order in which they were given.
+    /// Reads the status of all endpoints at the same time. The results are in the order of [`Client::endpoints`].
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) {
@@ -158,14 +160,14 @@ impl Client {
     /// # }
     /// ```
     pub async fn status_of_all(&self) -> Vec<(String, Result<Status>)> {
-        let each = self.shared().endpoints.all().iter().map(|endpoint| async move {
+        let each = self.state().endpoints.all().iter().map(|endpoint| async move {
             let status = self.once(endpoint, v1::StatusRequest {}).await.map(Into::into);
             (endpoint.address.clone(), status)
         });
         join_all(each).await
     }
 
-    /// The digest of the member at an address, the newest or that of a log index that it still has.
+    /// Reads the digest of the member at this address: the newest, or that of a log index that the member still has.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -181,8 +183,8 @@ impl Client {
         Ok(Digest { header: answer.header.into(), log_index: answer.log_index, digest: answer.digest })
     }
 
-    /// A snapshot archive of the cluster's state, as of a revision that includes all writes acknowledged before.
-    /// Its beginning, and then each part, may take a minute.
+    /// Reads a snapshot archive of the whole store, which includes all writes acknowledged before the call. The start
+    /// and each part may take up to a minute.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -194,35 +196,35 @@ impl Client {
     /// ```
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let options = CallOptions { deadline: Some(SNAPSHOT_DEADLINE), write_id: None };
-        self.run(SnapshotCall { part: SNAPSHOT_DEADLINE }, options).await
+        self.run(SnapshotCall, options).await
     }
 
-    fn endpoint(&self, address: &str) -> Result<Arc<Endpoint>> {
-        let shared = self.shared();
-        let endpoint = Endpoint::new(address, &shared.config, &shared.runtime)?;
-        let known = shared.endpoints.all().iter().find(|known| known.address == endpoint.address);
-        Ok(known.cloned().unwrap_or_else(|| Arc::new(endpoint)))
-    }
-
-    /// A read of one endpoint, without retries.
+    /// Reads from one endpoint. Repeats the request only after another login.
     async fn once<C: Call>(&self, endpoint: &Arc<Endpoint>, call: C) -> Result<C::Answer> {
-        let after = self.shared().config.deadline;
+        let after = self.state().config.deadline;
         let deadline = Instant::now() + after;
-        match tokio::time::timeout_at(deadline, call.send(endpoint.clone(), deadline, false)).await {
-            Ok(answer) => answer.map_err(|error| error.of_call(Happened::No, None)),
+        let answer = async {
+            let mut attempts = 0;
+            loop {
+                let answer = call.clone().send(endpoint.clone(), deadline, false).await;
+                let asks_for_login =
+                    |error: &Error| error.reason() == Some(Reason::Unauthenticated) && error.is_temporary();
+                if !answer.as_ref().is_err_and(asks_for_login) {
+                    return answer;
+                }
+                tokio::time::sleep(backoff(attempts, PAUSE_MAX)).await;
+                attempts += 1;
+            }
+        };
+        match tokio::time::timeout_at(deadline, answer).await {
+            Ok(answer) => answer.map_err(|error| error.with_outcome(Happened::No, None)),
             Err(_) => Err(Error::Deadline { after, happened: Happened::No, write_id: None, last: None }),
         }
     }
 }
 
-/// A snapshot archive as a stream of its bytes; made by [`Client::snapshot`]. Its end is the archive's end; an error
-/// says that it is not whole.
-///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// let snapshot: quorate::Snapshot = client.snapshot().await?;
-/// # Ok(()) }
-/// ```
+/// A snapshot archive as a stream of bytes; made by [`Client::snapshot`]. After an error the archive is incomplete:
+/// discard it and start again.
 pub struct Snapshot {
     total_bytes: u64,
     revision: Revision,
@@ -230,20 +232,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Length of the whole archive.
-    ///
-    /// ```no_run
-    /// # fn example(snapshot: quorate::Snapshot) { println!("{}", snapshot.total_bytes()); }
-    /// ```
+    /// The length of the whole archive in bytes.
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 
-    /// Revision that it is taken at.
-    ///
-    /// ```no_run
-    /// # fn example(snapshot: quorate::Snapshot) { println!("{}", snapshot.revision()); }
-    /// ```
+    /// The revision of the snapshot.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -264,12 +258,9 @@ impl std::fmt::Debug for Snapshot {
     }
 }
 
-/// The beginning of a snapshot stream, as a call that may be retried.
+/// The start of a snapshot stream, as a call that may be retried.
 #[derive(Debug, Clone)]
-struct SnapshotCall {
-    /// How long each part may take.
-    part: Duration,
-}
+struct SnapshotCall;
 
 impl Call for SnapshotCall {
     type Answer = Snapshot;
@@ -285,48 +276,52 @@ impl Call for SnapshotCall {
         _: bool,
     ) -> futures::future::BoxFuture<'static, Result<Self::Answer>> {
         Box::pin(async move {
-            let wrong = |status: tonic::Status| Error::from_status(&status, &endpoint.address);
-            let mut chunks = endpoint.admin().snapshot(v1::SnapshotRequest {}).await.map_err(wrong)?.into_inner();
-            let Some(first) = chunks.message().await.map_err(wrong)? else {
+            let mut chunks = endpoint
+                .admin()
+                .snapshot(v1::SnapshotRequest {})
+                .await
+                .map_err(|status| endpoint.error(&status))?
+                .into_inner();
+            let Some(first) = chunks.message().await.map_err(|status| endpoint.error(&status))? else {
                 return Err(Error::protocol(&endpoint.address, "an empty snapshot"));
             };
             let (total_bytes, revision) = (first.total_bytes, Revision(first.revision));
-            let follow = Follow {
+            let rest = SnapshotParts {
                 address: endpoint.address.clone(),
                 chunks,
-                got: first.data.len() as u64,
+                received_bytes: first.data.len() as u64,
                 total_bytes,
-                part: self.part,
             };
-            let parts = stream::once(async { Ok(first.data) }).chain(stream::try_unfold(follow, Follow::next));
+            let parts = stream::once(async { Ok(first.data) }).chain(stream::try_unfold(rest, SnapshotParts::next));
             Ok(Snapshot { total_bytes, revision, parts: parts.boxed() })
         })
     }
 }
 
 /// The rest of a snapshot stream.
-struct Follow {
+struct SnapshotParts {
     address: String,
     chunks: tonic::Streaming<v1::SnapshotChunk>,
-    got: u64,
+    received_bytes: u64,
     total_bytes: u64,
-    part: Duration,
 }
 
-impl Follow {
+impl SnapshotParts {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>> {
-        match tokio::time::timeout(self.part, self.chunks.message()).await {
+        match tokio::time::timeout(SNAPSHOT_DEADLINE, self.chunks.message()).await {
             Ok(Ok(Some(chunk))) => {
-                self.got += chunk.data.len() as u64;
+                self.received_bytes += chunk.data.len() as u64;
                 Ok(Some((chunk.data, self)))
             }
-            Ok(Ok(None)) if self.total_bytes > 0 && self.got != self.total_bytes => {
-                let what = format!("the snapshot ended after {} of {} bytes", self.got, self.total_bytes);
+            Ok(Ok(None)) if self.total_bytes > 0 && self.received_bytes != self.total_bytes => {
+                let what = format!("the snapshot ended after {} of {} bytes", self.received_bytes, self.total_bytes);
                 Err(Error::protocol(&self.address, what))
             }
             Ok(Ok(None)) => Ok(None),
-            Ok(Err(status)) => Err(Error::from_status(&status, &self.address).of_call(Happened::No, None)),
-            Err(_) => Err(Error::Deadline { after: self.part, happened: Happened::No, write_id: None, last: None }),
+            Ok(Err(status)) => Err(Error::from_status(&status, &self.address).with_outcome(Happened::No, None)),
+            Err(_) => {
+                Err(Error::Deadline { after: SNAPSHOT_DEADLINE, happened: Happened::No, write_id: None, last: None })
+            }
         }
     }
 }

@@ -1,34 +1,36 @@
-//! One call: choose an endpoint, send, and on failure decide whether and when to send again.
+//! Runs one call: chooses an endpoint, sends the request, and decides whether and when to retry.
 //!
 //! Invariants:
-//! - A call that changes something is sent again after an unknown outcome only under its own request id; a call
-//!   without an id only if it ends in the same state however often it is sent, or after a refusal that says that nothing
-//!   happened.
+//! - After an unknown outcome, a write is repeated only under its own request id. A write without an id is repeated
+//!   only if it is idempotent, or after a refusal that says that nothing happened.
 //! - A call ends by its deadline, whatever the endpoints do.
-//! - Dropping the future of a call stops the retries; what was sent may still be applied.
+//! - Dropping the future of a call stops its retries. A request that was already sent may still be applied.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::client::{Client, Shared};
+use crate::client::{Client, ClientState};
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
 use crate::write_id::WriteId;
 
 mod requests;
 
-pub(crate) use requests::{Call, Safety};
+pub(crate) use requests::{Call, Safety, timed};
 
-/// Retries wait a random time below this, doubled with each attempt (full jitter) …
+/// Retries wait a random time below this, which doubles with each attempt (full jitter), …
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// … up to this: short, because a cluster that lost its leader has another within half a second.
+/// … up to this. It is short because a cluster that has lost its leader elects another within half a second.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// With other endpoints to turn to, one attempt gets this part of the call's time.
-const ATTEMPT_PART: f64 = 0.4;
+/// If the client has several endpoints, one attempt may take this part of the call's time.
+pub(crate) const ATTEMPT_PART: f64 = 0.4;
 
-/// What the builders of all calls can set.
+/// The message of an attempt without an answer.
+pub(crate) const TIMED_OUT: &str = "the attempt timed out";
+
+/// The options that the builders of all calls can set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CallOptions {
     pub(crate) deadline: Option<Duration>,
@@ -36,13 +38,13 @@ pub(crate) struct CallOptions {
 }
 
 impl Client {
-    /// Runs a call to its end.
+    /// Runs a call with all its retries.
     pub(crate) async fn run<C: Call>(&self, call: C, options: CallOptions) -> Result<C::Answer> {
-        let shared = self.shared();
+        let shared = self.state();
         let safety = call.safety();
         if let Some(id) = &options.write_id {
             if safety != Safety::Id {
-                return Err(Error::invalid("a write id was given to a call that writes nothing; leave it out"));
+                return Err(Error::invalid("this call writes nothing and takes no write id; leave it out"));
             }
             if !id.is_of(&shared.ids) {
                 return Err(Error::invalid("the write id belongs to another client; use the client that it came from"));
@@ -54,7 +56,7 @@ impl Client {
             safety,
             after,
             deadline: Instant::now() + after,
-            // An id that comes with the call has been sent before.
+            // A given id was already sent in an earlier call.
             ambiguous: options.write_id.is_some(),
             id: options.write_id,
             attempts: 0,
@@ -65,7 +67,7 @@ impl Client {
             match run.attempt(&endpoint, call.clone()).await {
                 Ok(answer) => {
                     shared.endpoints.succeeded(&endpoint);
-                    shared.ids.saw(C::log_index(&answer));
+                    shared.ids.saw_log_index(C::log_index(&answer));
                     return Ok(answer);
                 }
                 Err(error) => {
@@ -77,9 +79,9 @@ impl Client {
     }
 }
 
-/// A call on its way.
+/// A call and its attempts so far.
 struct Run<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<ClientState>,
     safety: Safety,
     after: Duration,
     deadline: Instant,
@@ -96,7 +98,7 @@ impl Run<'_> {
         if self.safety == Safety::Id {
             let id = match &self.id {
                 Some(id) => id.clone(),
-                None => self.mint(endpoint, until).await?,
+                None => self.new_write_id(endpoint, until).await?,
             };
             if let Some(slot) = call.id_slot() {
                 *slot = Some(id.wire());
@@ -107,42 +109,42 @@ impl Run<'_> {
             .await
         {
             Ok(result) => result,
-            Err(_) => Err(unanswered(endpoint, Happened::Unknown)),
+            Err(_) => Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::Unknown)),
         }
     }
 
-    /// A new id, made after a fresh log index is known.
-    async fn mint(&self, endpoint: &Endpoint, until: Instant) -> Result<WriteId> {
+    /// Creates a write id, after refreshing the log index if it is stale.
+    async fn new_write_id(&self, endpoint: &Endpoint, until: Instant) -> Result<WriteId> {
         let ids = &self.shared.ids;
         if ids.is_stale() {
             match tokio::time::timeout_at(until, ids.refresh(endpoint)).await {
                 Ok(refreshed) => refreshed?,
-                Err(_) => return Err(unanswered(endpoint, Happened::No)),
+                Err(_) => return Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::No)),
             }
         }
         Ok(ids.next())
     }
 
     fn attempt_deadline(&self) -> Instant {
-        // Without an id there is no second attempt after silence.
+        // Without an id, a call is not repeated after silence, so the first attempt gets all the time.
         if self.safety == Safety::Once || self.shared.endpoints.all().len() == 1 {
             return self.deadline;
         }
         self.deadline.min(Instant::now() + self.after.mul_f64(ATTEMPT_PART))
     }
 
-    /// Waits for the next attempt, or says that there is none.
+    /// Waits for the next attempt, or returns the final error.
     async fn failed(&mut self, error: Error) -> Result<()> {
         self.ambiguous |= error.happened() == Happened::Unknown;
-        let error = self.of_call(error);
+        let error = self.with_outcome(error);
         let sent_twice_is_safe = match self.safety {
             Safety::Read | Safety::Id | Safety::Same => true,
             Safety::Once => error.happened() == Happened::No,
         };
-        if !error.is_passing() || !sent_twice_is_safe {
+        if !error.is_temporary() || !sent_twice_is_safe || self.shared.endpoints.is_final(&error) {
             return Err(error);
         }
-        tracing::debug!(attempt = self.attempts, %error, "call is retried");
+        tracing::debug!(attempt = self.attempts, %error, "the call is retried");
         let left = self.deadline.saturating_duration_since(Instant::now());
         let pause = match error.retry_after() {
             Some(asked) if asked >= left => return Err(error),
@@ -156,35 +158,26 @@ impl Run<'_> {
             return Ok(());
         }
         let last = self.last.take().map(Box::new);
-        Err(self.of_call(Error::Deadline { after: self.after, happened: Happened::No, write_id: None, last }))
+        Err(self.with_outcome(Error::Deadline { after: self.after, happened: Happened::No, write_id: None, last }))
     }
 
-    /// What an error of one attempt means for the whole call.
-    fn of_call(&self, error: Error) -> Error {
-        let decided = !error.is_passing()
-            && !matches!(error, Error::Deadline { .. })
-            && error.reason() != Some(Reason::RequestExpired);
+    /// Converts the error of one attempt into the error of the whole call.
+    fn with_outcome(&self, error: Error) -> Error {
+        // A refusal of the credentials says nothing about an earlier attempt.
+        let says_nothing = matches!(error.reason(), Some(Reason::RequestExpired | Reason::Unauthenticated));
+        let decided = !error.is_temporary() && !matches!(error, Error::Deadline { .. }) && !says_nothing;
         let happened = match self.safety {
             Safety::Read => Happened::No,
             Safety::Id | Safety::Same | Safety::Once if self.ambiguous && !decided => Happened::Unknown,
             Safety::Id | Safety::Same | Safety::Once => error.happened(),
         };
-        error.of_call(happened, self.id.as_ref())
+        error.with_outcome(happened, self.id.as_ref())
     }
 }
 
-/// A random time below an exponentially growing bound.
+/// A random time below an exponentially growing limit.
 pub(crate) fn backoff(attempts: u32, max: Duration) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempts.min(16)).min(max).mul_f64(rand::random_range(0.0..1.0))
-}
-
-fn unanswered(endpoint: &Endpoint, happened: Happened) -> Error {
-    Error::Unreachable {
-        endpoint: endpoint.address.clone(),
-        message: "nothing came in time".to_owned(),
-        happened,
-        write_id: None,
-    }
 }
 
 #[cfg(test)]

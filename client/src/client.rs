@@ -1,20 +1,23 @@
-//! The client itself: what its clones share.
+//! The client, and the state that its clones share.
 //!
 //! Invariants:
-//! - Clones share connections, request ids and leases; dropping the last one ends all its tasks.
+//! - Dropping the last clone ends all tasks of the client.
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
+use tonic::transport::Channel;
 
 use crate::claim::HoldWatch;
 use crate::config::{ClientBuilder, Config};
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoint, Endpoints};
 use crate::error::Result;
 use crate::lease::Keeper;
 use crate::write_id::WriteIds;
 
-/// A connection to a cluster. Cheap to clone; clones share everything.
+/// A connection to a cluster. Clones are cheap and share connections, request ids and leases.
+///
+/// When a call fails, [`ErrorKind`](crate::ErrorKind) says what to do.
 ///
 /// ```no_run
 /// # async fn example() -> quorate::Result<()> {
@@ -23,9 +26,9 @@ use crate::write_id::WriteIds;
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-pub struct Client(Arc<Shared>);
+pub struct Client(pub(crate) Arc<ClientState>);
 
-pub(crate) struct Shared {
+pub(crate) struct ClientState {
     pub(crate) endpoints: Endpoints,
     pub(crate) ids: Arc<WriteIds>,
     pub(crate) config: Config,
@@ -35,7 +38,7 @@ pub(crate) struct Shared {
 }
 
 impl Client {
-    /// A client of the cluster that these members belong to, once one of them has answered.
+    /// Creates a client and waits until one of the endpoints has answered. The endpoints are members of one cluster.
     ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
@@ -46,7 +49,7 @@ impl Client {
         Self::builder().endpoints(endpoints).connect().await
     }
 
-    /// A client with settings.
+    /// Creates a client with settings of your own.
     ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
@@ -68,15 +71,29 @@ impl Client {
         self.0.endpoints.all().iter().map(|endpoint| endpoint.address.clone()).collect()
     }
 
-    pub(crate) fn of(shared: Shared) -> Self {
-        Self(Arc::new(shared))
+    /// A gRPC channel to the member at this address, with the TLS settings of this client. It is for other generated
+    /// clients, such as those of etcd's API. It does not change to another member, and repeats nothing. It sends no
+    /// password or token: see [`Auth::log_in`](crate::Auth::log_in).
+    ///
+    /// ```no_run
+    /// # fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// let channel: tonic::transport::Channel = client.channel_of("10.0.0.7:2379")?;
+    /// # Ok(()) }
+    /// ```
+    pub fn channel_of(&self, address: impl AsRef<str>) -> Result<Channel> {
+        // The channel starts a task.
+        let _runtime = self.0.runtime.enter();
+        Ok(self.endpoint(address.as_ref())?.plain_channel.clone())
     }
 
-    pub(crate) fn again(shared: Arc<Shared>) -> Self {
-        Self(shared)
+    /// The endpoint with this address, or a new one.
+    pub(crate) fn endpoint(&self, address: &str) -> Result<Arc<Endpoint>> {
+        let endpoint = Endpoint::new(address, &self.0.config, &self.0.runtime)?;
+        let known = self.0.endpoints.all().iter().find(|known| known.address == endpoint.address);
+        Ok(known.cloned().unwrap_or_else(|| Arc::new(endpoint)))
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn state(&self) -> &Arc<ClientState> {
         &self.0
     }
 }

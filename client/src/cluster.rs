@@ -1,7 +1,7 @@
-//! Who belongs to the cluster.
+//! Calls that read and change the membership of the cluster.
 //!
 //! Invariants:
-//! - A change of membership is sent again only when the cluster said that nothing happened.
+//! - A change of membership is repeated only if the cluster said that nothing happened.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::types::Header;
 
-/// How long a change of membership may take: a member has to catch up, or to take over.
+/// The deadline for a change of membership: a member may first have to catch up or to take over.
 const CHANGE_DEADLINE: Duration = Duration::from_mins(1);
 
 fn patient() -> CallOptions {
@@ -30,15 +30,15 @@ fn patient() -> CallOptions {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its id; `None` only in an answer that breaks the protocol.
+    /// The id; `None` only in an answer that breaks the protocol.
     pub id: Option<MemberId>,
-    /// Name that the operator gave.
+    /// The name that the operator chose.
     pub name: String,
-    /// `host:port` for members.
+    /// The `host:port` for other members.
     pub peer_address: String,
-    /// `host:port` for clients.
+    /// The `host:port` for clients.
     pub client_address: String,
-    /// It has no vote (yet).
+    /// The member has no vote, or not yet.
     pub learner: bool,
 }
 
@@ -54,7 +54,7 @@ impl From<v1::Member> for Member {
     }
 }
 
-/// All members of a cluster.
+/// The members of a cluster.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -64,11 +64,11 @@ impl From<v1::Member> for Member {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
-    /// Voters and learners.
+    /// All voters and learners.
     pub members: Vec<Member>,
-    /// The leader, where the answer says it.
+    /// The leader, if the answer names it.
     pub leader: Option<MemberId>,
 }
 
@@ -80,7 +80,7 @@ impl Members {
 }
 
 impl Client {
-    /// All members, and who leads.
+    /// Lists the members and the leader.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -92,7 +92,7 @@ impl Client {
         Ok(Members::of(answer.header, answer.members, answer.leader_id))
     }
 
-    /// All members as one of them knows it, without asking the others: for a cluster without a quorum.
+    /// Lists the members as one member knows them, without asking the others. This works without a quorum.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -105,8 +105,8 @@ impl Client {
         Ok(Members::of(answer.header, answer.members, answer.leader_id))
     }
 
-    /// Adds a learner whose program knows state versions up to this one; one that does not know the cluster's is
-    /// refused. (A new member does this itself when it is started with `--join`.)
+    /// Adds a member as a learner. `state_version_max` is the newest state version that its program supports; the
+    /// cluster refuses a member that is too old. A new member that starts with `--join` makes this call itself.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, member: quorate::Member) -> quorate::Result<()> {
@@ -126,7 +126,7 @@ impl Client {
         Ok(Members::of(answer.header, answer.members, 0))
     }
 
-    /// Makes a learner that has caught up a voter.
+    /// Turns a learner that has caught up into a voter.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::MemberId) -> quorate::Result<()> {
@@ -138,7 +138,7 @@ impl Client {
         Ok(Members::of(answer.header, answer.members, 0))
     }
 
-    /// Removes a member. Its id never comes back.
+    /// Removes a member. Its id is never used again.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::MemberId) -> quorate::Result<()> {
@@ -150,7 +150,8 @@ impl Client {
         Ok(Members::of(answer.header, answer.members, 0))
     }
 
-    /// Hands leadership to a voter, or to the one that is most caught up. Answers who leads afterwards.
+    /// Transfers the leadership to this voter, or with `None` to the one that is most caught up. Returns the new
+    /// leader.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

@@ -1,11 +1,11 @@
 //! Service discovery: register instances, find them, and call them.
 //!
-//! Who serves: [`register`]. Who calls: [`service`], with [`watch`] and [`live`] beneath, and [`balance`] for the calls
-//! themselves; [`discover`] for balancers of `tower`.
+//! Servers use [`register`]. Callers use [`service`], which is built on [`watch`], [`live`] and [`balance`].
+//! [`discover`] serves the balancers of `tower`.
 //!
 //! Invariants:
-//! - A registration and a watch survive the loss of any member, and of the leader, without anybody seeing a gap.
-//! - What is known of a service does not vanish because the cluster is away.
+//! - Registrations and watches survive the loss of any member, including the leader, without a gap.
+//! - While the cluster is unreachable, callers keep the last known instances.
 
 use quorate_proto::v1;
 
@@ -35,7 +35,8 @@ pub use services::{ServiceSummary, Services, ServicesPage};
 pub use watch::{ServiceChange, ServiceWatch};
 
 impl Client {
-    /// Registers an instance; awaited, it is registered, and stays so until the guard is dropped.
+    /// Registers an instance. Awaiting this waits for the registration, which then lasts until the returned guard is
+    /// dropped.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -48,7 +49,7 @@ impl Client {
         Register::new(self, instance)
     }
 
-    /// A service, to be resolved, watched or called.
+    /// Prepares to find, watch or call the instances of a service.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -59,7 +60,7 @@ impl Client {
         Service::new(self, name.into())
     }
 
-    /// All services. Awaited, it collects all pages.
+    /// Lists all services. Awaiting it collects all pages.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -70,7 +71,7 @@ impl Client {
         Services::new(self)
     }
 
-    /// Removes an instance, whoever registered it. Answers whether it was there.
+    /// Removes an instance, no matter which client registered it. Returns whether it was registered.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -82,7 +83,8 @@ impl Client {
         Ok(self.run(request, CallOptions::default()).await?.deregistered)
     }
 
-    /// Says how an instance is: the answer to its TTL check, or its own view. Answers what counts now.
+    /// Reports the health of an instance: as the answer to its TTL check, or as its own view. Returns the resulting
+    /// health.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -105,7 +107,7 @@ impl Client {
         Ok(Health::of(self.run(request, CallOptions::default()).await?.health))
     }
 
-    /// Takes an instance out of service, or back, whatever its checks say. Answers what counts now.
+    /// Takes an instance out of service or puts it back, regardless of its checks. Returns the resulting health.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

@@ -1,23 +1,22 @@
-//! Elections: a lock whose holder is the leader, and whose contenders say who they are.
+//! Leader elections. An election is a lock: its holder is the leader, and each contender has a value of its own.
 //!
 //! Invariants:
-//! - Terms of leaders of one election only grow.
+//! - The terms of the leaders of one election only grow.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_proto::{LeaseId, Revision, Token, v1};
+use quorate_proto::{LeaseId, Token, v1};
 
 use crate::call::CallOptions;
-use crate::claim::{self, Ask, Granted, Kind, Patience, Place, Wanted};
+use crate::claim::{self, Claim, ClaimRequest, Kind, Session, WaitLimit};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
-use crate::error::{Error, Result};
-use crate::lease::{Hold, LeaseGuard};
-use crate::lock::{granted, milliseconds};
-use crate::types::IntoBytes;
+use crate::error::Result;
+use crate::lease::LeaseGuard;
+use crate::types::{IntoBytes, milliseconds};
 
 mod leadership;
 mod observe;
@@ -26,6 +25,9 @@ pub use leadership::Leadership;
 pub use observe::Leaders;
 
 /// An election; made by [`Client::election`].
+///
+/// [`campaign`](Self::campaign) fails with [`Reason::LockBusy`](crate::Reason::LockBusy) when the limit set by
+/// [`wait`](Self::wait) has passed: try again later. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -40,13 +42,12 @@ pub use observe::Leaders;
 pub struct Election {
     client: Client,
     name: Bytes,
-    session: Option<Arc<Hold>>,
-    ttl: Duration,
+    session: Session,
     wait: Option<Duration>,
 }
 
 impl Client {
-    /// An election with this name: any bytes; names do not nest, as those of locks.
+    /// Prepares the election with this name. A name is any bytes. Names do not nest, like those of locks.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -55,36 +56,38 @@ impl Client {
     /// ```
     pub fn election(&self, name: impl IntoBytes) -> Election {
         let (client, name) = (self.clone(), name.into_bytes());
-        Election { client, name, session: None, ttl: claim::TTL_DEFAULT, wait: None }
+        Election { client, name, session: Session::default(), wait: None }
     }
 }
 
 impl Election {
-    /// Campaigns with a session of its own, which has this time to live (500 ms to 10 years; 10 s when left out) and ends
-    /// with the leadership. When the leader dies or is cut off, another leads after so long.
+    /// Campaigns with a session for this candidacy alone, with this time to live (500 ms to 10 years; default 10 s).
+    /// The session ends with the leadership. If the leader dies or loses its connection, the next candidate leads after
+    /// this time.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        (self.ttl, self.session) = (ttl, None);
+        self.session = Session::Own(ttl);
         self
     }
 
-    /// Campaigns with a session that is there already, and may own other keys.
+    /// Campaigns with an existing session, which may also own other keys.
     #[must_use]
     pub fn session(mut self, session: &LeaseGuard) -> Self {
-        self.session = Some(session.hold().clone());
+        self.session = Session::shared(session);
         self
     }
 
-    /// Campaigns so long at most; then it is an error with [`Reason::LockBusy`](crate::Reason::LockBusy).
+    /// Campaigns for at most this long. After that, [`campaign`](Self::campaign) fails with
+    /// [`Reason::LockBusy`](crate::Reason::LockBusy).
     #[must_use]
     pub fn wait(mut self, limit: Duration) -> Self {
         self.wait = Some(limit);
         self
     }
 
-    /// Waits until this candidate leads. `value` says who it is; others read it.
+    /// Waits until this candidate leads. Other clients can read the `value`, which usually names the candidate.
     ///
-    /// Waiting has no deadline unless [`wait`](Self::wait) sets one. Dropping this future gives the candidacy up.
+    /// Waiting has no deadline unless [`wait`](Self::wait) sets one. Dropping this future withdraws the candidacy.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -92,23 +95,22 @@ impl Election {
     /// # Ok(()) }
     /// ```
     pub async fn campaign(&self, value: impl IntoBytes) -> Result<Leadership> {
-        let value = value.into_bytes();
-        let patience = self.wait.map_or(Patience::Forever, |limit| Patience::For(limit.max(Duration::from_millis(1))));
-        let session = Wanted::new(self.session.clone(), self.ttl);
-        let (lease_id, ttl_ms) = session.on_the_wire();
-        let place = Place::new(Kind::Election, self.name.clone(), lease_id);
+        let limit = self.wait.map_or(WaitLimit::Unlimited, |limit| WaitLimit::For(limit.max(Duration::from_millis(1))));
+        let (lease_id, ttl_ms) = self.session.wire();
+        let claim = Claim::new(Kind::Election, self.name.clone(), lease_id);
         let request = v1::CampaignRequest {
-            name: place.name.clone(),
+            name: claim.name.clone(),
             lease_id,
             ttl_ms,
-            campaign_id: place.id,
-            value,
+            campaign_id: claim.id,
+            value: value.into_bytes(),
             wait_ms: 0,
         };
-        Ok(Leadership::new(claim::wait(&self.client, session, place, request, patience).await?))
+        let held = claim::wait(&self.client, self.session.clone(), claim, request, limit).await?;
+        Ok(Leadership { held })
     }
 
-    /// Who leads now; `None` when nobody does.
+    /// Reads who leads now; `None` when there is no leader.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -123,8 +125,8 @@ impl Election {
         Ok(answer.leader.map(Into::into))
     }
 
-    /// Who leads now, and then each change, also of what the leader says of itself. Goes on at another member when its own
-    /// fails; which is not seen, unless the leader changed meanwhile.
+    /// Follows the leadership: the stream starts with the current leader and then delivers each change of the leader or
+    /// its value. It continues at another member when one fails.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -133,7 +135,7 @@ impl Election {
     /// while let Some(now) = leaders.try_next().await? {
     ///     match now {
     ///         Some(leader) => println!("{} leads", leader.value_text()),
-    ///         None => println!("nobody leads"),
+    ///         None => println!("there is no leader"),
     ///     }
     /// }
     /// # Ok(()) }
@@ -149,29 +151,21 @@ impl std::fmt::Debug for Election {
     }
 }
 
-/// Who leads.
-///
-/// ```no_run
-/// # fn example(leader: quorate::Leader) { println!("{} in term {}", leader.value_text(), leader.term); }
-/// ```
+/// The leader of an election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The key that exists for as long as it leads.
+    /// The contender key, which exists while this candidate leads.
     pub key: Bytes,
-    /// The lease of its session.
+    /// The lease of the leader's session.
     pub lease: Option<LeaseId>,
-    /// Its term: a fencing token, larger than that of every leader before.
+    /// The term: a fencing token that is larger than that of every earlier leader.
     pub term: Token,
-    /// What it says of itself.
+    /// The value that the leader gave with [`Election::campaign`] or [`Leadership::proclaim`].
     pub value: Bytes,
 }
 
 impl Leader {
-    /// What it says of itself, as text; what is not UTF-8 is replaced.
-    ///
-    /// ```no_run
-    /// # fn example(leader: quorate::Leader) { println!("{}", leader.value_text()); }
-    /// ```
+    /// The value as text. Bytes that are not UTF-8 are replaced.
     pub fn value_text(&self) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(&self.value)
     }
@@ -184,18 +178,18 @@ impl From<v1::Leader> for Leader {
     }
 }
 
-impl Ask for v1::CampaignRequest {
-    fn send(mut self, wait: Patience, endpoint: Arc<Endpoint>) -> BoxFuture<'static, Result<Granted>> {
+impl ClaimRequest for v1::CampaignRequest {
+    fn send(mut self, limit: WaitLimit, endpoint: Arc<Endpoint>) -> BoxFuture<'static, Result<v1::AcquireResponse>> {
         Box::pin(async move {
-            self.wait_ms = match wait {
-                Patience::None => 1,
-                Patience::For(left) => milliseconds(left),
-                Patience::Forever => 0,
+            self.wait_ms = match limit {
+                WaitLimit::Zero => 1,
+                WaitLimit::For(left) => milliseconds(left),
+                WaitLimit::Unlimited => 0,
             };
-            let wrong = |status: tonic::Status| Error::from_status(&status, &endpoint.address);
-            let answer = endpoint.election().campaign(self).await.map_err(wrong)?.into_inner();
-            let revision = Revision(answer.header.map_or(0, |header| header.revision));
-            granted(answer.key, answer.term, revision, (answer.lease_id, 0), &endpoint)
+            let answer =
+                endpoint.election().campaign(self).await.map_err(|status| endpoint.error(&status))?.into_inner();
+            let v1::CampaignResponse { header, key, term, lease_id } = answer;
+            Ok(v1::AcquireResponse { header, key, token: term, lease_id, delay_lease_id: 0 })
         })
     }
 }

@@ -1,10 +1,11 @@
-//! The members that a client knows, and which of them it talks to now.
+//! The endpoints of the cluster, and the choice between them.
 //!
 //! Invariants:
-//! - A client stays with one endpoint until that fails; then it takes the next that is not resting, and when all
-//!   rest, the one that has rested longest. So there is always one to try.
+//! - A client stays with one endpoint until it fails, then takes the next one that is not resting. If all are resting,
+//!   it takes the one that is ready first, so there is always an endpoint to try.
 
-use std::sync::{Arc, OnceLock};
+use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,53 +14,68 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use crate::batch_stream::BatchStream;
 use crate::config::Config;
 use crate::error::{Error, Reason, Result};
-use crate::lane::Lane;
+use crate::login::{Login, MemberChannel};
+use crate::transport;
 
-/// Port of the native API.
+/// The port of the native API.
 const DEFAULT_PORT: u16 = 2379;
-/// Largest answer that is taken: a batch of pages of 4 MiB, or a transaction with its parts.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Bytes that a member may send ahead on one stream, and on one connection.
+/// The largest accepted answer: a batch of 4 MiB pages, or a large transaction.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The number of bytes that a member may send ahead on one stream.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// How long an endpoint rests after its first failure, and at most.
+/// The largest window of HTTP/2, so that unread watches do not block other calls. The HTTP/2 library also closes a
+/// connection when unread small frames cost more than half of this window.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// The shortest and the longest rest of an endpoint after a failure.
 const REST_MIN: Duration = Duration::from_millis(100);
 const REST_MAX: Duration = Duration::from_secs(5);
 
-/// One member, as the client reaches it.
+/// The connection to one member.
 pub(crate) struct Endpoint {
     /// `host:port`.
     pub(crate) address: String,
-    channel: Channel,
-    lane: OnceLock<Lane>,
+    /// Without credentials.
+    pub(crate) plain_channel: Channel,
+    pub(crate) channel: MemberChannel,
+    pub(crate) login: Arc<Login>,
+    batch_stream: Mutex<Option<Arc<BatchStream>>>,
     runtime: Handle,
 }
 
 macro_rules! service {
     ($name:ident, $module:ident, $client:ident) => {
-        pub(crate) fn $name(&self) -> v1::$module::$client<Channel> {
+        pub(crate) fn $name(&self) -> v1::$module::$client<MemberChannel> {
             v1::$module::$client::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
         }
     };
 }
 
 impl Endpoint {
-    /// Needs a tokio runtime around it: the channel has a task.
+    /// Must be called within a tokio runtime, because the channel starts a task.
     pub(crate) fn new(address: &str, config: &Config, runtime: &Handle) -> Result<Self> {
-        let address = parse(address)?;
-        let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| Error::invalid(format!("the endpoint {address:?} is malformed: {error}")))?
-            .connect_timeout(config.connect_timeout)
-            .tcp_nodelay(true)
+        let address = parse(address, config.tls.is_some())?;
+        let malformed = |error: &dyn Display| Error::invalid(format!("the endpoint {address:?} is malformed: {error}"));
+        // Requests name the scheme of the origin. The connection does not depend on it.
+        let scheme = if config.tls.is_some() { "https" } else { "http" };
+        let origin = format!("{scheme}://{address}").parse::<http::Uri>().map_err(|error| malformed(&error))?;
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
+            .and_then(|endpoint| endpoint.user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION"))))
+            .map_err(|error| malformed(&error))?
+            .origin(origin)
             .http2_keep_alive_interval(config.keep_alive_interval)
             .keep_alive_timeout(config.keep_alive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .connect_lazy();
-        Ok(Self { address, channel, lane: OnceLock::new(), runtime: runtime.clone() })
+            // By default, the library counts frames that arrive for cancelled calls, and closes the connection after 1
+            // 024.
+            .http2_max_local_error_reset_streams(None);
+        let (plain_channel, login) = (transport::channel(&endpoint, config), Arc::clone(&config.login));
+        let channel = MemberChannel::new(plain_channel.clone(), &login);
+        Ok(Self { address, plain_channel, channel, login, batch_stream: Mutex::default(), runtime: runtime.clone() })
     }
 
     service!(kv, kv_client, KvClient);
@@ -71,58 +87,58 @@ impl Endpoint {
     service!(admin, admin_client, AdminClient);
     service!(batch, batch_client, BatchClient);
     service!(discovery, discovery_client, DiscoveryClient);
+    service!(auth, auth_client, AuthClient);
 
-    /// The discovery service over the channel as `wrap` has it, and what else that made.
-    pub(crate) fn discovery_with<S, T>(
-        &self,
-        wrap: impl FnOnce(Channel) -> (S, T),
-    ) -> (v1::discovery_client::DiscoveryClient<S>, T)
-    where
-        S: tonic::client::GrpcService<tonic::body::Body>,
-        S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-        S::ResponseBody: http_body::Body<Data = bytes::Bytes> + Send + 'static,
-        <S::ResponseBody as http_body::Body>::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
-    {
-        let (service, made) = wrap(self.channel.clone());
-        (v1::discovery_client::DiscoveryClient::new(service).max_decoding_message_size(ANSWER_BYTES_MAX), made)
+    /// Converts a status of this member.
+    pub(crate) fn error(&self, status: &tonic::Status) -> Error {
+        self.login.explain(Error::from_status(status, &self.address), false)
     }
 
-    /// The stream that concurrent calls share.
-    pub(crate) fn lane(&self) -> &Lane {
-        self.lane.get_or_init(|| Lane::new(self.batch(), &self.address, &self.runtime))
+    /// The batch stream that concurrent calls share. Once its credentials are refused, new calls get a new stream.
+    pub(crate) fn batch_stream(&self) -> Arc<BatchStream> {
+        let mut current = self.batch_stream.lock();
+        if let Some(stream) = current.as_ref().filter(|stream| !stream.is_refused()) {
+            return Arc::clone(stream);
+        }
+        let new = BatchStream::new(self.batch(), &self.login, &self.address, &self.runtime);
+        Arc::clone(current.insert(Arc::new(new)))
     }
 }
 
-/// `host:port` out of what a user writes.
-fn parse(given: &str) -> Result<String> {
-    let bare = given.strip_prefix("http://").unwrap_or(given);
+/// Parses an endpoint as users write it, into `host:port`. A client uses TLS for all endpoints or for none, so a scheme
+/// must fit `is_secure`.
+fn parse(given: &str, is_secure: bool) -> Result<String> {
+    let (scheme, bare) = given.split_once("://").map_or((None, given), |(scheme, bare)| (Some(scheme), bare));
     let bare = bare.strip_suffix('/').unwrap_or(bare);
     let wrong = |why: &str| Error::invalid(format!("the endpoint {given:?} {why}; write it as \"host:port\""));
-    if bare.contains("://") {
-        return Err(wrong("has a scheme other than http"));
+    match (scheme, is_secure) {
+        (None, _) | (Some("http"), false) | (Some("https"), true) => {}
+        (Some("http"), true) => return Err(wrong("is for plain text, but this client uses TLS")),
+        (Some("https"), false) => return Err(wrong("is for TLS, but this client has no TLS settings")),
+        (Some(_), _) => return Err(wrong("has a scheme other than http and https")),
     }
     let uri: http::Uri = format!("http://{bare}").parse().map_err(|_| wrong("is malformed"))?;
     if uri.path() != "/" || uri.query().is_some() {
         return Err(wrong("has a path"));
     }
     let authority = uri.authority().ok_or_else(|| wrong("has no host"))?;
-    // A fragment is in no part of it.
+    // The parser drops a fragment, so the text must be compared with the authority.
     if authority.host().is_empty() || authority.as_str().contains('@') || authority.as_str() != bare {
         return Err(wrong("is malformed"));
     }
     match authority.as_str().strip_prefix(authority.host()) {
         Some("") => Ok(format!("{bare}:{DEFAULT_PORT}")),
         Some(port) if port.strip_prefix(':').is_some_and(is_port) => Ok(bare.to_owned()),
-        _ => Err(wrong("has a port that is none")),
+        _ => Err(wrong("has an invalid port")),
     }
 }
 
-/// Digits alone: a sign before them would be read as well.
+/// Accepts digits only. `u16::from_str` would also accept a leading plus sign.
 fn is_port(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<u16>().is_ok()
 }
 
-/// All endpoints, and the choice among them.
+/// All endpoints, and the current choice.
 pub(crate) struct Endpoints {
     all: Vec<Arc<Endpoint>>,
     choice: Mutex<Choice>,
@@ -130,20 +146,24 @@ pub(crate) struct Endpoints {
 
 struct Choice {
     current: usize,
-    health: Vec<Health>,
+    health: Vec<EndpointHealth>,
 }
 
 #[derive(Clone, Default)]
-struct Health {
+struct EndpointHealth {
     failures: u32,
     rest_until: Option<Instant>,
+    /// The last attempt ended with [`Error::Tls`].
+    has_tls_fault: bool,
 }
 
 impl Endpoints {
-    /// `all` has at least one.
+    /// `all` must not be empty.
     pub(crate) fn new(all: Vec<Arc<Endpoint>>) -> Self {
-        let choice =
-            Choice { current: rand::random_range(0..all.len().max(1)), health: vec![Health::default(); all.len()] };
+        let choice = Choice {
+            current: rand::random_range(0..all.len().max(1)),
+            health: vec![EndpointHealth::default(); all.len()],
+        };
         Self { all, choice: Mutex::new(choice) }
     }
 
@@ -151,24 +171,24 @@ impl Endpoints {
         &self.all
     }
 
-    /// The endpoint to talk to now.
+    /// The endpoint for the next request.
     pub(crate) fn pick(&self) -> Arc<Endpoint> {
         let mut choice = self.choice.lock();
-        choice.settle(Instant::now());
+        choice.choose(Instant::now());
         self.all[choice.current].clone()
     }
 
-    /// It has answered.
+    /// The endpoint has answered.
     pub(crate) fn succeeded(&self, endpoint: &Arc<Endpoint>) {
         if let Some(at) = self.index(endpoint) {
-            self.choice.lock().health[at] = Health::default();
+            self.choice.lock().health[at] = EndpointHealth::default();
         }
     }
 
-    /// It gave this error: take another if it is the endpoint's own.
+    /// The endpoint caused this error. The client switches to another endpoint if the endpoint itself has failed.
     pub(crate) fn failed(&self, endpoint: &Arc<Endpoint>, error: &Error) {
         let broken = match error {
-            Error::Unreachable { .. } | Error::Protocol { .. } => true,
+            Error::Unreachable { .. } | Error::Tls { .. } | Error::Protocol { .. } => true,
             Error::Refused(refusal) => match refusal.reason {
                 Reason::ShuttingDown | Reason::MemberFailed => true,
                 Reason::NoQuorum | Reason::Deadline => false,
@@ -180,7 +200,14 @@ impl Endpoints {
         let mut choice = self.choice.lock();
         let now = Instant::now();
         choice.health[at].rest(broken, now);
-        choice.settle(now);
+        choice.health[at].has_tls_fault = matches!(error, Error::Tls { .. });
+        choice.choose(now);
+    }
+
+    /// Whether no endpoint is left that could serve the call: after its last attempt, each had a TLS fault. Only people
+    /// can correct these, so a call does not wait. The error must have been reported to `failed`.
+    pub(crate) fn is_final(&self, error: &Error) -> bool {
+        matches!(error, Error::Tls { .. }) && self.choice.lock().health.iter().all(|health| health.has_tls_fault)
     }
 
     fn index(&self, endpoint: &Arc<Endpoint>) -> Option<usize> {
@@ -189,8 +216,8 @@ impl Endpoints {
 }
 
 impl Choice {
-    /// Moves on if the current endpoint rests.
-    fn settle(&mut self, now: Instant) {
+    /// Switches to another endpoint if the current one is resting.
+    fn choose(&mut self, now: Instant) {
         let count = self.health.len();
         let ready = (0..count).map(|step| (self.current + step) % count).find(|at| self.health[*at].is_ready(now));
         let rested = || (0..count).min_by_key(|at| self.health[*at].rest_until);
@@ -200,12 +227,12 @@ impl Choice {
     }
 }
 
-impl Health {
+impl EndpointHealth {
     fn is_ready(&self, now: Instant) -> bool {
         self.rest_until.is_none_or(|until| until <= now)
     }
 
-    /// A broken endpoint rests longer each time; one that merely lacks a quorum is asked again soon.
+    /// An endpoint that fails repeatedly rests longer each time. One that only lacks a quorum is tried again soon.
     fn rest(&mut self, broken: bool, now: Instant) {
         let longest = if broken {
             self.failures = self.failures.saturating_add(1);
@@ -231,25 +258,28 @@ mod tests {
             ("db.example", "db.example:2379"),
             ("[::1]:2379", "[::1]:2379"),
         ] {
-            assert_eq!(parse(given).unwrap(), read);
+            assert_eq!(parse(given, false).unwrap(), read);
         }
-        for wrong in ["", "https://a:1", "a:b", "a:", "a:99999", "a/b", "a b", "me@a:1"] {
-            let error = parse(wrong).unwrap_err().to_string();
+        for wrong in ["", "https://a:1", "ftp://a:1", "a:b", "a:", "a:99999", "a/b", "a b", "me@a:1"] {
+            let error = parse(wrong, false).unwrap_err().to_string();
             assert!(error.contains("host:port"), "{wrong}: {error}");
         }
+        assert_eq!(parse("https://db.example/", true).unwrap(), "db.example:2379");
+        assert_eq!(parse("db.example:1", true).unwrap(), "db.example:1");
+        assert!(parse("http://db.example", true).unwrap_err().to_string().contains("plain text"));
     }
 
     fn choice(count: usize) -> Choice {
-        Choice { current: 0, health: vec![Health::default(); count] }
+        Choice { current: 0, health: vec![EndpointHealth::default(); count] }
     }
 
     #[test]
     fn a_failed_endpoint_is_left_until_it_has_rested() {
         let (mut choice, now) = (choice(3), Instant::now());
         choice.health[0].rest(true, now);
-        choice.settle(now);
+        choice.choose(now);
         assert_eq!(choice.current, 1);
-        choice.settle(now + REST_MAX);
+        choice.choose(now + REST_MAX);
         assert_eq!(choice.current, 1, "it stays where it works");
     }
 
@@ -261,7 +291,7 @@ mod tests {
         for _ in 0..6 {
             choice.health[1].rest(true, now);
         }
-        choice.settle(now);
+        choice.choose(now);
         assert_eq!(choice.current, 0);
     }
 }

@@ -1,17 +1,21 @@
-//! What went wrong, whether the write happened all the same, and what to do next.
+//! The errors of the library: what went wrong, whether the write was applied, and what to do next.
 //!
 //! Invariants:
-//! - A failed read never "happened": its [`Happened`] is `No`.
-//! - An error of a write whose outcome is unknown carries its [`WriteId`], so that the caller can ask again.
+//! - For a failed read, [`Error::happened`] is always [`Happened::No`].
+//! - If the outcome of a write is unknown, its error carries the [`WriteId`] with which the write can be repeated.
+//!   Calls without a write id, such as changes of members, are the exception.
 
-use std::fmt;
 use std::time::Duration;
 
 use quorate_proto::{LeaseId, Revision};
 
+use crate::tls::TlsFault;
 use crate::write_id::WriteId;
 
 mod from_wire;
+mod lost;
+
+pub use lost::Lost;
 
 /// The result of every call of this library.
 ///
@@ -22,63 +26,74 @@ mod from_wire;
 /// ```
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Whether a write has taken effect.
+/// Whether a failed write was applied.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) {
 /// if let Err(error) = client.put("/a", "1").await
 ///     && error.happened() == quorate::Happened::Unknown
 /// {
-///     println!("read /a, or put it again under the same id");
+///     println!("read /a, or repeat the write under its id");
 /// }
 /// # }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Happened {
-    /// It has not and will not.
+    /// The write was not applied and will not be.
     No,
-    /// It has.
+    /// The write was applied.
     Yes,
-    /// It may have, or may yet.
+    /// The write may have been applied, or may still be.
     Unknown,
 }
 
-/// What to do about an [`Error`].
+/// What the caller should do about an [`Error`]; from [`Error::kind`].
+///
+/// | Kind | What happened | What to do |
+/// |---|---|---|
+/// | [`Retry`](Self::Retry) | Nothing was written. The cause is temporary. | Repeat the call later, after [`Error::retry_after`] if given. |
+/// | [`RetrySameId`](Self::RetrySameId) | The write may have been applied. | Repeat the write with [`Error::write_id`]. Without an id, read first and decide. |
+/// | [`FixRequest`](Self::FixRequest) | The request is wrong, or based on old data. | Change the request, or read the data again. |
+/// | [`Reacquire`](Self::Reacquire) | The lease, lock or leadership is lost. | Stop the work that it protects, get a new one, and restore its keys. |
+/// | [`GiveUp`](Self::GiveUp) | Neither waiting nor another request helps. | Report the error. [`Error::happened`] says whether a write was applied. |
+///
+/// The library retries temporary errors itself, until the deadline of the call.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) {
 /// use quorate::ErrorKind;
 /// if let Err(error) = client.get("/a").await {
 ///     match error.kind() {
-///         ErrorKind::Retry | ErrorKind::RetrySameId => println!("later: {error}"),
-///         ErrorKind::FixRequest | ErrorKind::Reacquire | ErrorKind::GiveUp => println!("no use: {error}"),
+///         ErrorKind::Retry | ErrorKind::RetrySameId => println!("try again later: {error}"),
+///         ErrorKind::FixRequest | ErrorKind::Reacquire | ErrorKind::GiveUp => println!("do not repeat: {error}"),
 ///     }
 /// }
 /// # }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// Nothing happened. The same call may succeed later; [`Error::retry_after`] says when to come back.
+    /// Nothing was written. The same call may succeed later; [`Error::retry_after`] says when.
     Retry,
-    /// The write may have happened. Send it again with [`Error::write_id`], or read and decide.
+    /// The write may have been applied. Repeat it with [`Error::write_id`]. Some calls have no id, such as changes of
+    /// members: read first and decide.
     RetrySameId,
-    /// The request cannot succeed as it is: change it, or read again what it was based on.
+    /// The request cannot succeed as it is. Change it, or read the data again that it was based on.
     FixRequest,
-    /// The lease, the lock or the leadership is gone, and with it what it owned or protected: get a new one and build
-    /// up again.
+    /// The lease, lock or leadership is lost, and with it the keys that it owned. Get a new one and start the protected
+    /// work again.
     Reacquire,
-    /// Neither waiting nor changing the request helps.
+    /// Neither waiting nor another request helps.
     GiveUp,
 }
 
-/// Why the cluster refused.
+/// The reason why the cluster refused a call. [`Error::kind`] says what to do about it.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) {
 /// if let Err(error) = client.put("/a", "1").expect_absent().await
 ///     && error.reason() == Some(quorate::Reason::Precondition)
 /// {
-///     println!("somebody was faster");
+///     println!("another client has created the key");
 /// }
 /// # }
 /// ```
@@ -87,55 +102,64 @@ pub enum ErrorKind {
 pub enum Reason {
     /// The request is malformed.
     InvalidArgument,
-    /// A revision was asked for that is not there yet.
+    /// The requested revision does not exist yet.
     FutureRevision,
-    /// The revision is compacted.
+    /// The requested revision is compacted.
     Compacted,
-    /// The lease does not exist (any more).
+    /// The lease does not exist, or no longer exists.
     LeaseNotFound,
-    /// The id of a new lease is in use.
+    /// The id for the new lease is already in use.
     LeaseExists,
-    /// A key is needed but absent.
+    /// The call needs a key that does not exist.
     KeyNotFound,
-    /// A stated expectation did not hold.
+    /// An expectation of the request did not hold.
     Precondition,
-    /// No leader or no quorum can be reached.
+    /// The member cannot reach a leader or a quorum.
     NoQuorum,
-    /// The request id is older than the cluster remembers: the outcome is unknown.
+    /// The request id is older than the cluster remembers, so the outcome of earlier attempts is unknown.
     RequestExpired,
-    /// A queue is full.
+    /// The member has too many requests waiting.
     Overloaded,
-    /// Disk space is short on a member that the quorum needs.
+    /// A member that the quorum needs has too little free disk space.
     DiskSpace,
-    /// The deadline passed at the member.
+    /// The deadline passed while the member worked on the request.
     Deadline,
-    /// The member is stopping.
+    /// The member is shutting down.
     ShuttingDown,
-    /// The member cannot serve.
+    /// The member has failed and serves no requests.
     MemberFailed,
-    /// The request is over a limit.
+    /// The request exceeds a limit.
     TooLarge,
-    /// A change of membership was refused.
+    /// The cluster refused to change its membership.
     Membership,
-    /// Not all members know what was asked for: upgrade them first.
+    /// Some members are too old for this request. Upgrade them first.
     StateVersion,
-    /// A fault inside the member.
+    /// The member has an internal fault.
     Internal,
     /// The member does not know this call.
     Unimplemented,
-    /// Others hold the lock, and it was not to be waited for (any longer).
+    /// Other clients hold the lock, and the caller did not want to wait, or not longer.
     LockBusy,
-    /// The hold, the place in the queue or the leadership is gone.
+    /// The lock, the position in its queue, or the leadership is gone.
     LockLost,
-    /// What was asked does not go together with the lock as it is.
+    /// The request does not fit the state of the lock, for example another number of permits.
     LockConflict,
-    /// The instance of a service is not registered (any more).
+    /// The service instance is not registered, or no longer registered.
     InstanceNotFound,
-    /// Another live registration has the id of the instance.
+    /// Another live registration uses the id of the instance.
     InstanceExists,
+    /// Access control is enabled, and the credentials are missing, wrong or no longer valid. Log in with
+    /// [`ClientBuilder::user`](crate::ClientBuilder::user) or [`ClientBuilder::token`](crate::ClientBuilder::token).
+    Unauthenticated,
+    /// The user or API token lacks a right. The message names it. An administrator can grant it.
+    PermissionDenied,
+    /// There is no such user, role or API token.
+    AccountNotFound,
+    /// Another user or role has this name.
+    AccountExists,
 }
 
-/// A refusal by the cluster, as it was answered.
+/// The refusal of a call, as the member sent it.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) {
@@ -147,56 +171,25 @@ pub enum Reason {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Refusal {
-    /// Why.
+    /// The reason for the refusal.
     pub reason: Reason,
-    /// The member's words.
+    /// The message of the member.
     pub message: String,
-    /// Which endpoint answered.
+    /// The endpoint that answered.
     pub endpoint: String,
-    /// Whether the write has taken effect.
+    /// Whether the write was applied.
     pub happened: Happened,
-    /// When to come back, if the member said so.
+    /// How long to wait before the next attempt, if the member said so.
     pub retry_after: Option<Duration>,
-    /// For a failed precondition: mod revision of what stands there, 0 when absent.
+    /// After a failed expectation: the revision of the key's last change, or 0 when the key does not exist.
     pub current_mod_revision: Revision,
-    /// Id of the write, when its outcome is unknown.
+    /// The id of the write, if its outcome is unknown.
     pub write_id: Option<WriteId>,
+    /// The refused credentials were old, and the client has newer ones or will get them.
+    pub(crate) has_newer_credentials: bool,
 }
 
-/// Why a lease, a lock or a leadership counts as lost.
-///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// let lease = client.lease(std::time::Duration::from_secs(10)).grant().await?;
-/// println!("lost: {}", lease.lost().await);
-/// # Ok(()) }
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Lost {
-    /// The cluster says that it does not exist (any more): it has expired or was revoked.
-    Gone,
-    /// No keep-alive was confirmed in time, so it may have expired.
-    NotConfirmed,
-    /// The guard has given it up.
-    Released,
-    /// Its key is gone, and not by the end of its lease as far as was seen: an operator released it by force, something wrote
-    /// there, or it had gone before the client looked for the first time.
-    Taken,
-}
-
-impl fmt::Display for Lost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Gone => "the cluster has ended it",
-            Self::NotConfirmed => "no keep-alive was confirmed within its time to live",
-            Self::Released => "it was released",
-            Self::Taken => "its key was deleted, as a forced release does",
-        })
-    }
-}
-
-/// What can go wrong in a call. [`Error::kind`] says what to do about it.
+/// An error of a call. [`Error::kind`] says what to do about it: see [`ErrorKind`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) {
@@ -210,105 +203,110 @@ impl fmt::Display for Lost {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A member answered with a refusal.
+    /// A member refused the call. [`Refusal::reason`] says why.
     #[error("{}", .0.message)]
     Refused(Box<Refusal>),
-    /// The revision wanted is not readable any more.
+    /// The requested revision is compacted. Read the current data instead; a watch continues from there.
     #[error("{message}")]
     Compacted {
         /// The oldest readable revision.
         compact_revision: Revision,
-        /// What was asked for.
+        /// The message of the member.
         message: String,
     },
-    /// No answer came from an endpoint.
+    /// An endpoint did not answer.
     #[error("no answer from {endpoint}: {message}")]
     Unreachable {
-        /// Which.
+        /// The address of the endpoint.
         endpoint: String,
-        /// What was seen.
+        /// The cause.
         message: String,
-        /// Whether the write has taken effect.
+        /// Whether the write was applied.
         happened: Happened,
-        /// Id of the write, when its outcome is unknown.
+        /// The id of the write, if its outcome is unknown.
+        write_id: Option<WriteId>,
+    },
+    /// An endpoint answers, but client and server cannot agree on a connection, with or without TLS.
+    #[error("no connection to {endpoint}: {message}")]
+    Tls {
+        /// The address of the endpoint.
+        endpoint: String,
+        /// The kind of fault.
+        fault: TlsFault,
+        /// The fault, and what to do about it.
+        message: String,
+        /// Whether the write was applied by an earlier attempt.
+        happened: Happened,
+        /// The id of the write, if its outcome is unknown.
         write_id: Option<WriteId>,
     },
     /// The deadline of the call passed.
     #[error("no outcome within {} ms{}", after.as_millis(), last.as_ref().map(|last| format!("; last: {last}")).unwrap_or_default())]
     Deadline {
-        /// How long the call was allowed to take.
+        /// The time that the call was allowed to take.
         after: Duration,
-        /// Whether the write has taken effect.
+        /// Whether the write was applied.
         happened: Happened,
-        /// Id of the write, when its outcome is unknown.
+        /// The id of the write, if its outcome is unknown.
         write_id: Option<WriteId>,
-        /// What went wrong before.
+        /// The error of the last attempt.
         last: Option<Box<Error>>,
     },
     /// The lease is lost.
     #[error("lease {lease} is lost: {reason}; grant a new one")]
     LeaseLost {
-        /// Which.
+        /// The lease.
         lease: LeaseId,
-        /// Why.
+        /// The reason.
         reason: Lost,
     },
-    /// The lock or the leadership is lost.
-    #[error("{name} is lost: {reason}; whatever it protected may belong to another now")]
+    /// The lock or the leadership is lost. Another client may hold it now.
+    #[error("{name} is lost: {reason}; another client may hold it now")]
     HoldLost {
-        /// Its name, as in "lock jobs/nightly".
+        /// The kind and name, such as "lock jobs/nightly".
         name: String,
-        /// Why.
+        /// The reason.
         reason: Lost,
     },
-    /// The client itself refused what it was given.
+    /// The client refused an argument and sent nothing.
     #[error("{what}")]
     Invalid {
-        /// What is wrong, and how to write it.
+        /// The fault, and the correct form.
         what: String,
     },
-    /// An answer that breaks the protocol.
-    #[error("{endpoint} answered against the protocol: {what}")]
+    /// An answer breaks the protocol. The versions of client and member may not match.
+    #[error("the answer of {endpoint} breaks the protocol: {what}")]
     Protocol {
-        /// Which endpoint.
+        /// The endpoint that answered.
         endpoint: String,
-        /// What was wrong.
+        /// The fault.
         what: String,
     },
-    /// What was asked has been stopped.
-    #[error("it has been stopped: the client or its runtime is going away")]
+    /// The client or its tokio runtime is shutting down.
+    #[error("the client or its runtime is shutting down")]
     Closed,
 }
 
 impl Error {
-    /// What to do next.
-    ///
-    /// ```no_run
-    /// # fn example(error: quorate::Error) {
-    /// if error.kind() == quorate::ErrorKind::FixRequest { eprintln!("{error}"); }
-    /// # }
-    /// ```
+    /// What the caller should do: see [`ErrorKind`].
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Refused(refusal) => refusal_kind(refusal),
             Self::Compacted { .. } | Self::Invalid { .. } => ErrorKind::FixRequest,
             Self::Unreachable { happened, .. } | Self::Deadline { happened, .. } => kind_of_unanswered(*happened),
             Self::LeaseLost { .. } | Self::HoldLost { .. } => ErrorKind::Reacquire,
-            Self::Protocol { .. } | Self::Closed => ErrorKind::GiveUp,
+            Self::Tls { happened: Happened::Unknown, .. } => ErrorKind::RetrySameId,
+            Self::Tls { .. } | Self::Protocol { .. } | Self::Closed => ErrorKind::GiveUp,
         }
     }
 
-    /// Whether the write has taken effect; `No` for reads.
-    ///
-    /// ```no_run
-    /// # fn example(error: quorate::Error) {
-    /// println!("{:?}", error.happened());
-    /// # }
-    /// ```
+    /// Whether the write was applied. For reads this is always [`Happened::No`].
     pub fn happened(&self) -> Happened {
         match self {
             Self::Refused(refusal) => refusal.happened,
-            Self::Unreachable { happened, .. } | Self::Deadline { happened, .. } => *happened,
+            Self::Unreachable { happened, .. } | Self::Tls { happened, .. } | Self::Deadline { happened, .. } => {
+                *happened
+            }
             Self::Protocol { .. } => Happened::Unknown,
             Self::Compacted { .. }
             | Self::LeaseLost { .. }
@@ -318,7 +316,7 @@ impl Error {
         }
     }
 
-    /// Why the cluster refused; `None` when it did not answer.
+    /// The reason why the cluster refused; `None` when the cluster did not answer.
     ///
     /// ```no_run
     /// # fn example(error: quorate::Error) {
@@ -335,12 +333,12 @@ impl Error {
         }
     }
 
-    /// Whether a stated expectation did not hold.
+    /// Whether an expectation of the request did not hold.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) {
     /// if let Err(error) = client.put("/a", "1").expect_absent().await && error.is_precondition() {
-    ///     println!("/a is there already");
+    ///     println!("/a already exists");
     /// }
     /// # }
     /// ```
@@ -348,13 +346,7 @@ impl Error {
         self.reason() == Some(Reason::Precondition)
     }
 
-    /// When to come back, if the cluster said so.
-    ///
-    /// ```no_run
-    /// # fn example(error: quorate::Error) {
-    /// if let Some(pause) = error.retry_after() { println!("again in {pause:?}"); }
-    /// # }
-    /// ```
+    /// How long to wait before the next attempt, if the cluster said so.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Refused(refusal) => refusal.retry_after,
@@ -363,8 +355,12 @@ impl Error {
         }
     }
 
-    /// Id of a write whose outcome is unknown. While it (or the error) is kept, the cluster remembers the outcome;
-    /// give it to the builder of the same write to send it again safely.
+    /// The id of a write whose outcome is unknown. Give it to the builder of the same write to repeat the write safely.
+    /// Only the client that made the id, or a clone of it, accepts the id.
+    ///
+    /// The cluster remembers the outcome while the caller keeps the id or the error, but at most for its last 100 000
+    /// log entries. After that, it refuses the id with [`Reason::RequestExpired`]. `None`: the outcome is known, or the
+    /// call has no write id.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -376,7 +372,9 @@ impl Error {
     pub fn write_id(&self) -> Option<WriteId> {
         match self {
             Self::Refused(refusal) => refusal.write_id.clone(),
-            Self::Unreachable { write_id, .. } | Self::Deadline { write_id, .. } => write_id.clone(),
+            Self::Unreachable { write_id, .. } | Self::Tls { write_id, .. } | Self::Deadline { write_id, .. } => {
+                write_id.clone()
+            }
             _ => None,
         }
     }
@@ -389,26 +387,36 @@ impl Error {
         Self::Protocol { endpoint: endpoint.to_owned(), what: what.into() }
     }
 
-    /// The same call may be sent again, to this or another member, if sending it twice is safe.
-    pub(crate) fn is_passing(&self) -> bool {
+    /// Whether a later attempt, at this or another member, may succeed.
+    pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Unreachable { .. } => true,
+            // Other members may have a valid certificate.
+            Self::Unreachable { .. } | Self::Tls { .. } => true,
             Self::Refused(refusal) => match refusal.reason {
                 Reason::NoQuorum
                 | Reason::Overloaded
                 | Reason::ShuttingDown
                 | Reason::MemberFailed
                 | Reason::Deadline => true,
-                // Clears by itself, but only then soon enough for a call when the member says so.
+                // This clears by itself, but soon enough for a retry only if the member names a time.
                 Reason::DiskSpace => refusal.retry_after.is_some(),
+                Reason::Unauthenticated => refusal.has_newer_credentials,
                 _ => false,
             },
             _ => false,
         }
     }
 
-    /// Says of the whole call what this error says of its last attempt.
-    pub(crate) fn of_call(mut self, happened: Happened, id: Option<&WriteId>) -> Self {
+    /// The refused credentials were old, so a later attempt may succeed.
+    pub(crate) fn with_newer_credentials(mut self) -> Self {
+        if let Self::Refused(refusal) = &mut self {
+            refusal.has_newer_credentials = true;
+        }
+        self
+    }
+
+    /// Replaces the outcome of the last attempt by the outcome of the whole call.
+    pub(crate) fn with_outcome(mut self, happened: Happened, id: Option<&WriteId>) -> Self {
         let id = (happened == Happened::Unknown).then(|| id.cloned()).flatten();
         match &mut self {
             Self::Refused(refusal) => {
@@ -416,6 +424,7 @@ impl Error {
                 refusal.write_id = id;
             }
             Self::Unreachable { happened: attempt, write_id, .. }
+            | Self::Tls { happened: attempt, write_id, .. }
             | Self::Deadline { happened: attempt, write_id, .. } => {
                 *attempt = happened;
                 *write_id = id;
@@ -428,6 +437,8 @@ impl Error {
 
 fn refusal_kind(refusal: &Refusal) -> ErrorKind {
     match refusal.reason {
+        // An earlier attempt had other credentials, and may have been applied.
+        Reason::Unauthenticated if refusal.happened == Happened::Unknown => ErrorKind::RetrySameId,
         Reason::InvalidArgument
         | Reason::FutureRevision
         | Reason::Compacted
@@ -438,7 +449,11 @@ fn refusal_kind(refusal: &Refusal) -> ErrorKind {
         | Reason::Membership
         | Reason::StateVersion
         | Reason::LockConflict
-        | Reason::InstanceExists => ErrorKind::FixRequest,
+        | Reason::InstanceExists
+        | Reason::Unauthenticated
+        | Reason::PermissionDenied
+        | Reason::AccountNotFound
+        | Reason::AccountExists => ErrorKind::FixRequest,
         Reason::LeaseNotFound | Reason::LockLost | Reason::InstanceNotFound => ErrorKind::Reacquire,
         Reason::LockBusy => ErrorKind::Retry,
         Reason::NoQuorum

@@ -1,7 +1,7 @@
-//! A member that answers by script, for tests of the client: real sockets, no cluster.
+//! A member that answers by script, for tests of the client. It has real sockets but no cluster.
 //!
 //! Invariants:
-//! - Everything that a fake was sent is recorded before it answers.
+//! - A fake records each request before it answers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,16 +15,49 @@ use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_item::Request as Item;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::Client;
 
+mod certificates;
 mod locks;
+mod server;
+mod tls_server;
 
+pub(crate) use certificates::{Authority, Issued};
 pub(crate) use locks::{Locks, OWN_LEASE, Turn};
+pub(crate) use server::{Server, until};
+pub(crate) use tls_server::TlsServer;
 
-/// What a fake does with a request of the key space.
+/// Writes a method in the form of `async_trait`, which does not expand macros inside an impl.
+macro_rules! method {
+    ($method:ident, $request:ident => $answer:ident, $self:ident, $given:ident, $body:expr) => {
+        fn $method<'life0, 'async_trait>(
+            &'life0 $self,
+            $given: Request<v1::$request>,
+        ) -> std::pin::Pin<Box<dyn Future<Output = Result<Response<v1::$answer>, Status>> + Send + 'async_trait>>
+        where
+            'life0: 'async_trait,
+            Self: 'async_trait,
+        {
+            Box::pin($body)
+        }
+    };
+}
+
+/// Methods that no test needs.
+macro_rules! missing {
+    ($($method:ident, $request:ident => $answer:ident;)*) => {$(
+        $crate::fake::method!($method, $request => $answer, self, _request, async {
+            Err(Status::unimplemented("not in this fake"))
+        });
+    )*};
+}
+
+pub(crate) use {method, missing};
+
+/// The reaction to a request for keys.
 pub(crate) enum Reply {
     Answer(Answer),
     Refuse(Status),
@@ -38,7 +71,7 @@ type OnItem = dyn Fn(usize, &Item) -> Reply + Send + Sync;
 type OnWatch = dyn Fn(usize, v1::WatchCreate, WatchPipe) -> BoxFuture<'static, ()> + Send + Sync;
 type OnKeepAlive = dyn Fn(usize, i64) -> Option<u64> + Send + Sync;
 
-/// Both ends of a watch stream as the fake has it.
+/// The fake's ends of a watch stream.
 pub(crate) struct WatchPipe {
     pub(crate) requests: Streaming<v1::WatchRequest>,
     pub(crate) answers: mpsc::Sender<Result<v1::WatchResponse, Status>>,
@@ -46,7 +79,11 @@ pub(crate) struct WatchPipe {
 
 impl WatchPipe {
     pub(crate) async fn created(&self, revision: i64) {
-        let header = Some(v1::Header { revision, ..Default::default() });
+        self.created_by(0, revision).await;
+    }
+
+    pub(crate) async fn created_by(&self, cluster_id: u64, revision: i64) {
+        let header = Some(v1::Header { cluster_id, revision, ..Default::default() });
         self.send(v1::WatchResponse { header, created: true, ..Default::default() }).await;
     }
 
@@ -79,7 +116,7 @@ pub(crate) fn kv(key: &'static str, value: &'static str, mod_revision: i64) -> v
     v1::KeyValue { key: key.into(), value: value.into(), mod_revision, version: 1, ..Default::default() }
 }
 
-/// What a fake does, and what it was sent.
+/// The behaviour of a fake, and the requests that it got.
 #[derive(Clone)]
 pub(crate) struct Script {
     item: Arc<OnItem>,
@@ -87,7 +124,7 @@ pub(crate) struct Script {
     keep_alive: Arc<OnKeepAlive>,
     locks: Locks,
     batch: bool,
-    /// Answers of one message come last first.
+    /// The answers in a message are in reverse order.
     reversed: bool,
     pub(crate) seen: Arc<Mutex<Seen>>,
 }
@@ -95,7 +132,7 @@ pub(crate) struct Script {
 #[derive(Default)]
 pub(crate) struct Seen {
     pub(crate) items: Vec<Item>,
-    /// Items in each message of a batch stream.
+    /// The number of items in each message of a batch stream.
     pub(crate) messages: Vec<usize>,
     pub(crate) unary: usize,
     pub(crate) watches: Vec<v1::WatchCreate>,
@@ -121,13 +158,13 @@ impl Default for Script {
 }
 
 impl Script {
-    /// Answers the requests of the key space; counted from 0.
+    /// Answers requests for keys. The first argument counts them from 0.
     pub(crate) fn on_item(mut self, item: impl Fn(usize, &Item) -> Reply + Send + Sync + 'static) -> Self {
         self.item = Arc::new(item);
         self
     }
 
-    /// Serves watches; counted from 0.
+    /// Serves watches. The first argument counts them from 0.
     pub(crate) fn on_watch<F: Future<Output = ()> + Send + 'static>(
         mut self,
         watch: impl Fn(usize, v1::WatchCreate, WatchPipe) -> F + Send + Sync + 'static,
@@ -136,7 +173,7 @@ impl Script {
         self
     }
 
-    /// Answers keep-alives with a time to live, or not at all; counted from 0.
+    /// Answers keep-alives with a time to live, or not at all. The first argument counts them from 0.
     pub(crate) fn on_keep_alive(mut self, answer: impl Fn(usize, i64) -> Option<u64> + Send + Sync + 'static) -> Self {
         self.keep_alive = Arc::new(answer);
         self
@@ -179,43 +216,25 @@ impl Script {
 
     /// Starts the fake on a port of its own.
     pub(crate) fn start(self) -> Fake {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let script = self.clone();
-        runtime.spawn(async move {
-            let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            let batch = script.batch.then(|| v1::batch_server::BatchServer::new(script.clone()));
-            tonic::transport::Server::builder()
-                .add_service(v1::kv_server::KvServer::new(script.clone()))
-                .add_service(v1::watch_server::WatchServer::new(script.clone()))
-                .add_service(v1::lease_server::LeaseServer::new(script.clone()))
-                .add_service(v1::lock_server::LockServer::new(script.locks.clone()))
-                .add_service(v1::election_server::ElectionServer::new(script.locks.clone()))
-                .add_service(v1::admin_server::AdminServer::new(script.clone()))
-                .add_service(v1::cluster_server::ClusterServer::new(script))
-                .add_optional_service(batch)
-                .serve_with_incoming(TcpListenerStream::new(listener))
-                .await
-        });
-        Fake { address, script: self, runtime: Some(runtime) }
+        let router = tonic::transport::Server::builder()
+            .add_service(v1::kv_server::KvServer::new(self.clone()))
+            .add_service(v1::watch_server::WatchServer::new(self.clone()))
+            .add_service(v1::lease_server::LeaseServer::new(self.clone()))
+            .add_service(v1::lock_server::LockServer::new(self.locks.clone()))
+            .add_service(v1::election_server::ElectionServer::new(self.locks.clone()))
+            .add_service(v1::admin_server::AdminServer::new(self.clone()))
+            .add_service(v1::cluster_server::ClusterServer::new(self.clone()))
+            .add_optional_service(self.batch.then(|| v1::batch_server::BatchServer::new(self.clone())));
+        let server = Server::start("127.0.0.1:0", router);
+        Fake { address: server.address.clone(), script: self, _server: server }
     }
 }
 
-/// A running fake. Dropped, all its connections break.
+/// A running fake.
 pub(crate) struct Fake {
     pub(crate) address: String,
     pub(crate) script: Script,
-    runtime: Option<tokio::runtime::Runtime>,
-}
-
-impl Drop for Fake {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
+    _server: Server,
 }
 
 impl Fake {
@@ -224,7 +243,7 @@ impl Fake {
         Client::builder().endpoints([&self.address]).build().unwrap()
     }
 
-    /// The write ids of all puts that came.
+    /// The write ids of all received puts.
     pub(crate) fn put_ids(&self) -> Vec<v1::WriteId> {
         let id = |item: &Item| match item {
             Item::Put(put) => put.id,
@@ -234,7 +253,7 @@ impl Fake {
     }
 }
 
-/// The answer of a member to which nothing special happens.
+/// The answer of a healthy member.
 pub(crate) fn usual(item: &Item) -> Answer {
     let header = Some(v1::Header { revision: 5, ..Default::default() });
     match item {
@@ -248,7 +267,7 @@ pub(crate) fn usual(item: &Item) -> Answer {
     }
 }
 
-/// A refusal as members send it.
+/// A refusal in the form that members send.
 pub(crate) fn refusal(
     kind: v1::error_detail::Kind,
     happened: v1::error_detail::Happened,
@@ -256,22 +275,6 @@ pub(crate) fn refusal(
 ) -> Status {
     let detail = v1::ErrorDetail { kind: kind.into(), happened: happened.into(), retry_after_ms, ..Default::default() };
     Status::with_details(Code::Unavailable, format!("{kind:?}"), detail.encode_to_vec().into())
-}
-
-/// A method as `async_trait` writes it: that macro does not see into this one.
-macro_rules! method {
-    ($method:ident, $request:ident => $answer:ident, $self:ident, $given:ident, $body:expr) => {
-        fn $method<'life0, 'async_trait>(
-            &'life0 $self,
-            $given: Request<v1::$request>,
-        ) -> Pin<Box<dyn Future<Output = Result<Response<v1::$answer>, Status>> + Send + 'async_trait>>
-        where
-            'life0: 'async_trait,
-            Self: 'async_trait,
-        {
-            Box::pin($body)
-        }
-    };
 }
 
 macro_rules! unary {
@@ -285,14 +288,6 @@ macro_rules! unary {
     )*};
 }
 
-macro_rules! unimplemented {
-    ($($method:ident, $request:ident => $answer:ident;)*) => {$(
-        method!($method, $request => $answer, self, _request, async {
-            Err(Status::unimplemented("not in this fake"))
-        });
-    )*};
-}
-
 #[tonic::async_trait]
 impl v1::kv_server::Kv for Script {
     unary! {
@@ -302,7 +297,7 @@ impl v1::kv_server::Kv for Script {
         range: Range, RangeRequest => RangeResponse;
         txn: Txn, TxnRequest => TxnResponse;
     }
-    unimplemented! {
+    missing! {
         list, ListRequest => ListResponse;
         stat, StatRequest => StatResponse;
         copy, CopyRequest => CopyResponse;
@@ -311,7 +306,7 @@ impl v1::kv_server::Kv for Script {
     }
 }
 
-type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl v1::batch_server::Batch for Script {
@@ -421,7 +416,7 @@ impl v1::lease_server::Lease for Script {
         Ok(Response::new(Box::pin(answers)))
     }
 
-    unimplemented! {
+    missing! {
         time_to_live, TimeToLiveRequest => TimeToLiveResponse;
         list_leases, ListLeasesRequest => ListLeasesResponse;
     }
@@ -441,7 +436,7 @@ impl v1::admin_server::Admin for Script {
         Ok(Response::new(Box::pin(tokio_stream::iter([chunk("abc"), chunk("de")]))))
     }
 
-    unimplemented! {
+    missing! {
         digest, DigestRequest => DigestResponse;
     }
 }
@@ -453,7 +448,7 @@ impl v1::cluster_server::Cluster for Script {
         Err(Status::unavailable("the connection broke"))
     }
 
-    unimplemented! {
+    missing! {
         member_list, MemberListRequest => MemberListResponse;
         member_promote, MemberPromoteRequest => MemberPromoteResponse;
         member_remove, MemberRemoveRequest => MemberRemoveResponse;

@@ -1,8 +1,8 @@
-//! The resource's side of fencing: refuse whoever is late.
+//! Fencing on the side of a protected resource: it refuses writes with an old token.
 //!
 //! Invariants:
-//! - The highest token that was admitted never goes down.
-//! - What [`FenceGate::admit_then`] runs, runs while no other token can be admitted.
+//! - The highest admitted token never decreases.
+//! - While [`FenceGate::admit_then`] runs its closure, no other token is admitted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_proto::Token;
 
-/// A token was refused: its holder has lost the lock, and somebody else has written since.
+/// A token was refused, because a holder with a higher token came later. Stop the work, acquire the lock again, and
+/// repeat the write with the new token.
 ///
 /// ```
 /// use quorate::{FenceGate, Token};
@@ -25,22 +26,22 @@ use quorate_proto::Token;
     resource.as_ref().map(|name| format!(" by {name}")).unwrap_or_default()
 )]
 pub struct Fenced {
-    /// The token.
+    /// The refused token.
     pub token: Token,
-    /// The highest that was admitted.
+    /// The highest admitted token.
     pub highest: Token,
-    /// The resource, if it has a name.
+    /// The name of the resource, if it has one.
     pub resource: Option<String>,
 }
 
-/// Stands in front of a resource and admits a token only if it is at least as high as all before: so a holder that was
-/// paused, and lost its lock without knowing, writes nothing after its successor did.
+/// Protects a resource: it admits a token only if no higher one was admitted before. So a holder that lost its lock
+/// during a pause cannot write after its successor. A refused token is the error [`Fenced`].
 ///
-/// It is for resources that a lock or a leadership protects *exclusively*; shared holders and permits have tokens of their
-/// own in no particular order. What it knows is in memory. If the resource outlives the process, keep
-/// [`highest`](Self::highest) **with the resource's data, in the same write**, and begin with [`starting_at`](Self::starting_at):
-/// a gate that forgets lets a late writer in. Data in Quorate itself needs no gate: see
-/// [`LockGuard::txn`](crate::LockGuard::txn).
+/// Use it for resources that a lock or a leadership protects *exclusively*: the tokens of shared holders and permits
+/// have no particular order. The gate keeps its state in memory. If the resource outlives the process, store
+/// [`highest`](Self::highest) **in the same write as the resource's data**, and start with
+/// [`starting_at`](Self::starting_at). A gate that forgets admits late writes. Data in Quorate itself needs no gate:
+/// use [`LockGuard::txn`](crate::LockGuard::txn).
 ///
 /// ```
 /// use quorate::{FenceGate, Token};
@@ -55,16 +56,12 @@ pub struct FenceGate {
 }
 
 impl FenceGate {
-    /// One that has seen no token.
-    ///
-    /// ```
-    /// let gate = quorate::FenceGate::new();
-    /// ```
+    /// Creates a gate that has seen no token.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One that has seen this token, as stored with the resource.
+    /// Creates a gate that has seen this token, which was stored with the resource.
     ///
     /// ```
     /// let gate = quorate::FenceGate::starting_at(quorate::Token(40));
@@ -74,19 +71,15 @@ impl FenceGate {
         Self { resource: None, highest: Mutex::new(highest) }
     }
 
-    /// Names the resource, for its errors.
-    ///
-    /// ```
-    /// let gate = quorate::FenceGate::new().named("the ledger");
-    /// ```
+    /// Names the resource, for error messages.
     #[must_use]
     pub fn named(mut self, resource: impl Into<String>) -> Self {
         self.resource = Some(resource.into());
         self
     }
 
-    /// Admits a token that is at least as high as all before. The write that follows must not overtake another one that is
-    /// admitted meanwhile; [`admit_then`](Self::admit_then) sees to that.
+    /// Admits a token unless a higher one was admitted before. The caller must ensure that a later write cannot
+    /// overtake the write that follows; [`admit_then`](Self::admit_then) does that.
     ///
     /// ```
     /// # let gate = quorate::FenceGate::new();
@@ -97,7 +90,7 @@ impl FenceGate {
         self.admit_then(token, || ())
     }
 
-    /// Admits a token and runs `write`, as one step.
+    /// Admits a token and runs `write`, as one atomic step.
     ///
     /// ```
     /// # let gate = quorate::FenceGate::new();
@@ -114,7 +107,7 @@ impl FenceGate {
         Ok(write())
     }
 
-    /// The highest token that was admitted; 0 before the first. To be stored with the resource's data.
+    /// The highest admitted token; 0 at first. Store it with the resource's data.
     ///
     /// ```
     /// # let gate = quorate::FenceGate::new();
@@ -125,7 +118,7 @@ impl FenceGate {
     }
 }
 
-/// A [`FenceGate`] for each of many resources, by name.
+/// One [`FenceGate`] for each of many resources, by name. A refused token is the error [`Fenced`].
 ///
 /// ```
 /// use quorate::{FenceGates, Token};
@@ -138,16 +131,12 @@ impl FenceGate {
 pub struct FenceGates(Mutex<BTreeMap<String, Arc<FenceGate>>>);
 
 impl FenceGates {
-    /// None yet.
-    ///
-    /// ```
-    /// let gates = quorate::FenceGates::new();
-    /// ```
+    /// Creates a set without gates.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Those of resources whose highest tokens were stored.
+    /// Creates the gates of resources whose highest tokens were stored.
     ///
     /// ```
     /// let gates = quorate::FenceGates::load([("/accounts/7".to_owned(), quorate::Token(12))]);
@@ -161,23 +150,13 @@ impl FenceGates {
         Self(Mutex::new(stored.into_iter().map(gate).collect()))
     }
 
-    /// The gate of a resource; a new one if it has none yet.
-    ///
-    /// ```
-    /// # let gates = quorate::FenceGates::new();
-    /// let gate = gates.gate("/accounts/7");
-    /// ```
+    /// The gate of a resource. The first call creates it.
     pub fn gate(&self, resource: &str) -> Arc<FenceGate> {
-        let mut gates = self.0.lock();
-        if let Some(gate) = gates.get(resource) {
-            return gate.clone();
-        }
-        let gate = Arc::new(FenceGate::new().named(resource));
-        gates.insert(resource.to_owned(), gate.clone());
-        gate
+        let new_gate = || Arc::new(FenceGate::new().named(resource));
+        self.0.lock().entry(resource.to_owned()).or_insert_with(new_gate).clone()
     }
 
-    /// The highest token of each resource, by name: to be stored.
+    /// The highest token of each resource, by name. Store them with the resources.
     ///
     /// ```
     /// # let gates = quorate::FenceGates::new();

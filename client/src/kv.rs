@@ -1,7 +1,7 @@
-//! The key space: one builder for each verb, awaited to run it.
+//! Calls on keys. Each verb has a builder, and awaiting the builder sends the call.
 //!
 //! Invariants:
-//! - A builder sends nothing until it is awaited (or its stream is polled).
+//! - A builder sends nothing until it is awaited, or until its stream is polled.
 
 mod point;
 mod range;
@@ -15,29 +15,24 @@ pub use tree::{
     Stat, StatResponse,
 };
 
-/// What all builders of calls share: a deadline, and being awaited.
+/// Implements `deadline` and `IntoFuture` for the builder of a call. The builder's `run` sends the call.
 macro_rules! awaited {
-    ($builder:ty => $answer:ty, write) => {
-        impl $builder {
-            /// Sends the write again under the id of an earlier attempt: see [`Error::write_id`](crate::Error::write_id).
-            /// Everything else must be as it was then.
-            pub fn write_id(mut self, id: $crate::WriteId) -> Self {
-                self.options.write_id = Some(id);
-                self
-            }
-        }
-
-        $crate::kv::awaited!($builder => $answer);
-    };
     ($builder:ty => $answer:ty) => {
         impl $builder {
-            /// How long the call may take in all, instead of the client's default.
+            /// Limits the time of the whole call, with its retries. The default is that of the client.
             pub fn deadline(mut self, deadline: std::time::Duration) -> Self {
                 self.options.deadline = Some(deadline);
                 self
             }
         }
 
+        $crate::kv::into_future!($builder => $answer);
+    };
+}
+
+/// Implements `IntoFuture` for a builder with a method `run`.
+macro_rules! into_future {
+    ($builder:ty => $answer:ty) => {
         impl IntoFuture for $builder {
             type Output = $crate::Result<$answer>;
             type IntoFuture = futures::future::BoxFuture<'static, Self::Output>;
@@ -49,18 +44,74 @@ macro_rules! awaited {
     };
 }
 
-/// What all builders of reads share: how fresh they must be.
+/// Like [`awaited`], for a call that is a single request. Its response is converted into the answer.
+macro_rules! single_request {
+    ($builder:ty => $answer:ty) => {
+        $crate::kv::awaited!($builder => $answer);
+
+        impl $builder {
+            async fn run(self) -> $crate::Result<$answer> {
+                Ok(self.client.run(self.request, self.options).await?.into())
+            }
+        }
+    };
+}
+
+/// Implements the option that repeats a write.
+macro_rules! repeatable {
+    ($builder:ty) => {
+        impl $builder {
+            /// Repeats a write whose outcome is unknown, under the id from [`Error::write_id`](crate::Error::write_id).
+            /// The rest of the request must be the same as in the first attempt.
+            pub fn write_id(mut self, id: $crate::WriteId) -> Self {
+                self.options.write_id = Some(id);
+                self
+            }
+        }
+    };
+}
+
+/// Implements the options of a write that depends on the current state of its key.
+macro_rules! conditional {
+    ($builder:ty) => {
+        impl $builder {
+            /// Succeeds only if the key exists.
+            pub fn expect_present(self) -> Self {
+                self.expect(v1::expect::What::Present(true))
+            }
+
+            /// Succeeds only if the last change of the key was made at this revision.
+            pub fn expect_revision(self, revision: quorate_proto::Revision) -> Self {
+                self.expect(v1::expect::What::ModRevision(revision.get()))
+            }
+
+            /// Returns what the call has replaced or deleted. A repeated write does not return it again.
+            pub fn previous(mut self) -> Self {
+                self.request.return_previous = true;
+                self
+            }
+
+            fn expect(mut self, what: v1::expect::What) -> Self {
+                self.request.expect = Some(v1::Expect { what: Some(what) });
+                self
+            }
+        }
+    };
+}
+
+/// Implements the freshness options for the builder of a read.
 macro_rules! fresh {
     ($builder:ty) => {
         impl $builder {
-            /// Answered from the member's own state, which may be behind: faster, and possible without a quorum.
+            /// Lets the member answer from its own state. This is faster and works without a quorum, but the answer may
+            /// be old.
             pub fn serializable(mut self) -> Self {
                 self.request.read.get_or_insert_default().serializable = true;
                 self
             }
 
-            /// The answering member waits until it has reached this revision: with
-            /// [`serializable`](Self::serializable), a cheap way to read one's own writes.
+            /// The member answers only when it has reached this revision. Together with
+            /// [`serializable`](Self::serializable), this is a cheap way to read your own writes.
             pub fn min_revision(mut self, revision: quorate_proto::Revision) -> Self {
                 self.request.read.get_or_insert_default().min_revision = revision.get();
                 self
@@ -69,5 +120,45 @@ macro_rules! fresh {
     };
 }
 
-pub(crate) use awaited;
-pub(crate) use fresh;
+/// Implements the options of a listing that comes in pages.
+macro_rules! paged {
+    ($builder:ty) => {
+        impl $builder {
+            /// Fetches at most this many entries in a page: up to 10 000, by default 1 000.
+            pub fn page_size(mut self, entries: u32) -> Self {
+                self.request.page_size = entries;
+                self
+            }
+
+            /// Continues after an earlier page.
+            pub fn after(mut self, cursor: $crate::Cursor) -> Self {
+                self.request.cursor = cursor.0;
+                self
+            }
+        }
+    };
+}
+
+/// Implements `Stream` for a struct that wraps a boxed stream.
+macro_rules! boxed_stream {
+    ($stream:ident => $item:ty) => {
+        impl futures::Stream for $stream {
+            type Item = $crate::Result<$item>;
+
+            fn poll_next(
+                mut self: std::pin::Pin<&mut Self>,
+                context: &mut std::task::Context<'_>,
+            ) -> std::task::Poll<Option<Self::Item>> {
+                futures::Stream::poll_next(self.0.as_mut(), context)
+            }
+        }
+
+        impl std::fmt::Debug for $stream {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(stringify!($stream))
+            }
+        }
+    };
+}
+
+pub(crate) use {awaited, boxed_stream, conditional, fresh, into_future, paged, repeatable, single_request};

@@ -1,9 +1,9 @@
-//! Leases: keys that end together when nobody keeps their lease alive.
+//! Leases: the keys of a lease are deleted together when it expires or is revoked.
 //!
 //! Invariants:
-//! - What is listed comes in pages, each as of its own moment; awaited, a listing collects all of them.
-//! - A [`LeaseGuard`] counts its lease as lost no later than the cluster may end it: from when the last confirmed
-//!   keep-alive was *sent*, on a clock that also runs while the machine sleeps, less a margin.
+//! - Listings come in pages, and each page has its own revision. Awaiting a listing collects all pages.
+//! - A [`LeaseGuard`] reports the loss before the cluster can end the lease. It counts from when the last confirmed
+//!   keep-alive was *sent*, less a margin, on a clock that also runs while the machine sleeps.
 
 use std::time::Duration;
 
@@ -13,20 +13,19 @@ use quorate_proto::{LeaseId, v1};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
-use crate::kv::{Cursor, awaited};
-use crate::lock::milliseconds;
-use crate::types::Header;
+use crate::kv::{Cursor, awaited, paged};
+use crate::types::{Header, milliseconds};
 
 mod clock;
 mod guard;
 mod keeper;
 
 pub(crate) use clock::BootInstant;
-pub(crate) use guard::Hold;
 pub use guard::LeaseGuard;
+pub(crate) use guard::LeaseState;
 pub(crate) use keeper::Keeper;
 
-/// A lease to be granted; made by [`Client::lease`].
+/// A lease that is ready to be granted; made by [`Client::lease`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -44,27 +43,21 @@ pub struct GrantLease {
 }
 
 impl GrantLease {
-    /// With this id, instead of one that the cluster chooses.
+    /// Uses this id instead of one that the cluster chooses. An id that is in use is an error.
     pub fn id(mut self, id: LeaseId) -> Self {
         self.request.lease_id = id.get();
         self
     }
 
-    /// How long the call may take in all, instead of the client's default.
+    /// Limits the time of the whole call. The default is that of the client.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.options.deadline = Some(deadline);
         self
     }
 
-    /// Grants the lease and keeps it alive until the guard is dropped.
+    /// Grants the lease. The returned guard keeps it alive, and revokes it when dropped.
     ///
-    /// Dropping this future before it returns may leave a lease behind that ends by itself after its time to live.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// let session = client.lease(std::time::Duration::from_secs(10)).grant().await?;
-    /// # Ok(()) }
-    /// ```
+    /// If this future is dropped, a lease may remain. It expires after its time to live.
     pub async fn grant(self) -> Result<LeaseGuard> {
         let client = self.client.clone();
         let sent = BootInstant::now();
@@ -72,7 +65,7 @@ impl GrantLease {
         Ok(LeaseGuard::new(&client, granted.id, granted.ttl, sent))
     }
 
-    /// Grants the lease and leaves it alone: it ends after its time to live unless somebody else keeps it alive.
+    /// Grants the lease without keeping it alive. It ends after its time to live unless another client renews it.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -88,7 +81,7 @@ impl GrantLease {
     }
 }
 
-/// A lease that nobody keeps alive; made by [`GrantLease::grant_unattended`].
+/// A lease that this client does not keep alive; made by [`GrantLease::grant_unattended`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -98,15 +91,16 @@ impl GrantLease {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantedLease {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
-    /// Its id.
+    /// The id of the lease.
     pub id: LeaseId,
-    /// Its time to live.
+    /// The time to live.
     pub ttl: Duration,
 }
 
-/// A question for what a lease has left; made by [`Client::lease_time_to_live`].
+/// A query for the remaining time of a lease; made by [`Client::lease_time_to_live`]. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
@@ -123,27 +117,16 @@ pub struct TimeToLive {
 }
 
 awaited!(TimeToLive => TimeToLiveResponse);
+paged!(TimeToLive);
 
 impl TimeToLive {
-    /// With the keys that it owns.
+    /// Also returns the keys that the lease owns.
     pub fn with_keys(mut self) -> Self {
         self.request.with_keys = true;
         self
     }
 
-    /// At most so many keys in a page (up to 10 000); 1 000 when left out.
-    pub fn page_size(mut self, keys: u32) -> Self {
-        self.request.page_size = keys;
-        self
-    }
-
-    /// Goes on after an earlier page of its keys.
-    pub fn after(mut self, cursor: Cursor) -> Self {
-        self.request.cursor = cursor.0;
-        self
-    }
-
-    /// What it has left, with one page of its keys.
+    /// Reads the remaining time and one page of the keys.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
@@ -176,31 +159,32 @@ impl TimeToLive {
     }
 }
 
-/// What a lease has left.
+/// The remaining time and the keys of a lease.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
 /// match client.lease_time_to_live(id).await?.remaining {
 ///     Some(left) => println!("{left:?}"),
-///     None => println!("it does not exist"),
+///     None => println!("the lease does not exist"),
 /// }
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimeToLiveResponse {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
-    /// Its full time to live.
+    /// The full time to live.
     pub granted: Duration,
-    /// What it has left on the leader's clock; `None` when it does not exist.
+    /// The remaining time on the leader's clock; `None` when the lease does not exist.
     pub remaining: Option<Duration>,
-    /// The keys that it owns, in order, when asked for.
+    /// The keys that the lease owns, in byte order, if [`TimeToLive::with_keys`] was called.
     pub keys: Vec<Bytes>,
-    /// Where the next page of keys begins; `None` after the last.
+    /// The start of the next page of keys; `None` on the last page.
     pub next: Option<Cursor>,
 }
 
-/// A listing of leases; made by [`Client::leases`]. Awaited, it collects all of them.
+/// A listing of all leases; made by [`Client::leases`]. Awaiting it collects all ids. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -216,21 +200,10 @@ pub struct Leases {
 }
 
 awaited!(Leases => Vec<LeaseId>);
+paged!(Leases);
 
 impl Leases {
-    /// At most so many in a page (up to 10 000); 1 000 when left out.
-    pub fn page_size(mut self, leases: u32) -> Self {
-        self.request.page_size = leases;
-        self
-    }
-
-    /// Goes on after an earlier page.
-    pub fn after(mut self, cursor: Cursor) -> Self {
-        self.request.cursor = cursor.0;
-        self
-    }
-
-    /// One page.
+    /// Reads one page.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -260,25 +233,19 @@ impl Leases {
     }
 }
 
-/// Some of the leases, in order of their ids; from [`Leases::page`].
-///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// let page: quorate::LeasesPage = client.leases().page().await?;
-/// # Ok(()) }
-/// ```
+/// A page of leases, in the order of their ids; from [`Leases::page`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeasesPage {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
     /// The leases.
     pub leases: Vec<LeaseId>,
-    /// Where the next page begins; `None` after the last.
+    /// The start of the next page; `None` on the last page.
     pub next: Option<Cursor>,
 }
 
 impl Client {
-    /// A lease with this time to live (500 ms to 10 years).
+    /// Prepares a lease with this time to live (500 ms to 10 years).
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -290,8 +257,8 @@ impl Client {
         GrantLease { client: self.clone(), request, options: CallOptions::default() }
     }
 
-    /// Keeps a lease alive that exists already, until the guard is dropped: which revokes it, unless
-    /// [`LeaseGuard::leave`] is called.
+    /// Keeps an existing lease alive until the guard is dropped. Dropping the guard revokes the lease; to leave it
+    /// running, call [`LeaseGuard::leave`].
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
@@ -305,7 +272,7 @@ impl Client {
         Ok(LeaseGuard::new(self, id, ttl, sent))
     }
 
-    /// Renews a lease once. Answers its time to live, counted from the call.
+    /// Renews a lease once. Returns its time to live, counted from this call.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
@@ -316,7 +283,7 @@ impl Client {
         self.run(keeper::KeepAliveOnce(id), CallOptions::default()).await
     }
 
-    /// Ends a lease and deletes its keys, in one revision. Answers how many.
+    /// Ends a lease and deletes its keys, in one revision. Returns the number of deleted keys.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
@@ -329,7 +296,7 @@ impl Client {
         Ok(u64::try_from(answer.deleted).unwrap_or_default())
     }
 
-    /// What a lease has left, and which keys it owns.
+    /// Reads the remaining time of a lease, and its keys on request.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, id: quorate::LeaseId) -> quorate::Result<()> {
@@ -341,7 +308,7 @@ impl Client {
         TimeToLive { client: self.clone(), request, options: CallOptions::default() }
     }
 
-    /// All leases.
+    /// Lists all leases.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

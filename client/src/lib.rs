@@ -1,8 +1,9 @@
-//! The client library of Quorate, a coordination service: a tree of keys, transactions, leases and watches over Raft.
+//! The client library of Quorate, a coordination service: a tree of keys with transactions, leases, watches, locks,
+//! elections and service discovery.
 //!
-//! A [`Client`] talks to any member of a cluster and goes to another when one fails. Every call has a deadline, is
-//! retried while that is safe, and says in its error what to do next ([`Error::kind`]). Writes carry a request id, so
-//! that a write that is sent twice is applied once.
+//! A [`Client`] talks to one member of the cluster and switches to another when that member fails. Every call has a
+//! deadline, and is retried while a retry is safe. Each write of keys or leases carries a request id, so
+//! the cluster applies it only once.
 //!
 //! ```no_run
 //! use quorate::Client;
@@ -16,30 +17,51 @@
 //! # Ok(()) }
 //! ```
 //!
-//! | Wanted | Call |
+//! # Which call to use
+//!
+//! | Task | Call |
 //! |---|---|
-//! | one key | [`Client::put`], [`Client::get`], [`Client::delete`] |
-//! | many keys in order | [`Client::prefix`], [`Client::range`] |
-//! | a directory | [`Client::list`], [`Client::stat`], [`Client::copy`], [`Client::rename`] |
-//! | all or nothing | [`Client::txn`] with a [`Txn`] |
-//! | changes as they happen | [`Client::watch`] |
-//! | a subtree kept in memory | [`Client::reflector`] |
-//! | keys that end with this process | [`Client::lease`] |
-//! | one at a time, or so many | [`Client::lock`], [`Client::with_lock`], [`Client::multi_lock`] |
-//! | one that leads | [`Client::election`] |
-//! | late writers kept out of other resources | [`FenceGate`], with a lock's token |
-//! | waiting for each other, counting, handing over | [`Client::barrier`], [`Client::double_barrier`], [`Client::counter`], [`Client::queue`] |
-//! | to be found by others | [`Client::register`] |
-//! | to find and call others | [`Client::service`] |
+//! | read, write or delete one key | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | read many keys in byte order | [`Client::prefix`], [`Client::range`] |
+//! | list, inspect, copy or move a directory | [`Client::list`], [`Client::stat`], [`Client::copy`], [`Client::rename`] |
+//! | change several keys, all or nothing | [`Client::txn`] with a [`Txn`] |
+//! | receive changes as they happen | [`Client::watch`] |
+//! | keep a copy of a subtree in memory | [`Client::reflector`] |
+//! | let keys disappear when this process ends | [`Client::lease`] |
+//! | run a task in one process at a time, or in at most N | [`Client::lock`], [`Client::with_lock`], [`Client::multi_lock`] |
+//! | elect a leader | [`Client::election`] |
+//! | refuse late writes to a resource outside the cluster | [`FenceGate`], with a lock's token |
+//! | wait for others, count, hand over work | [`Client::barrier`], [`Client::double_barrier`], [`Client::counter`], [`Client::queue`] |
+//! | register an instance of a service | [`Client::register`] |
+//! | find and call the instances of a service | [`Client::service`] |
+//!
+//! # TLS
+//!
+//! A client uses TLS if [`ClientBuilder::tls`] has settings, or if an endpoint begins with `https://`. This holds for all its
+//! connections, also to members that it learns from others.
+//!
+//! # Access control
+//!
+//! If the cluster has access control, a client needs a user ([`ClientBuilder::user`]), an API token
+//! ([`ClientBuilder::token`]) or a certificate with the name of a user. [`Client::auth`] changes users, roles and tokens.
+//!
+//! # Errors
+//!
+//! Nearly every call returns an [`Error`]. [`Error::kind`] says what the caller should do: see [`ErrorKind`].
+//!
+//! # Cancellation
+//!
+//! Any future of this library may be dropped at any time; the client stays usable. Dropping a call stops its retries. A
+//! write that was already sent may still be applied.
 //!
 //! Invariants:
-//! - A write that may have been applied is sent again only under the same request id.
-//! - Dropping a future of this library stops its waiting, not what the cluster already does: a write that was sent
-//!   may still be applied. Dropping never corrupts the state of the client.
+//! - A write that may have been applied is repeated only under the same request id, or if repeating it changes nothing.
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod admin;
+mod auth;
+mod batch_stream;
 mod call;
 mod claim;
 mod client;
@@ -51,18 +73,22 @@ mod endpoints;
 mod error;
 mod fence;
 mod kv;
-mod lane;
 mod lease;
 mod lock;
+mod login;
+mod member_stream;
 mod recipes;
 mod reflector;
 mod tasks;
+mod tls;
+mod transport;
 mod txn;
 mod types;
 mod watch;
 mod write_id;
 
 pub use admin::{Digest, Snapshot, Status};
+pub use auth::{Access, ApiToken, Auth, AuthStatus, Decision, Grant, KeySet, NewApiToken, Role, Session, User};
 pub use bytes::Bytes;
 pub use client::Client;
 pub use cluster::{Member, Members};
@@ -83,9 +109,10 @@ pub use kv::{
 };
 pub use lease::{GrantLease, GrantedLease, LeaseGuard, Leases, LeasesPage, TimeToLive, TimeToLiveResponse};
 pub use lock::{Contender, ForceRelease, Lock, LockGuard, LockInfo, LockInfoCall, LockMode};
-pub use quorate_proto::{ClientId, Key, KeyError, LeaseId, MemberId, Path, PathError, Revision, Token};
+pub use quorate_proto::{ApiTokenId, ClientId, Key, KeyError, LeaseId, MemberId, Path, PathError, Revision, Token};
 pub use recipes::{Barrier, Counter, DoubleBarrier, MultiLock, MultiLockGuard, Queue, QueueFull};
 pub use reflector::{Change, Changes, Reflector, ReflectorBuilder, Tree};
+pub use tls::{Tls, TlsFault};
 pub use txn::{Compare, Op, OpResult, Relation, Txn, TxnCall, TxnResponse};
 pub use types::{Header, IntoBytes, KeyValue};
 pub use watch::{Event, EventKind, Watch, WatchEvents, WatchStream};

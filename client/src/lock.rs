@@ -1,22 +1,21 @@
-//! Locks: who came first holds, and every hold carries a fencing token.
+//! Distributed locks. Waiters are served in order, and every hold has a fencing token.
 //!
 //! Invariants:
-//! - A lock whose session was lost while it was waited for is never reported as held.
-//! - Tokens of holds that exclude each other only grow.
+//! - A lock whose session was lost during the wait is never reported as held.
+//! - The tokens of holds that exclude each other only grow.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_proto::{LeaseId, Revision, Token, v1};
+use quorate_proto::v1;
 
-use crate::claim::{self, Ask, Granted, Kind, Patience, Place, Wanted};
+use crate::claim::{self, Claim, ClaimRequest, Kind, Session, WaitLimit};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::lease::{Hold, LeaseGuard};
-use crate::types::IntoBytes;
+use crate::lease::LeaseGuard;
+use crate::types::{IntoBytes, milliseconds};
 
 mod describe;
 mod guard;
@@ -24,29 +23,32 @@ mod guard;
 pub use describe::{Contender, ForceRelease, LockInfo, LockInfoCall};
 pub use guard::LockGuard;
 
-/// How a lock is held.
+/// The mode in which a lock is held.
 ///
 /// ```no_run
 /// # fn example(guard: quorate::LockGuard) {
-/// if guard.mode() == quorate::LockMode::Exclusive { println!("nobody else holds it"); }
+/// if guard.mode() == quorate::LockMode::Exclusive { println!("no other client holds it"); }
 /// # }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LockMode {
-    /// Nobody else holds it.
+    /// One client holds the lock alone.
     #[default]
     Exclusive,
-    /// Others that are shared may hold it too.
+    /// Several shared clients may hold the lock together.
     Shared,
-    /// One of so many permits.
+    /// One of this many permits.
     Permit(u32),
 }
 
-/// A lock to be acquired; made by [`Client::lock`].
+/// A lock that is ready to be acquired; made by [`Client::lock`].
 ///
-/// Waiting has no deadline unless [`wait`](Self::wait) sets one: it lasts as long as its session does, through the loss of
-/// members. Dropping the future of [`acquire`](Self::acquire) or [`try_acquire`](Self::try_acquire) gives the place in the
-/// queue up, in the background.
+/// Waiting has no deadline unless [`wait`](Self::wait) sets one. It continues while members fail, and ends only when
+/// the session is lost. Dropping the future of [`acquire`](Self::acquire) or [`try_acquire`](Self::try_acquire) leaves
+/// the queue in the background.
+///
+/// An error with [`Reason::LockBusy`] means that the wait limit has passed: try again later. For other errors, see
+/// [`ErrorKind`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -61,13 +63,13 @@ pub enum LockMode {
 pub struct Lock {
     client: Client,
     request: v1::AcquireRequest,
-    session: Option<Arc<Hold>>,
-    ttl: Duration,
+    session: Session,
     wait: Option<Duration>,
 }
 
 impl Client {
-    /// A lock with this name: any bytes; names do not nest (with a lock `a`, there is none `a/b`).
+    /// Prepares the lock with this name. A name is any bytes. A lock and an election with the same name exclude each
+    /// other. Names do not nest: while a lock `a/b` is held, requests for the lock `a` are refused.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -76,10 +78,10 @@ impl Client {
     /// ```
     pub fn lock(&self, name: impl IntoBytes) -> Lock {
         let request = v1::AcquireRequest { name: name.into_bytes(), ..v1::AcquireRequest::default() };
-        Lock { client: self.clone(), request, session: None, ttl: claim::TTL_DEFAULT, wait: None }
+        Lock { client: self.clone(), request, session: Session::default(), wait: None }
     }
 
-    /// Waits for the lock, runs `work`, and gives the lock back: [`Lock::with`] with nothing else asked for.
+    /// Waits for the lock, runs `work`, and releases the lock: [`Lock::with`] with default options.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -97,31 +99,30 @@ impl Client {
 }
 
 impl Lock {
-    /// With a session of its own, which has this time to live (500 ms to 10 years; 10 s when left out) and ends with the
-    /// hold. When this process dies or is cut off, others get the lock after so long.
+    /// Creates a session for this lock alone, with this time to live (500 ms to 10 years; default 10 s). The session
+    /// ends with the hold. If this process dies or loses its connection, others get the lock after this time.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        (self.ttl, self.session) = (ttl, None);
+        self.session = Session::Own(ttl);
         self
     }
 
-    /// With a session that is there already, and may own other locks and keys.
+    /// Uses an existing session, which may also own other locks and keys.
     pub fn session(mut self, session: &LeaseGuard) -> Self {
-        self.session = Some(session.hold().clone());
+        self.session = Session::shared(session);
         self
     }
 
-    /// Others that are shared may hold it at the same time. Who comes behind somebody exclusive that waits, waits too.
+    /// Shares the lock with other shared holders. A shared request behind a waiting exclusive one waits as well.
     pub fn shared(self) -> Self {
         self.mode(LockMode::Shared)
     }
 
-    /// One of so many permits (1 to 1 000 000), of which each may be held at the same time: a semaphore. All must say the
-    /// same number.
+    /// Takes one of this many permits (1 to 1 000 000), as with a semaphore. All clients must give the same number.
     pub fn permits(self, permits: u32) -> Self {
         self.mode(LockMode::Permit(permits))
     }
 
-    /// Exclusive, shared, or a permit; what is called last counts.
+    /// Sets the mode. The last call counts.
     pub fn mode(mut self, mode: LockMode) -> Self {
         let (mode, permits) = match mode {
             LockMode::Exclusive => (v1::LockMode::Exclusive, 0),
@@ -132,63 +133,67 @@ impl Lock {
         self
     }
 
-    /// Who this is, for people who look, and for [`reentrant`](Self::reentrant); at most 256 bytes.
+    /// Names the owner, for operators and for [`reentrant`](Self::reentrant). At most 256 bytes.
     pub fn owner(mut self, owner: impl Into<String>) -> Self {
         self.request.owner = owner.into();
         self
     }
 
-    /// Something that others see of this contender; at most 4 096 bytes in all.
+    /// Adds information that others can read with [`Client::lock_info`]. At most 4 096 bytes in all.
     pub fn metadata(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.metadata.insert(name.into(), value.into());
         self
     }
 
-    /// Joins a hold that the same [`session`](Self::session) and [`owner`](Self::owner) have already in the same mode: same
-    /// key, same token. It ends when all that joined it have released.
+    /// Joins an existing hold of the same [`session`](Self::session), [`owner`](Self::owner) and mode, with the same
+    /// key and token. The hold ends when every guard that joined it has released.
     pub fn reentrant(mut self) -> Self {
         self.request.reentrant = true;
         self
     }
 
-    /// If the session is lost while the lock is held, nobody gets it for so much longer than its time to live: for resources
-    /// that cannot check tokens, and that a late write may reach. Off when left out.
+    /// Keeps the lock taken for this time after its holder's session was lost. This protects resources that cannot
+    /// check tokens from late writes. Default: no delay.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.request.lock_delay_ms = milliseconds(delay);
         self
     }
 
-    /// Waits so long at most; then it is an error with [`Reason::LockBusy`].
+    /// Waits at most this long. After that, [`acquire`](Self::acquire) fails with [`Reason::LockBusy`].
     pub fn wait(mut self, limit: Duration) -> Self {
         self.wait = Some(limit);
         self
     }
 
-    /// Waits until it is held.
+    /// Waits until the lock is held.
     ///
-    /// Dropping this future gives the place in the queue up.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// let guard = client.lock("jobs/nightly").acquire().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Dropping this future leaves the queue.
     pub async fn acquire(self) -> Result<LockGuard> {
-        let patience = match self.wait {
-            Some(limit) if limit < Duration::from_millis(1) => Patience::None,
-            Some(limit) => Patience::For(limit),
-            None => Patience::Forever,
+        let Self { client, mut request, session, wait } = self;
+        if request.reentrant && (matches!(session, Session::Own(_)) || request.owner.is_empty()) {
+            return Err(Error::invalid("a reentrant lock needs a session and an owner; call session() and owner()"));
+        }
+        let limit = match wait {
+            Some(limit) if limit < Duration::from_millis(1) => WaitLimit::Zero,
+            Some(limit) => WaitLimit::For(limit),
+            None => WaitLimit::Unlimited,
         };
-        self.run(patience).await
+        let mode = mode_of(request.mode(), request.permits);
+        (request.lease_id, request.ttl_ms) = session.wire();
+        let mut claim = Claim::new(Kind::Lock, request.name.clone(), request.lease_id);
+        claim.delayed = request.lock_delay_ms > 0;
+        request.acquire_id = claim.id;
+        let held = claim::wait(&client, session, claim, request, limit).await?;
+        Ok(LockGuard { held, mode })
     }
 
-    /// Takes it if it is free: `None` when it is not. With [`wait`](Self::wait), if it becomes free within that time.
+    /// Takes the lock if it is free, else returns `None`. With [`wait`](Self::wait), it waits up to that limit.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
     /// match client.lock("jobs/nightly").try_acquire().await? {
     ///     Some(guard) => guard.release().await?,
-    ///     None => println!("somebody else is at it"),
+    ///     None => println!("another client holds the lock"),
     /// }
     /// # Ok(()) }
     /// ```
@@ -201,8 +206,9 @@ impl Lock {
         }
     }
 
-    /// Waits until it is held, runs `work`, and gives it back. When the lock is lost meanwhile, `work` is dropped where it
-    /// stands, and the error is of kind [`ErrorKind::Reacquire`]; also when that is found only at the end.
+    /// Waits for the lock, runs `work`, and releases the lock. If the lock is lost meanwhile, `work` is dropped at its
+    /// current await, and the error has the kind [`ErrorKind::Reacquire`]. The error is the same if the loss is only
+    /// noticed at the release.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -228,27 +234,11 @@ impl Lock {
         match guard.release().await {
             Err(error) if error.kind() == ErrorKind::Reacquire => Err(error),
             Err(error) => {
-                tracing::debug!(%error, "the lock is given back in the background");
+                tracing::debug!(%error, "the lock is released in the background");
                 Ok(done)
             }
             Ok(()) => Ok(done),
         }
-    }
-
-    async fn run(self, patience: Patience) -> Result<LockGuard> {
-        let Self { client, mut request, session, ttl, .. } = self;
-        if request.reentrant && (session.is_none() || request.owner.is_empty()) {
-            let what = "a lock can be joined again only with a session and an owner; give session() and owner()";
-            return Err(Error::invalid(what));
-        }
-        let mode = mode_of(request.mode(), request.permits);
-        let session = Wanted::new(session, ttl);
-        (request.lease_id, request.ttl_ms) = session.on_the_wire();
-        let mut place = Place::new(Kind::Lock, request.name.clone(), request.lease_id);
-        place.delayed = request.lock_delay_ms > 0;
-        request.acquire_id = place.id;
-        let held = claim::wait(&client, session, place, request, patience).await?;
-        Ok(LockGuard::new(held, mode))
     }
 }
 
@@ -258,41 +248,18 @@ impl std::fmt::Debug for Lock {
     }
 }
 
-impl Ask for v1::AcquireRequest {
-    fn send(mut self, wait: Patience, endpoint: Arc<Endpoint>) -> BoxFuture<'static, Result<Granted>> {
+impl ClaimRequest for v1::AcquireRequest {
+    fn send(mut self, limit: WaitLimit, endpoint: Arc<Endpoint>) -> BoxFuture<'static, Result<v1::AcquireResponse>> {
         Box::pin(async move {
-            match wait {
-                Patience::None => self.try_only = true,
-                Patience::For(left) => self.wait_ms = milliseconds(left),
-                Patience::Forever => {}
+            match limit {
+                WaitLimit::Zero => self.try_only = true,
+                WaitLimit::For(left) => self.wait_ms = milliseconds(left),
+                WaitLimit::Unlimited => {}
             }
-            let wrong = |status: tonic::Status| Error::from_status(&status, &endpoint.address);
-            let answer = endpoint.lock().acquire(self).await.map_err(wrong)?.into_inner();
-            let revision = Revision(answer.header.map_or(0, |header| header.revision));
-            let leases = (answer.lease_id, answer.delay_lease_id);
-            granted(answer.key, answer.token, revision, leases, &endpoint)
+            let answer = endpoint.lock().acquire(self).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| endpoint.error(&status))
         })
     }
-}
-
-/// A grant without a key, a token or a lease is none. The second lease is for a delay; 0 without one.
-pub(crate) fn granted(
-    key: Bytes,
-    token: i64,
-    revision: Revision,
-    (lease_id, delay_lease_id): (i64, i64),
-    endpoint: &Endpoint,
-) -> Result<Granted> {
-    match LeaseId::new(lease_id) {
-        Some(lease) if !key.is_empty() && token > 0 => {
-            Ok(Granted { key, token: Token(token), revision, lease, delay_lease: LeaseId::new(delay_lease_id) })
-        }
-        _ => Err(Error::protocol(&endpoint.address, "a grant without a key, a token or a lease")),
-    }
-}
-
-pub(crate) fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn mode_of(mode: v1::LockMode, permits: u32) -> LockMode {

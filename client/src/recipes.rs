@@ -1,7 +1,7 @@
-//! Ways of coordinating that need no more than keys, transactions and watches: what a user could write, written once.
+//! Coordination patterns that need only keys, transactions and watches.
 //!
 //! Invariants:
-//! - Everything decisive happens in one transaction; a watch only says when to try again.
+//! - Every decision is made by one transaction. A watch only says when to try again.
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -10,6 +10,7 @@ use quorate_proto::Revision;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::types::IntoBytes;
+use crate::watch::Watch;
 
 mod barrier;
 mod counter;
@@ -24,7 +25,7 @@ pub use multi_lock::{MultiLock, MultiLockGuard};
 pub use queue::{Queue, QueueFull};
 
 impl Client {
-    /// A barrier at this key.
+    /// A barrier at this key. Clients wait while the barrier is raised.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -32,10 +33,10 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn barrier(&self, key: impl IntoBytes) -> Barrier {
-        Barrier::new(self.clone(), key.into_bytes())
+        Barrier { client: self.clone(), key: key.into_bytes() }
     }
 
-    /// A double barrier below this key, for so many participants.
+    /// A double barrier below this key, for this many participants.
     ///
     /// ```no_run
     /// # fn example(client: quorate::Client) {
@@ -54,21 +55,21 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn counter(&self, key: impl IntoBytes) -> Counter {
-        Counter::new(self.clone(), key.into_bytes())
+        Counter { client: self.clone(), key: key.into_bytes() }
     }
 
-    /// A queue below this path.
+    /// A queue below this path. Each item is delivered to one consumer.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// client.queue("/mail/outgoing").push("to everybody").await?;
+    /// client.queue("/mail/outgoing").push("hello").await?;
     /// # Ok(()) }
     /// ```
     pub fn queue(&self, path: impl IntoBytes) -> Queue {
         Queue::new(self.clone(), &path.into_bytes())
     }
 
-    /// Several locks, of which one gets all or none.
+    /// Several locks that are acquired together: all or none.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -80,27 +81,10 @@ impl Client {
     }
 }
 
-/// What of a range is watched.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Of {
-    Puts,
-    Deletes,
-    All,
-}
-
-/// Waits until something in a prefix (or one key) has changed after `revision`.
-async fn changed(client: &Client, key: &Bytes, prefix: bool, of: Of, revision: Revision) -> Result<()> {
-    let mut watch = client.watch(key).from(revision.next());
-    if prefix {
-        watch = watch.prefix();
-    }
-    watch = match of {
-        Of::Puts => watch.no_deletes(),
-        Of::Deletes => watch.no_puts(),
-        Of::All => watch,
-    };
-    // What came meanwhile may be compacted already: then there certainly was something.
-    let mut stream = match watch.start().await {
+/// Waits until `watch` delivers a change that was made after `revision`.
+async fn changed(watch: Watch, revision: Revision) -> Result<()> {
+    // If the changes since `revision` are already compacted, there was at least one.
+    let mut stream = match watch.from(revision.next()).start().await {
         Err(Error::Compacted { .. }) => return Ok(()),
         stream => stream?,
     };
@@ -114,7 +98,7 @@ async fn changed(client: &Client, key: &Bytes, prefix: bool, of: Of, revision: R
     }
 }
 
-/// `prefix` with more at its end.
+/// Appends `rest` to a key.
 fn below(prefix: &[u8], rest: &str) -> Bytes {
     [prefix, rest.as_bytes()].concat().into()
 }

@@ -1,8 +1,8 @@
-//! A subtree kept in memory, always consistent as of one revision.
+//! A copy of a subtree in memory, always consistent as of one revision.
 //!
 //! Invariants:
-//! - The tree moves from revision to revision as the cluster's did; no transaction is seen in part.
-//! - What [`Changes`] delivers, applied to the tree that it begins with, gives the tree of the reflector.
+//! - The copy moves from one revision of the cluster to the next, and never shows a part of a transaction.
+//! - Applying the changes of [`Changes`] to its first tree gives the tree of the reflector.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -11,13 +11,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream, StreamExt as _};
 use quorate_proto::{Key, Path, Revision};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::kv::into_future;
 use crate::tasks::{self, Task, TaskGuard};
 use crate::types::{IntoBytes, KeyValue};
 use crate::watch::WatchEvents;
@@ -25,14 +25,14 @@ use crate::watch::WatchEvents;
 mod follow;
 mod mirror;
 
-use follow::Follow;
+use follow::Subtree;
 use mirror::Mirror;
 
-/// First and longest pause between requests for progress while somebody waits for a revision.
+/// The first and the longest pause between requests for progress while a caller waits for a revision.
 const ASK_FIRST: Duration = Duration::from_millis(20);
 const ASK_MAX: Duration = Duration::from_millis(500);
 
-/// A reflector to be started; made by [`Client::reflector`].
+/// A reflector that is ready to start; made by [`Client::reflector`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -42,43 +42,34 @@ const ASK_MAX: Duration = Duration::from_millis(500);
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a builder does nothing until awaited"]
-pub struct ReflectorBuilder {
-    client: Client,
-    path: Bytes,
-    deadline: Option<Duration>,
-}
+pub struct ReflectorBuilder(Subtree);
 
 impl ReflectorBuilder {
-    /// How long the first reading of the subtree may take, for each page, instead of the client's default.
+    /// Limits the time for each page of the first read. The default is the client's deadline.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = Some(deadline);
+        self.0.deadline = Some(deadline);
         self
     }
 
     async fn run(self) -> Result<Reflector> {
-        let root = self.path.as_ref() == b"/";
+        let subtree = self.0;
+        let root = subtree.path.as_ref() == b"/";
         if !root {
-            Path::new(self.path.clone()).map_err(|error| Error::invalid(error.to_string()))?;
+            Path::new(subtree.path.clone()).map_err(|error| Error::invalid(error.to_string()))?;
         }
-        let runtime = self.client.shared().runtime.clone();
-        let (follow, tree) = Follow::start(self.client, self.path, self.deadline).await?;
-        let mirror = Arc::new(Mirror::new(tree, follow.requester()));
-        let task = tasks::spawn(&runtime, Task::Reflector, follow.run(mirror.clone()));
+        let runtime = subtree.client.state().runtime.clone();
+        let (tree, watch) = subtree.begin().await?;
+        let mirror = Arc::new(Mirror::new(tree, watch.requester()));
+        let task = tasks::spawn(&runtime, Task::Reflector, subtree.follow(watch, mirror.clone()));
         Ok(Reflector { mirror, _task: Arc::new(task) })
     }
 }
 
-impl IntoFuture for ReflectorBuilder {
-    type Output = Result<Reflector>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
-    }
-}
+into_future!(ReflectorBuilder => Reflector);
 
 impl Client {
-    /// Keeps a path and everything below it in memory (`/`: all paths). Awaited, it has read everything once.
+    /// Keeps a path and everything below it in memory. The path `/` means all paths. Awaiting it reads the subtree
+    /// once.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -87,14 +78,19 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn reflector(&self, path: impl IntoBytes) -> ReflectorBuilder {
-        ReflectorBuilder { client: self.clone(), path: path.into_bytes(), deadline: None }
+        ReflectorBuilder(Subtree { client: self.clone(), path: path.into_bytes(), deadline: None })
     }
 }
 
-/// A subtree kept in memory; see [`Client::reflector`]. Clones share it, and dropping the last ends it.
+/// A copy of a subtree in memory; made by [`Client::reflector`]. Clones share the copy, and dropping the last one ends
+/// it.
 ///
-/// It survives the failure of members and, when history was compacted past it, reads the subtree again and tells the
-/// difference. Meanwhile it stays as it was: [`Reflector::revision`] says how old it is.
+/// The reflector survives failures of members. If the history it needs is compacted, it reads the subtree again and
+/// reports the difference. Meanwhile the copy stays as it was; [`Reflector::revision`] says how old it is.
+///
+/// If [`Changes`] or [`wait_until`](Self::wait_until) returns an error, the copy is no longer updated: start a new
+/// reflector. [`Error::Compacted`] from `wait_until` only means that the cluster was emptied or restored, and that its
+/// revisions started again; the copy is still updated. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -111,18 +107,13 @@ pub struct Reflector {
 }
 
 impl Reflector {
-    /// A key of the subtree as it is now.
-    ///
-    /// ```no_run
-    /// # fn example(config: quorate::Reflector) {
-    /// let url = config.get("/config/db/url").map(|kv| kv.value);
-    /// # }
-    /// ```
+    /// The current state of a key; `None` if the subtree does not contain it.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<KeyValue> {
         self.mirror.tree().get(key).cloned()
     }
 
-    /// The whole subtree as of one revision. Cheap; the first change while a snapshot is kept copies the tree.
+    /// The whole subtree as of one revision. This is cheap, but the first change while a snapshot exists copies the
+    /// tree.
     ///
     /// ```no_run
     /// # fn example(config: quorate::Reflector) {
@@ -134,49 +125,43 @@ impl Reflector {
         self.mirror.tree()
     }
 
-    /// The revision that the subtree is consistent as of.
-    ///
-    /// ```no_run
-    /// # fn example(config: quorate::Reflector) { println!("{}", config.revision()); }
-    /// ```
+    /// The revision of the copy.
     pub fn revision(&self) -> Revision {
-        self.mirror.revision()
+        self.mirror.tree().revision
     }
 
-    /// The changes from now on, and the tree that they begin with.
+    /// The changes from now on, with the tree to which they apply.
     ///
     /// ```no_run
     /// # async fn example(config: quorate::Reflector) -> quorate::Result<()> {
     /// use futures::TryStreamExt as _;
     /// let mut changes = config.changes();
-    /// println!("begins with {} keys", changes.begins_with().len());
+    /// println!("starts with {} keys", changes.begins_with().len());
     /// while let Some(change) = changes.try_next().await? {
     ///     match change {
     ///         quorate::Change::Events(changes) => println!("{} events", changes.events.len()),
-    ///         quorate::Change::Reset(tree) => println!("anew with {} keys", tree.len()),
+    ///         quorate::Change::Reset(tree) => println!("a new tree with {} keys", tree.len()),
     ///     }
     /// }
     /// # Ok(()) }
     /// ```
     pub fn changes(&self) -> Changes {
         let (tree, receiver) = self.mirror.subscribe();
-        let reflector = self.clone();
-        let stream = futures::stream::unfold(Some((reflector, receiver)), |state| async {
-            let (reflector, mut receiver) = state?;
+        let stream = futures::stream::try_unfold((self.clone(), receiver), |(reflector, mut receiver)| async move {
             match receiver.recv().await {
-                Ok(events) => Some((Ok(Change::Events(WatchEvents::clone(&events))), Some((reflector, receiver)))),
+                Ok(events) => Ok(Some((Change::Events(WatchEvents::clone(&events)), (reflector, receiver)))),
                 Err(RecvError::Lagged(_)) => {
                     let (tree, receiver) = reflector.mirror.subscribe();
-                    Some((Ok(Change::Reset(tree)), Some((reflector, receiver))))
+                    Ok(Some((Change::Reset(tree), (reflector, receiver))))
                 }
-                Err(RecvError::Closed) => Some((Err(reflector.mirror.failure()), None)),
+                Err(RecvError::Closed) => Err(reflector.mirror.failure()),
             }
         });
         Changes { begins_with: tree, stream: stream.boxed() }
     }
 
-    /// Waits until the subtree reflects this revision of the store, be it changed by it or not: after a write, its
-    /// effect can be read here. Returns at once when it does. Safe to drop at any time.
+    /// Waits until the copy reflects this revision of the store. After a write, wait for its revision to read the
+    /// result here. The future may be dropped at any time.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, config: quorate::Reflector) -> quorate::Result<()> {
@@ -185,17 +170,21 @@ impl Reflector {
     /// # Ok(()) }
     /// ```
     pub async fn wait_until(&self, revision: Revision) -> Result<()> {
-        let mut position = self.mirror.position();
+        let mut state = self.mirror.state();
+        let restarts = state.borrow().restarts;
         let mut pause = ASK_FIRST;
         loop {
-            if position.borrow().revision < revision {
+            if state.borrow().tree.revision < revision {
                 self.mirror.request_progress();
             }
-            let reached = position.wait_for(|now| now.revision >= revision || now.failed);
+            let reached = state
+                .wait_for(|now| now.tree.revision >= revision || now.failure.is_some() || now.restarts != restarts);
             match tokio::time::timeout(pause, reached).await {
-                Ok(Ok(now)) if now.revision >= revision => return Ok(()),
-                Ok(_) => return Err(self.mirror.failure()),
-                // A mark tells of the moment when it was asked for; the member may have been behind.
+                Ok(Ok(now)) if now.tree.revision >= revision => return Ok(()),
+                Ok(Ok(now)) if now.restarts != restarts => return Err(Error::replaced(now.tree.revision)),
+                Ok(Ok(now)) => return Err(now.failure.clone().unwrap_or(Error::Closed)),
+                Ok(Err(_)) => return Err(Error::Closed),
+                // The mark shows the progress when it was requested, and the member may have been behind.
                 Err(_) => pause = (pause * 2).min(ASK_MAX),
             }
         }
@@ -223,53 +212,33 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// The revision.
-    ///
-    /// ```no_run
-    /// # fn example(tree: quorate::Tree) { println!("{}", tree.revision()); }
-    /// ```
+    /// The revision of the tree.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// One key.
-    ///
-    /// ```no_run
-    /// # fn example(tree: quorate::Tree) { println!("{:?}", tree.get("/config/a")); }
-    /// ```
+    /// Reads one key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
         self.kvs.get(key.as_ref())
     }
 
     /// All keys in byte order.
-    ///
-    /// ```no_run
-    /// # fn example(tree: quorate::Tree) { for kv in tree.iter() { println!("{}", kv.key_text()); } }
-    /// ```
     pub fn iter(&self) -> impl Iterator<Item = &KeyValue> {
         self.kvs.values()
     }
 
-    /// How many keys.
-    ///
-    /// ```no_run
-    /// # fn example(tree: quorate::Tree) { println!("{}", tree.len()); }
-    /// ```
+    /// The number of keys.
     pub fn len(&self) -> usize {
         self.kvs.len()
     }
 
-    /// There is no key.
-    ///
-    /// ```no_run
-    /// # fn example(tree: quorate::Tree) { println!("{}", tree.is_empty()); }
-    /// ```
+    /// Whether the tree has no keys.
     pub fn is_empty(&self) -> bool {
         self.kvs.is_empty()
     }
 }
 
-/// What [`Changes`] delivers.
+/// An item of [`Changes`].
 ///
 /// ```no_run
 /// # fn example(change: quorate::Change) {
@@ -278,21 +247,15 @@ impl Tree {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// What one revision changed, each event with what stood there before. After a compaction: the difference to what
-    /// was there, as if made at once.
+    /// The changes of one revision. Each event has the key as it was before. After a compaction, this is the difference
+    /// between the old and the new tree.
     Events(WatchEvents),
-    /// This stream was polled too slowly; the tree as it is now, from which it goes on.
+    /// The stream was polled too slowly. This is the current tree, and later changes apply to it.
     Reset(Tree),
 }
 
-/// The changes of a [`Reflector`] as a stream. It ends with an error when the reflector does. Safe to drop and to poll
-/// again at any time.
-///
-/// ```no_run
-/// # async fn example(config: quorate::Reflector) {
-/// let changes: quorate::Changes = config.changes();
-/// # }
-/// ```
+/// The changes of a [`Reflector`] as a stream; made by [`Reflector::changes`]. It ends with an error when the
+/// reflector fails: see [`Reflector`]. It may be dropped, or polled again after a pause, at any time.
 #[must_use = "a stream does nothing until polled"]
 pub struct Changes {
     begins_with: Tree,
@@ -301,12 +264,6 @@ pub struct Changes {
 
 impl Changes {
     /// The tree to which the first change applies.
-    ///
-    /// ```no_run
-    /// # fn example(config: quorate::Reflector) {
-    /// println!("{} keys", config.changes().begins_with().len());
-    /// # }
-    /// ```
     pub fn begins_with(&self) -> &Tree {
         &self.begins_with
     }
@@ -326,7 +283,7 @@ impl std::fmt::Debug for Changes {
     }
 }
 
-/// Whether a key has a place in the tree: only those are reflected.
+/// Whether a key is a path. The reflector ignores other keys.
 fn is_path(key: &Bytes) -> bool {
     Key::new(key.clone()).is_ok_and(|key| Path::of(&key).is_some())
 }

@@ -1,8 +1,8 @@
-//! All tasks of the client, in one table. Only this file spawns them.
+//! All tasks of the client. Only this file spawns tasks.
 //!
 //! Invariants:
-//! - Every task ends when its [`TaskGuard`] is dropped, or by itself; those of the client itself do not keep it alive.
-//! - A task that ends early breaks no promise: its owner notices and starts over, or says so to its callers.
+//! - Every task ends by itself or when its [`TaskGuard`] is dropped. A task does not keep its client alive.
+//! - If a task ends early, its owner notices, and starts it again or reports an error.
 
 use std::future::Future;
 
@@ -12,23 +12,23 @@ use tokio::task::JoinHandle;
 /// A task of the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Task {
-    /// Reads the answers of one endpoint's batch stream. Owner: the endpoint.
-    Lane,
-    /// Keeps leases alive. Owner: the client, while it has guards.
+    /// Sends and receives on the batch stream of an endpoint. Owner: the endpoint.
+    BatchStream,
+    /// Keeps leases alive. Owner: the client, while it has lease guards.
     LeaseKeeper,
-    /// Revokes a lease whose guard was dropped. Ends by itself.
+    /// Revokes the lease of a dropped guard. Ends by itself.
     LeaseRevoke,
     /// Follows a subtree. Owner: the reflector.
     Reflector,
-    /// Watches the keys of locks and leaderships that are held. Owner: the client, while it holds some.
+    /// Watches the contender keys of held locks and leaderships. Owner: the client, while it holds some.
     HoldWatch,
-    /// Gives back a lock, or a place in its queue, whose guard or future was dropped. Ends by itself.
+    /// Releases a lock, or leaves its queue, after a guard or future was dropped. Ends by itself.
     Release,
     /// Follows the instances of a service. Owner: the live set.
     ServiceWatch,
     /// Keeps an instance registered. Owner: the registration.
     Registration,
-    /// Removes an instance whose registration was dropped. Ends by itself.
+    /// Removes the instance of a dropped registration. Ends by itself.
     Deregister,
 }
 
@@ -42,7 +42,7 @@ impl Drop for TaskGuard {
     }
 }
 
-/// Runs `future` until it ends or its guard is dropped.
+/// Runs `future` until it ends or the guard is dropped.
 #[must_use]
 pub(crate) fn spawn(runtime: &Handle, task: Task, future: impl Future<Output = ()> + Send + 'static) -> TaskGuard {
     TaskGuard(start(runtime, task, future))

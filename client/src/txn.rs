@@ -1,4 +1,4 @@
-//! Transactions: compare, then one of two lists of operations, all in one revision.
+//! Transactions: they check conditions, then run one of two lists of operations, in one revision.
 //!
 //! Invariants:
 //! - A transaction that only reads carries no write id.
@@ -7,11 +7,12 @@ use quorate_proto::{Key, LeaseId, Revision, v1};
 
 use crate::call::CallOptions;
 use crate::client::Client;
-use crate::error::Result;
-use crate::kv::{DeleteResponse, PutResponse, RangeResponse, awaited, fresh};
+use crate::kv::{
+    Delete, DeleteResponse, Get, Put, PutResponse, Range, RangeResponse, fresh, repeatable, single_request,
+};
 use crate::types::{Header, IntoBytes, KeyValue};
 
-/// How two things compare.
+/// The relation between a key's property and the value in a [`Compare`].
 ///
 /// ```no_run
 /// use quorate::{Compare, Relation};
@@ -29,7 +30,7 @@ pub enum Relation {
     Less,
 }
 
-/// A condition on a key, or on every key of a range.
+/// A condition on one key, or on every key of a range.
 ///
 /// ```no_run
 /// use quorate::{Compare, Relation, Revision};
@@ -42,51 +43,33 @@ pub struct Compare(v1::Compare);
 
 impl Compare {
     /// The key exists.
-    ///
-    /// ```no_run
-    /// let compare = quorate::Compare::exists("/a");
-    /// ```
     pub fn exists(key: impl IntoBytes) -> Self {
         Self::of(key, Relation::Equal, v1::compare::Target::Exists(true))
     }
 
     /// The key does not exist.
-    ///
-    /// ```no_run
-    /// let compare = quorate::Compare::absent("/a");
-    /// ```
     pub fn absent(key: impl IntoBytes) -> Self {
         Self::of(key, Relation::Equal, v1::compare::Target::Exists(false))
     }
 
-    /// The key has this value. A missing key has none.
-    ///
-    /// ```no_run
-    /// let compare = quorate::Compare::value_is("/a", "1");
-    /// ```
+    /// The key has this value. The condition is false when the key does not exist.
     pub fn value_is(key: impl IntoBytes, value: impl IntoBytes) -> Self {
         Self::value(key, Relation::Equal, value)
     }
 
-    /// The key's value relates so to `value`, bytewise. A missing key has none.
-    ///
-    /// ```no_run
-    /// let compare = quorate::Compare::value("/a", quorate::Relation::NotEqual, "1");
-    /// ```
+    /// The key's value has this relation to `value`, compared bytewise. The condition is false when the key does not
+    /// exist.
     pub fn value(key: impl IntoBytes, relation: Relation, value: impl IntoBytes) -> Self {
         Self::of(key, relation, v1::compare::Target::Value(value.into_bytes()))
     }
 
-    /// The key's number of changes since its creation relates so; 0 when it is missing.
-    ///
-    /// ```no_run
-    /// let compare = quorate::Compare::version("/a", quorate::Relation::Equal, 1);
-    /// ```
+    /// The key's version has this relation to `version`. The version is 1 at creation and grows with each change; a
+    /// missing key has 0.
     pub fn version(key: impl IntoBytes, relation: Relation, version: i64) -> Self {
         Self::of(key, relation, v1::compare::Target::Version(version))
     }
 
-    /// The revision of the key's creation relates so; 0 when it is missing.
+    /// The revision at which the key was created has this relation to `revision`; a missing key has 0.
     ///
     /// ```no_run
     /// use quorate::{Compare, Relation, Revision};
@@ -96,7 +79,7 @@ impl Compare {
         Self::of(key, relation, v1::compare::Target::CreateRevision(revision.get()))
     }
 
-    /// The revision of the key's last change relates so; 0 when it is missing.
+    /// The revision of the key's last change has this relation to `revision`; a missing key has 0.
     ///
     /// ```no_run
     /// use quorate::{Compare, Relation, Revision};
@@ -106,16 +89,13 @@ impl Compare {
         Self::of(key, relation, v1::compare::Target::ModRevision(revision.get()))
     }
 
-    /// The key belongs to this lease, or to none.
-    ///
-    /// ```no_run
-    /// let compare = quorate::Compare::lease("/a", None);
-    /// ```
+    /// The key belongs to this lease, or with `None` to no lease.
     pub fn lease(key: impl IntoBytes, lease: impl Into<Option<LeaseId>>) -> Self {
         Self::of(key, Relation::Equal, v1::compare::Target::LeaseId(LeaseId::wire(lease.into())))
     }
 
-    /// Must hold for every key from this one to `end` (exclusive; empty: no end). It does for none.
+    /// Checks every key from this one to `end` (exclusive) instead of one key. An empty `end` means no end. The
+    /// condition is true when the range has no keys.
     ///
     /// ```no_run
     /// use quorate::{Compare, Relation};
@@ -128,7 +108,7 @@ impl Compare {
         self
     }
 
-    /// Must hold for every key that starts with this one. It does for none.
+    /// Checks every key that starts with this one. The condition is true when there is no such key.
     ///
     /// ```no_run
     /// use quorate::{Compare, Relation};
@@ -158,10 +138,10 @@ impl From<Compare> for Vec<Compare> {
     }
 }
 
-/// One operation of a [`Txn`]. It sees the effects of those before it.
+/// One operation of a [`Txn`]. It sees the effects of the operations before it.
 ///
-/// A [`Put`](crate::Put), [`Delete`](crate::Delete), [`Get`](crate::Get) or [`Range`](crate::Range) built by a client
-/// with its options is an operation too.
+/// A [`Put`](crate::Put), [`Delete`](crate::Delete), [`Get`](crate::Get) or [`Range`](crate::Range) of a client can be
+/// used as an operation too, with its options.
 ///
 /// ```no_run
 /// # fn example(client: quorate::Client) {
@@ -177,19 +157,11 @@ pub struct Op(v1::TxnOp);
 
 impl Op {
     /// Reads one key.
-    ///
-    /// ```no_run
-    /// let op = quorate::Op::get("/a");
-    /// ```
     pub fn get(key: impl IntoBytes) -> Self {
         v1::txn_op::Op::Get(v1::GetRequest { key: key.into_bytes(), ..Default::default() }).into()
     }
 
-    /// Reads the keys that start with these bytes, at most 1 000.
-    ///
-    /// ```no_run
-    /// let op = quorate::Op::prefix("/a/");
-    /// ```
+    /// Reads the keys that start with these bytes: at most 1 000.
     pub fn prefix(prefix: impl IntoBytes) -> Self {
         let start = prefix.into_bytes();
         let end = Key::prefix_end(&start).unwrap_or_default();
@@ -197,35 +169,23 @@ impl Op {
     }
 
     /// Writes one key.
-    ///
-    /// ```no_run
-    /// let op = quorate::Op::put("/a", "1");
-    /// ```
     pub fn put(key: impl IntoBytes, value: impl IntoBytes) -> Self {
         let (key, value) = (key.into_bytes(), value.into_bytes());
         v1::txn_op::Op::Put(v1::PutRequest { key, value, ..Default::default() }).into()
     }
 
     /// Deletes one key.
-    ///
-    /// ```no_run
-    /// let op = quorate::Op::delete("/a");
-    /// ```
     pub fn delete(key: impl IntoBytes) -> Self {
         v1::txn_op::Op::Delete(v1::DeleteRequest { key: key.into_bytes(), ..Default::default() }).into()
     }
 
     /// Deletes a path and everything below it.
-    ///
-    /// ```no_run
-    /// let op = quorate::Op::delete_subtree("/a");
-    /// ```
     pub fn delete_subtree(path: impl IntoBytes) -> Self {
         let scope = v1::delete_request::Scope::Subtree.into();
         v1::txn_op::Op::Delete(v1::DeleteRequest { key: path.into_bytes(), scope, ..Default::default() }).into()
     }
 
-    /// A transaction inside.
+    /// Runs a nested transaction.
     ///
     /// ```no_run
     /// use quorate::{Compare, Op, Txn};
@@ -242,7 +202,8 @@ impl From<v1::txn_op::Op> for Op {
     }
 }
 
-/// A transaction: if all compares hold, `then` runs, else `otherwise`; in one revision, all or nothing.
+/// A transaction. If all conditions hold, the `then` operations run, else the `otherwise` operations. They run in one
+/// revision, all or nothing.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -252,7 +213,7 @@ impl From<v1::txn_op::Op> for Op {
 ///         .then(Op::put("/leader", "me"))
 ///         .otherwise(Op::get("/leader")))
 ///     .await?;
-/// println!("{}", if taken.succeeded { "mine" } else { "somebody else's" });
+/// println!("{}", if taken.succeeded { "this process leads" } else { "another process leads" });
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -260,16 +221,12 @@ impl From<v1::txn_op::Op> for Op {
 pub struct Txn(v1::TxnRequest);
 
 impl Txn {
-    /// Without a condition.
-    ///
-    /// ```no_run
-    /// let both = quorate::Txn::new().then(quorate::Op::put("/a", "1")).then(quorate::Op::put("/b", "2"));
-    /// ```
+    /// Creates a transaction without conditions.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// With a condition, or several as a list.
+    /// Creates a transaction with one condition, or with a list of conditions.
     ///
     /// ```no_run
     /// use quorate::{Compare, Txn};
@@ -280,7 +237,7 @@ impl Txn {
         Self::new().and(compares)
     }
 
-    /// One more condition.
+    /// Adds a condition, or a list of conditions.
     ///
     /// ```no_run
     /// use quorate::{Compare, Txn};
@@ -291,17 +248,13 @@ impl Txn {
         self
     }
 
-    /// One more operation for when all conditions hold.
-    ///
-    /// ```no_run
-    /// let txn = quorate::Txn::new().then(quorate::Op::put("/a", "1"));
-    /// ```
+    /// Adds an operation that runs when all conditions hold.
     pub fn then(mut self, op: impl Into<Op>) -> Self {
         self.0.then.push(op.into().0);
         self
     }
 
-    /// One more operation for when a condition does not hold.
+    /// Adds an operation that runs when a condition does not hold.
     ///
     /// ```no_run
     /// use quorate::{Compare, Op, Txn};
@@ -313,7 +266,10 @@ impl Txn {
     }
 }
 
-/// A transaction to be run; made by [`Client::txn`].
+/// A transaction that is ready to be sent; made by [`Client::txn`].
+///
+/// A condition that does not hold is no error: see [`TxnResponse::succeeded`]. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client, txn: quorate::Txn) -> quorate::Result<()> {
@@ -328,15 +284,9 @@ pub struct TxnCall {
     options: CallOptions,
 }
 
-awaited!(TxnCall => TxnResponse, write);
+single_request!(TxnCall => TxnResponse);
+repeatable!(TxnCall);
 fresh!(TxnCall);
-
-impl TxnCall {
-    async fn run(self) -> Result<TxnResponse> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(answer.into())
-    }
-}
 
 impl Client {
     /// Runs a transaction.
@@ -352,7 +302,7 @@ impl Client {
     }
 }
 
-/// Answer of a transaction.
+/// The answer to a transaction.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client, txn: quorate::Txn) -> quorate::Result<()> {
@@ -361,18 +311,18 @@ impl Client {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnResponse {
-    /// Who answered, as of which revision.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// All conditions held.
+    /// All conditions held, so the `then` operations ran.
     pub succeeded: bool,
-    /// One for each operation that ran.
+    /// One result for each operation that ran, in their order.
     pub results: Vec<OpResult>,
-    /// The cluster knew this write from an earlier attempt: decision, revision and counts are those of then; values
-    /// read are not given again.
+    /// The cluster had already applied this transaction in an earlier attempt, whose answer was lost. Decision,
+    /// revision and counts are those of that attempt. Values that were read are not returned again.
     pub replayed: bool,
 }
 
-/// Answer of one operation of a transaction. The headers inside are empty: see that of the [`TxnResponse`].
+/// The result of one operation of a transaction. Its header is empty: use that of the [`TxnResponse`].
 ///
 /// ```no_run
 /// # fn example(answer: quorate::TxnResponse) {
@@ -381,15 +331,15 @@ pub struct TxnResponse {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpResult {
-    /// Of a get.
+    /// The key that was read; `None` when it does not exist.
     Get(Option<KeyValue>),
-    /// Of a range.
+    /// The result of a range.
     Range(RangeResponse),
-    /// Of a put.
+    /// The result of a put.
     Put(PutResponse),
-    /// Of a delete.
+    /// The result of a delete.
     Delete(DeleteResponse),
-    /// Of a transaction inside.
+    /// The result of a nested transaction.
     Txn(TxnResponse),
 }
 
@@ -417,15 +367,28 @@ impl From<v1::txn_op_response::Response> for OpResult {
     }
 }
 
-macro_rules! op_of {
-    ($($builder:ident),*) => {$(
-        impl From<crate::kv::$builder> for Op {
-            /// The request with its options, less deadline, freshness and write id: those are the transaction's.
-            fn from(builder: crate::kv::$builder) -> Self {
-                v1::txn_op::Op::$builder(builder.into_op()).into()
-            }
-        }
-    )*};
+// A request keeps its options. Deadline, freshness and write id belong to the whole transaction.
+
+impl From<Get> for Op {
+    fn from(get: Get) -> Self {
+        v1::txn_op::Op::Get(v1::GetRequest { read: None, ..get.request }).into()
+    }
 }
 
-op_of!(Get, Range, Put, Delete);
+impl From<Range> for Op {
+    fn from(range: Range) -> Self {
+        v1::txn_op::Op::Range(range.into_op()).into()
+    }
+}
+
+impl From<Put> for Op {
+    fn from(put: Put) -> Self {
+        v1::txn_op::Op::Put(put.request).into()
+    }
+}
+
+impl From<Delete> for Op {
+    fn from(delete: Delete) -> Self {
+        v1::txn_op::Op::Delete(delete.request).into()
+    }
+}

@@ -1,14 +1,15 @@
-//! What several calls share: headers, key-value pairs, and what can be given as a key or value.
+//! Types that many calls share: headers, key-value pairs, and the trait for keys and values.
 //!
 //! Invariants:
-//! - Nothing here can fail: what a member answers is taken as it is.
+//! - Conversions from the protocol cannot fail.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, MemberId, Path, Revision, v1};
 
-/// Which cluster and member answered, and at which revision of the store.
+/// The member that answered, its cluster, and the revision of the store.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -18,13 +19,13 @@ use quorate_proto::{Key, LeaseId, MemberId, Path, Revision, v1};
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Header {
-    /// The cluster.
+    /// The id of the cluster.
     pub cluster_id: u64,
     /// The member that answered.
     pub member: Option<MemberId>,
-    /// Revision of the store that the answer reflects.
+    /// The revision of the store that the answer reflects.
     pub revision: Revision,
-    /// Raft term in which the member believed itself to be.
+    /// The Raft term that the member knew when it answered.
     pub raft_term: u64,
 }
 
@@ -40,7 +41,7 @@ impl From<Option<v1::Header>> for Header {
     }
 }
 
-/// A key with its value and what is known of it.
+/// A key with its value and its metadata.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -53,41 +54,29 @@ impl From<Option<v1::Header>> for Header {
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value; empty when only keys were asked for.
+    /// The value; empty when only keys were requested.
     pub value: Bytes,
-    /// Revision at which the key came into being.
+    /// The revision at which the key was created.
     pub create_revision: Revision,
-    /// Revision of its last change.
+    /// The revision of the last change.
     pub mod_revision: Revision,
-    /// Changes since creation; 1 at creation.
+    /// The number of changes, counted from 1 at creation.
     pub version: i64,
-    /// Lease that owns the key.
+    /// The lease that owns the key.
     pub lease: Option<LeaseId>,
-    /// When it came into being, in ms since the Unix epoch, as the leader stamped it.
+    /// The time of creation in ms since the Unix epoch, on the leader's clock.
     pub created_unix_ms: i64,
-    /// When it last changed, in ms since the Unix epoch, as the leader stamped it.
+    /// The time of the last change in ms since the Unix epoch, on the leader's clock.
     pub modified_unix_ms: i64,
 }
 
 impl KeyValue {
-    /// The key as text; what is not UTF-8 is replaced.
-    ///
-    /// ```no_run
-    /// # fn example(kv: quorate::KeyValue) {
-    /// println!("{}", kv.key_text());
-    /// # }
-    /// ```
+    /// The key as text. Bytes that are not UTF-8 are replaced.
     pub fn key_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.key)
     }
 
-    /// The value as text; what is not UTF-8 is replaced.
-    ///
-    /// ```no_run
-    /// # fn example(kv: quorate::KeyValue) {
-    /// println!("{}", kv.value_text());
-    /// # }
-    /// ```
+    /// The value as text. Bytes that are not UTF-8 are replaced.
     pub fn value_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.value)
     }
@@ -108,7 +97,12 @@ impl From<v1::KeyValue> for KeyValue {
     }
 }
 
-/// What can be given as a key, a path or a value: text and bytes, owned (not copied) or borrowed (copied).
+/// The duration in ms, as the protocol counts.
+pub(crate) fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A key, a path or a value: text or bytes. Owned data is moved, borrowed data is copied.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -119,7 +113,7 @@ impl From<v1::KeyValue> for KeyValue {
 /// # Ok(()) }
 /// ```
 pub trait IntoBytes {
-    /// The bytes.
+    /// Converts it to bytes.
     fn into_bytes(self) -> Bytes;
 }
 
@@ -143,14 +137,8 @@ macro_rules! borrowed {
     )*};
 }
 
-owned!(String, Vec<u8>, Box<[u8]>);
+owned!(Bytes, String, Vec<u8>, Box<[u8]>);
 borrowed!(str, String, [u8], Vec<u8>);
-
-impl IntoBytes for Bytes {
-    fn into_bytes(self) -> Bytes {
-        self
-    }
-}
 
 impl IntoBytes for &Bytes {
     fn into_bytes(self) -> Bytes {

@@ -1,8 +1,8 @@
-//! Watches: changes as they happen, whole transactions in revision order, resumed by themselves.
+//! Watches: they deliver changes as they happen, one whole transaction at a time, and resume after failures.
 //!
 //! Invariants:
-//! - Every change that matches is delivered once, in revision order, never half a transaction; or the stream says
-//!   with an error that it cannot.
+//! - Every matching change is delivered once, in revision order, and a transaction is never split. If that is
+//!   impossible, the stream ends with an error.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,15 +13,15 @@ use quorate_proto::{Key, Revision, v1};
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::types::{IntoBytes, KeyValue};
+use crate::types::{IntoBytes, KeyValue, milliseconds};
 
 mod assembler;
 mod follower;
 
-use follower::Follower;
 pub(crate) use follower::ProgressRequester;
+use follower::WatchFollower;
 
-/// A watch to be started; made by [`Client::watch`].
+/// A watch that is ready to start; made by [`Client::watch`]. For errors, see [`WatchStream`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -45,7 +45,8 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches one key; with [`Watch::prefix`], [`Watch::subtree`], [`Watch::children`] or [`Watch::range_to`], more.
+    /// Watches one key. [`Watch::prefix`], [`Watch::subtree`], [`Watch::children`] and [`Watch::range_to`] watch more
+    /// keys.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -59,71 +60,73 @@ impl Client {
 }
 
 impl Watch {
-    /// Watches all keys that start with the one given.
+    /// Watches all keys that start with the given key.
     pub fn prefix(self) -> Self {
         let end = Key::prefix_end(&self.create.key).unwrap_or_default();
         self.range_to(end)
     }
 
-    /// Watches all keys from the one given to `end` (exclusive; empty: no end).
+    /// Watches all keys from the given key to `end` (exclusive). An empty `end` means no end.
     pub fn range_to(mut self, end: impl IntoBytes) -> Self {
         self.create.end = end.into_bytes();
         self.scope(v1::watch_create::Scope::Range)
     }
 
-    /// Watches the path given and everything below it (`/`: all paths).
+    /// Watches the given path and everything below it. The path `/` means all paths.
     pub fn subtree(self) -> Self {
         self.scope(v1::watch_create::Scope::Subtree)
     }
 
-    /// Watches the direct children of the path given.
+    /// Watches the direct children of the given path.
     pub fn children(self) -> Self {
         self.scope(v1::watch_create::Scope::Children)
     }
 
-    /// Begins with the changes of this revision; without it, with what comes after the start.
+    /// Starts with the changes of this revision. Without this, the watch delivers the changes after its start.
     pub fn from(mut self, revision: Revision) -> Self {
         self.create.start_revision = revision.get();
         self
     }
 
-    /// With what stood there before each change (unless it was compacted meanwhile).
+    /// Adds to each event the key as it was before the change, unless that state is compacted.
     pub fn previous(mut self) -> Self {
         self.create.previous_values = true;
         self
     }
 
-    /// Leaves puts out.
+    /// Leaves out puts.
     pub fn no_puts(mut self) -> Self {
         self.create.no_puts = true;
         self
     }
 
-    /// Leaves deletes out.
+    /// Leaves out deletes.
     pub fn no_deletes(mut self) -> Self {
         self.create.no_deletes = true;
         self
     }
 
-    /// While nothing matches, says this often (at least 100 ms) up to which revision all has been seen.
+    /// Sends a progress mark this often (at least 100 ms) while nothing matches. It says up to which revision all
+    /// changes were delivered.
     pub fn progress(mut self, interval: Duration) -> Self {
-        self.create.progress_interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(100);
+        self.create.progress_interval_ms = milliseconds(interval).max(100);
         self
     }
 
-    /// How long the start may take, instead of the client's default.
+    /// Limits the time for the start. The default is the client's deadline.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// Ends with an error when no member has served the watch for so long; without it, the watch tries for ever.
+    /// Ends the stream with an error when no member has served the watch for this time. By default, the watch never
+    /// gives up.
     pub fn give_up_after(mut self, duration: Duration) -> Self {
         self.give_up_after = Some(duration);
         self
     }
 
-    /// Starts the watch. Once this returns, a member serves it: every later change will be seen.
+    /// Starts the watch. When this returns, a member serves the watch, and no later change will be missed.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -132,15 +135,15 @@ impl Watch {
     /// # Ok(()) }
     /// ```
     pub async fn start(self) -> Result<WatchStream> {
-        let deadline = self.deadline.unwrap_or(self.client.shared().config.deadline);
-        let mut follower = Follower::new(self.client, self.create, self.give_up_after);
+        let deadline = self.deadline.unwrap_or(self.client.state().config.deadline);
+        let mut follower = WatchFollower::new(self.client, self.create, self.give_up_after);
         follower.start(deadline).await?;
         Ok(WatchStream {
             next_revision: follower.next_revision(),
             requester: follower.requester(),
-            events: futures::stream::unfold(follower, |mut follower| async move {
-                let item = follower.next().await?;
-                Some((item, follower))
+            events: futures::stream::try_unfold(follower, |mut follower| async move {
+                let events = follower.next().await?;
+                Ok(Some((events, follower)))
             })
             .boxed(),
         })
@@ -152,12 +155,14 @@ impl Watch {
     }
 }
 
-/// The changes that a watch sees, one item for each revision. When its member fails it goes on at another, without a
-/// gap and without a repetition. After an error it ends; [`Error::Compacted`](crate::Error::Compacted) says that what
-/// comes next is not readable any more: read anew, and watch from there.
+/// The changes that a watch delivers, one item for each revision. When a member fails, the watch continues at another
+/// one. It skips and repeats nothing.
 ///
-/// Safe to drop and to poll again at any time: an item that was not taken is not lost. It works only while polled; one
-/// that is polled too slowly is served from history.
+/// An error ends the stream. After [`Error::Compacted`](crate::Error::Compacted), read the data again and start a new
+/// watch from the revision that was read. For other errors, see [`ErrorKind`](crate::ErrorKind).
+///
+/// The stream may be dropped, or polled again after a pause, at any time; it loses no item. It only works while it is
+/// polled. A watch that is polled too slowly is served from history.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -165,7 +170,7 @@ impl Watch {
 /// let mut watch: quorate::WatchStream = client.watch("/jobs").children().start().await?;
 /// match watch.next().await {
 ///     Some(Ok(changes)) => println!("{} events", changes.events.len()),
-///     Some(Err(quorate::Error::Compacted { compact_revision, .. })) => println!("begin at {compact_revision}"),
+///     Some(Err(quorate::Error::Compacted { compact_revision, .. })) => println!("the oldest is {compact_revision}"),
 ///     Some(Err(error)) => return Err(error),
 ///     None => {}
 /// }
@@ -179,7 +184,7 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// The first revision that has not been delivered: a later watch from here misses nothing and repeats nothing.
+    /// The first revision that was not delivered. A later watch that starts here misses nothing and repeats nothing.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, watch: quorate::WatchStream) -> quorate::Result<()> {
@@ -192,13 +197,7 @@ impl WatchStream {
         self.next_revision
     }
 
-    /// Asks for a mark of how far the watch has come; it comes as an item without events.
-    ///
-    /// ```no_run
-    /// # async fn example(watch: quorate::WatchStream) {
-    /// watch.request_progress();
-    /// # }
-    /// ```
+    /// Requests a progress mark. It arrives as an item without events.
     pub fn request_progress(&self) {
         self.requester.request();
     }
@@ -226,7 +225,7 @@ impl std::fmt::Debug for WatchStream {
     }
 }
 
-/// What one revision changed, as far as it matches the watch; or a mark of progress.
+/// The matching changes of one revision, or a progress mark.
 ///
 /// ```no_run
 /// # fn example(changes: quorate::WatchEvents) {
@@ -235,14 +234,14 @@ impl std::fmt::Debug for WatchStream {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchEvents {
-    /// The revision; everything up to it has been delivered now.
+    /// The revision. All changes up to it have now been delivered.
     pub revision: Revision,
-    /// In the order in which they were made. Empty for a mark of progress.
+    /// The changes in their order. A progress mark has none.
     pub events: Vec<Event>,
 }
 
 impl WatchEvents {
-    /// It only says that everything up to `revision` has been delivered.
+    /// Whether this is a progress mark: all changes up to `revision` have been delivered.
     ///
     /// ```no_run
     /// # fn example(changes: quorate::WatchEvents) { assert_eq!(changes.is_progress(), changes.events.is_empty()); }
@@ -252,7 +251,7 @@ impl WatchEvents {
     }
 }
 
-/// One key's change.
+/// The change of one key.
 ///
 /// ```no_run
 /// # fn example(event: quorate::Event) {
@@ -261,17 +260,17 @@ impl WatchEvents {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What was done.
+    /// The kind of the change.
     pub kind: EventKind,
-    /// The key as it is now; for a delete, only its key and mod revision.
+    /// The key after the change. After a delete, only its name and `mod_revision` are set.
     pub kv: KeyValue,
-    /// What stood there before, when asked for and not compacted.
+    /// The key before the change, if [`Watch::previous`] was called and the state is not compacted.
     pub previous: Option<KeyValue>,
-    /// A delete because the key's lease ended.
+    /// The key was deleted because its lease ended.
     pub lease_ended: bool,
 }
 
-/// What a change did.
+/// The kind of a change.
 ///
 /// ```no_run
 /// # fn example(event: quorate::Event) {
@@ -285,7 +284,7 @@ pub struct Event {
 pub enum EventKind {
     /// The key was written.
     Put,
-    /// The key is gone.
+    /// The key was deleted.
     Delete,
 }
 

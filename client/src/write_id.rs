@@ -1,9 +1,9 @@
-//! Request ids: what makes a write safe to send twice.
+//! Request ids, which make it safe to repeat a write.
 //!
 //! Invariants:
-//! - A sequence is used for one write only, and counts as unacknowledged until every [`WriteId`] of it is dropped.
-//! - The log index that an id carries is the one seen *before its first* sending, on every attempt: a newer one would
-//!   tell the cluster that it still remembers what it may have forgotten, and the write could be applied twice.
+//! - A sequence number names one write, and stays unacknowledged until every [`WriteId`] of it is dropped.
+//! - On every attempt, an id carries the log index that the client knew *before the first* attempt. With a newer index,
+//!   the cluster could wrongly conclude that it still remembers the write, and apply it twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,43 +14,32 @@ use quorate_proto::v1;
 use tokio::time::Instant;
 
 use crate::endpoints::Endpoint;
-use crate::error::{Error, Happened, Result};
+use crate::error::{Happened, Result};
 
-/// An index seen longer ago than this is asked for anew before the next write: the cluster remembers ids for a
-/// bounded part of its log only, and refuses what may be older.
+/// Before a new write, the client refreshes a log index that is older than this. The cluster remembers ids only for a
+/// limited part of its log, and refuses ids that may be older.
 const FRESH_FOR: Duration = Duration::from_secs(10);
 
-/// Names one write. It is remembered by the cluster while it is kept: see [`Error::write_id`](crate::Error::write_id).
-///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// let id: Option<quorate::WriteId> = client.put("/a", "1").await.err().and_then(|error| error.write_id());
-/// # Ok(()) }
-/// ```
+/// The id of one write, with which the same client can repeat the write: see
+/// [`Error::write_id`](crate::Error::write_id).
 #[derive(Clone)]
-pub struct WriteId(Arc<Ticket>);
+pub struct WriteId(Arc<UnacknowledgedWrite>);
 
-struct Ticket {
+struct UnacknowledgedWrite {
     ids: Arc<WriteIds>,
     sequence: u64,
     seen_log_index: u64,
 }
 
 impl WriteId {
-    /// The number of this write among those of its client: 1, 2, 3, …
-    ///
-    /// ```no_run
-    /// # fn example(id: quorate::WriteId) {
-    /// println!("write {} is in doubt", id.sequence());
-    /// # }
-    /// ```
+    /// The number of this write among those of its client, counted from 1.
     pub fn sequence(&self) -> u64 {
         self.0.sequence
     }
 
-    /// The id as it is sent now.
+    /// The id in the form for the next attempt.
     pub(crate) fn wire(&self) -> v1::WriteId {
-        let Ticket { ids, sequence, seen_log_index } = &*self.0;
+        let UnacknowledgedWrite { ids, sequence, seen_log_index } = &*self.0;
         v1::WriteId {
             client_id: ids.client,
             sequence: *sequence,
@@ -59,7 +48,7 @@ impl WriteId {
         }
     }
 
-    /// Whether the id was given out by this client.
+    /// Whether this client created the id.
     pub(crate) fn is_of(&self, ids: &Arc<WriteIds>) -> bool {
         Arc::ptr_eq(&self.0.ids, ids)
     }
@@ -71,21 +60,21 @@ impl std::fmt::Debug for WriteId {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for UnacknowledgedWrite {
     fn drop(&mut self) {
         self.ids.state.lock().unacknowledged.remove(&self.sequence);
     }
 }
 
-/// Gives out the ids of one client; shared by its clones.
+/// Creates the ids of one client and its clones.
 pub(crate) struct WriteIds {
     client: u64,
-    state: Mutex<State>,
+    state: Mutex<IdState>,
     refreshing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct State {
+struct IdState {
     last: u64,
     unacknowledged: BTreeSet<u64>,
     seen_log_index: u64,
@@ -101,17 +90,17 @@ impl WriteIds {
         }
     }
 
-    /// The id of a new write.
+    /// Creates the id for a new write.
     pub(crate) fn next(self: &Arc<Self>) -> WriteId {
         let mut state = self.state.lock();
         state.last += 1;
         let sequence = state.last;
         state.unacknowledged.insert(sequence);
-        WriteId(Arc::new(Ticket { ids: self.clone(), sequence, seen_log_index: state.seen_log_index }))
+        WriteId(Arc::new(UnacknowledgedWrite { ids: self.clone(), sequence, seen_log_index: state.seen_log_index }))
     }
 
-    /// An answer came that carries this log index.
-    pub(crate) fn saw(&self, log_index: u64) {
+    /// Records the log index of an answer.
+    pub(crate) fn saw_log_index(&self, log_index: u64) {
         if log_index > 0 {
             let mut state = self.state.lock();
             state.seen_log_index = state.seen_log_index.max(log_index);
@@ -119,7 +108,7 @@ impl WriteIds {
         }
     }
 
-    /// The log index last seen is old, or none was seen: ask for one before the next new id.
+    /// Whether a member must be asked for its log index before the next new id.
     pub(crate) fn is_stale(&self) -> bool {
         self.is_stale_at(Instant::now())
     }
@@ -128,15 +117,15 @@ impl WriteIds {
         self.state.lock().seen_at.is_none_or(|at| now.saturating_duration_since(at) > FRESH_FOR)
     }
 
-    /// Asks a member for its log index; one asker at a time, the others take what it brings.
+    /// Asks a member for its log index. Concurrent callers share one request.
     pub(crate) async fn refresh(&self, endpoint: &Endpoint) -> Result<()> {
         let _one = self.refreshing.lock().await;
         if !self.is_stale() {
             return Ok(());
         }
         match endpoint.admin().status(v1::StatusRequest {}).await {
-            Ok(status) => self.saw(status.get_ref().applied_index),
-            Err(status) => return Err(Error::from_status(&status, &endpoint.address).of_call(Happened::No, None)),
+            Ok(status) => self.saw_log_index(status.get_ref().applied_index),
+            Err(status) => return Err(endpoint.error(&status).with_outcome(Happened::No, None)),
         }
         self.state.lock().seen_at = Some(Instant::now());
         Ok(())
@@ -162,10 +151,10 @@ mod tests {
     #[test]
     fn an_id_keeps_the_log_index_of_its_first_sending() {
         let ids = Arc::new(WriteIds::new());
-        ids.saw(7);
+        ids.saw_log_index(7);
         let id = ids.next();
-        ids.saw(900);
-        ids.saw(800);
+        ids.saw_log_index(900);
+        ids.saw_log_index(800);
         assert_eq!(id.wire().seen_log_index, 7);
         assert_eq!(ids.next().wire().seen_log_index, 900);
     }
@@ -174,7 +163,7 @@ mod tests {
     fn an_index_seen_long_ago_is_stale() {
         let ids = WriteIds::new();
         assert!(ids.is_stale());
-        ids.saw(7);
+        ids.saw_log_index(7);
         assert!(!ids.is_stale());
         assert!(ids.is_stale_at(Instant::now() + FRESH_FOR + Duration::from_secs(1)));
     }

@@ -1,4 +1,4 @@
-//! Locks, elections and recipes against a real member in this process: what the documentation says, seen.
+//! Locks, elections and recipes against a real member in this process, as the documentation describes them.
 //!
 //! Invariants:
 //! - Each test has a member of its own.
@@ -26,7 +26,7 @@ async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.unwrap()
 }
 
-/// Waits until so many wait for the lock.
+/// Waits until the lock has this many waiters.
 async fn waiting(client: &Client, lock: &str, count: u64) {
     within(async {
         while client.lock_info(lock).await.unwrap().waiting != count {
@@ -74,10 +74,10 @@ async fn what_is_held_is_busy_for_others() {
     assert!(client.lock("jobs").try_acquire().await.unwrap().is_none());
     let error = client.lock("jobs").wait(Duration::from_millis(100)).acquire().await.unwrap_err();
     assert_eq!((error.reason(), error.kind()), (Some(Reason::LockBusy), ErrorKind::Retry));
-    // Dropped, it is given back in the background.
+    // Dropping the guard releases the lock in the background.
     drop(guard);
     let guard = within(client.lock("jobs").acquire()).await.unwrap();
-    // A wait that is dropped is not in the way.
+    // A dropped wait does not block others.
     let dropped = tokio::time::timeout(Duration::from_millis(100), client.lock("jobs").acquire()).await;
     assert!(dropped.is_err());
     waiting(&client, "jobs", 0).await;
@@ -131,7 +131,7 @@ async fn who_lost_a_lock_is_told_and_writes_nothing_fenced() {
     let guard = client.lock("jobs").acquire().await.unwrap();
     assert!(write(&guard, "1").await.unwrap().succeeded);
 
-    // By force, while another waits.
+    // The lock is lost by a forced release, while another client waits.
     let next = tokio::spawn({
         let client = client.clone();
         async move { client.lock("jobs").acquire().await }
@@ -145,7 +145,7 @@ async fn who_lost_a_lock_is_told_and_writes_nothing_fenced() {
     let next = within(next).await.unwrap().unwrap();
     assert!(write(&next, "2").await.unwrap().succeeded);
 
-    // By the end of its lease.
+    // The lock is lost by the end of its lease.
     client.lease_revoke(next.lease()).await.unwrap();
     assert_eq!(within(next.lost()).await, Lost::Gone);
     assert!(!write(&next, "late").await.unwrap().succeeded);
@@ -251,7 +251,7 @@ async fn an_election_has_one_leader_and_tells_who() {
     assert_eq!(next_leader, ("two".to_owned(), two.term()));
     client.lease_revoke(two.lease()).await.unwrap();
     assert_eq!(next(&mut leaders).await, None);
-    // It had waited, so its client looks for the key first, which may have gone by then.
+    // The client had waited, so it first reads the key, which may already be deleted.
     assert!(matches!(within(two.lost()).await, Lost::Gone | Lost::Taken));
     assert_eq!(two.proclaim("still two").await.unwrap_err().kind(), ErrorKind::Reacquire);
     assert!(!client.txn(two.txn().then(Op::put("/late", "1"))).await.unwrap().succeeded);
@@ -269,7 +269,7 @@ async fn several_locks_are_held_all_or_none() {
     both.release().await.unwrap();
     assert!(client.multi_lock(["a", "b", "c"]).try_acquire().await.unwrap().is_none());
     c.release().await.unwrap();
-    // In every order, and nobody waits for ever.
+    // Clients name the locks in different orders, and no deadlock occurs.
     let names = [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]];
     let tasks = (0..12).map(|nth| {
         let (client, names) = (client.clone(), names[nth % 3]);
@@ -369,7 +369,7 @@ async fn a_queue_gives_each_item_to_one_consumer_in_order_and_is_never_overfull(
     items.dedup();
     assert_eq!(items.len(), 60, "each once");
 
-    // One consumer sees the order of each producer.
+    // A single consumer sees the items in the order of their pushes.
     for nth in 0..5 {
         queue.try_push(nth.to_string()).await.unwrap().unwrap();
     }

@@ -1,7 +1,7 @@
-//! The client against a real member in this process: what the documentation says, seen.
+//! The client against a real member in this process, as the documentation describes it.
 //!
 //! Invariants:
-//! - Each test has a member of its own, so that revisions are its own.
+//! - Each test has a member of its own, so that no other test changes its revisions.
 
 #![expect(clippy::unwrap_used, reason = "the functions that tests share are tests too")]
 
@@ -79,7 +79,7 @@ async fn many_concurrent_writes_are_paged_through_in_order() {
     let mut streamed = Vec::new();
     while let Some(kv) = stream.try_next().await.unwrap() {
         if streamed.len() == 100 {
-            // Not seen: all pages are of the revision of the first.
+            // The stream does not show this key, because all pages have the revision of the first.
             client.put("/n/2000a", "late").await.unwrap();
         }
         streamed.push(kv);
@@ -273,7 +273,7 @@ async fn a_held_lease_outlives_its_time_and_takes_its_keys_along() {
     let mut watch = client.watch("/l").subtree().start().await.unwrap();
 
     let mut expired = vec![];
-    // One revision or two: leases that end at the same time go together.
+    // Leases that end at the same time may share one revision.
     while expired.len() < 2 {
         let changes = next(&mut watch).await;
         assert!(changes.events.iter().all(|event| event.lease_ended));

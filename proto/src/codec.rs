@@ -1,10 +1,9 @@
-//! How messages of calls are put into buffers.
+//! Encodes messages into small buffers.
 //!
-//! A call has one message each way, mostly a small one. What tonic sets aside for each is 8 KiB, which is then most of the
-//! memory that a call touches; and a value that shares the buffer it came in keeps all of it.
+//! Most calls have small messages, but tonic allocates 8 KiB for each. This would be most of the memory that a call uses.
+//! A received value would also keep its whole buffer in memory.
 //!
-//! Invariants:
-//! - What is on the wire is what `tonic_prost`'s codec puts there.
+//! The encoded bytes are the same as with the codec of `tonic_prost`.
 
 use std::marker::PhantomData;
 
@@ -13,12 +12,12 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
-/// Room for a key, a value of the usual size and what stands around them. What is larger gets what it needs.
+/// Enough for most messages with a key and a value. Larger messages get a larger buffer.
 const BUFFER_BYTES: usize = 512;
-/// A stream sends what is ready once it is so much: tonic's own bound.
+/// A stream sends its messages once they have this size. This is also tonic's default.
 const YIELD_BYTES: usize = 32 << 10;
 
-/// Writes messages of type `T` and reads those of type `U`.
+/// Encodes messages of type `T`, and decodes those of type `U`.
 #[derive(Debug)]
 pub struct CallCodec<T, U>(PhantomData<(T, U)>);
 
@@ -51,7 +50,7 @@ where
     }
 }
 
-/// Writes messages, each into room that is made for all of it.
+/// Reserves memory for the whole message before it encodes it.
 #[derive(Debug)]
 pub struct CallEncoder<T>(PhantomData<T>);
 

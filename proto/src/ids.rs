@@ -1,23 +1,24 @@
-//! Identifiers and counters as types of their own, so that none is passed where another is meant.
+//! Types for ids and counters, so that they cannot be confused.
 //!
 //! Invariants:
-//! - A [`LeaseId`], [`MemberId`], [`ClusterId`] and [`ClientId`] is never 0: zero means "none" on the wire.
+//! - A [`LeaseId`], [`MemberId`], [`ClusterId`], [`ClientId`] or [`ApiTokenId`] is never 0, because 0 means "none" in
+//!   messages.
 
 use std::fmt;
 use std::num::{NonZeroI64, NonZeroU64};
 
-/// The store's logical clock: 1 when empty, one more for each transaction that changes anything.
-/// 0 stands for "none" or "newest" where a wire says so.
+/// The number of a change of the store. An empty store has revision 1, and each transaction that changes anything gets
+/// the next one. In messages, 0 means "none" or "newest".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision(pub i64);
 
 impl Revision {
-    /// Revision of an empty store.
+    /// The revision of an empty store.
     pub const FIRST: Self = Self(1);
     /// No revision.
     pub const ZERO: Self = Self(0);
 
-    /// The number itself, as the wire has it.
+    /// The number itself.
     pub const fn get(self) -> i64 {
         self.0
     }
@@ -35,12 +36,12 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Names a lease. Any integer but 0.
+/// The id of a lease. Any integer but 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(NonZeroI64);
 
 impl LeaseId {
-    /// `None` when `id` is 0, which means "no lease" on the wire.
+    /// `None` if `id` is 0.
     pub const fn new(id: i64) -> Option<Self> {
         match NonZeroI64::new(id) {
             Some(id) => Some(Self(id)),
@@ -53,14 +54,14 @@ impl LeaseId {
         self.0.get()
     }
 
-    /// The number of an optional lease, 0 for none, as the wire has it.
+    /// The id of an optional lease in a message: 0 without a lease.
     pub fn wire(lease: Option<Self>) -> i64 {
         lease.map_or(0, Self::get)
     }
 }
 
 impl fmt::Display for LeaseId {
-    /// Hexadecimal, as the command line shows and takes it.
+    /// Hexadecimal, as on the command line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
@@ -73,7 +74,7 @@ macro_rules! hex_id {
         pub struct $name(NonZeroU64);
 
         impl $name {
-            /// `None` when `id` is 0, which means "none" on the wire.
+            /// `None` if `id` is 0.
             pub const fn new(id: u64) -> Option<Self> {
                 match NonZeroU64::new(id) {
                     Some(id) => Some(Self(id)),
@@ -96,21 +97,26 @@ macro_rules! hex_id {
 }
 
 hex_id! {
-    /// Names a member of a cluster. Random, minted and fsynced at the member's first start; never reused.
+    /// The id of a member. The member chooses a random one at its first start, and it is never used again.
     MemberId
 }
 
 hex_id! {
-    /// Names a cluster: derived from the ids of its first members, and minted anew by a restore.
+    /// The id of a cluster. It is derived from the ids of the first members. A restore creates a new one.
     ClusterId
 }
 
 hex_id! {
-    /// Names a client process, for request ids. Random, chosen once by each process.
+    /// The id of a client process, for request ids. Each process chooses a random one.
     ClientId
 }
 
-/// A fencing token: grows with every conflicting grant, for ever.
+hex_id! {
+    /// The id of an API token, which is no secret. It is random, and never used again.
+    ApiTokenId
+}
+
+/// A fencing token of a lock. It is larger than the tokens of all earlier holders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Token(pub i64);
 

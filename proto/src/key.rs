@@ -1,7 +1,4 @@
-//! Keys: what the store is ordered by.
-//!
-//! Invariants:
-//! - 1 to [`Key::BYTES_MAX`] bytes, any bytes; order is bytewise.
+//! Keys of the store. A key has 1 to [`Key::BYTES_MAX`] bytes of any value. Keys are in byte order.
 
 use std::fmt;
 
@@ -11,16 +8,16 @@ use bytes::Bytes;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Bytes);
 
-/// Why some bytes are not a key.
+/// Why bytes are not a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Nothing was given.
+    /// There are no bytes.
     #[error("the key is empty; a key has 1 to {} bytes", Key::BYTES_MAX)]
     Empty,
-    /// Too much was given.
+    /// There are too many bytes.
     #[error("the key has {bytes} bytes; a key has 1 to {} bytes", Key::BYTES_MAX)]
     TooLong {
-        /// Length of what was given.
+        /// The number of bytes.
         bytes: usize,
     },
 }
@@ -29,7 +26,7 @@ impl Key {
     /// The longest key, in bytes.
     pub const BYTES_MAX: usize = 4096;
 
-    /// Takes any bytes within the bounds of length.
+    /// Checks the length.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, KeyError> {
         let bytes = bytes.into();
         match bytes.len() {
@@ -49,7 +46,7 @@ impl Key {
         self.0.clone()
     }
 
-    /// The bytes, given up.
+    /// The bytes, without a copy.
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
@@ -59,8 +56,8 @@ impl Key {
         [key, b"\0"].concat()
     }
 
-    /// The smallest byte string greater than every key that starts with `prefix`;
-    /// `None` when there is none (`prefix` is empty or all `ff`).
+    /// The smallest byte string that is greater than all keys with this prefix. `None` if `prefix` is empty or has only
+    /// `ff` bytes, because then there is no greater one.
     pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
         let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
         let mut end = prefix[..=last].to_vec();
@@ -82,7 +79,7 @@ impl fmt::Debug for Key {
 }
 
 impl fmt::Display for Key {
-    /// Readable text; bytes that are not printable ASCII are escaped.
+    /// Text as it is. Other bytes are escaped.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(&self.0) {
             Ok(text) if !text.chars().any(char::is_control) => f.write_str(text),

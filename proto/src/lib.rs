@@ -1,20 +1,21 @@
-//! The wire messages of Quorate, compiled from `proto/quorate/**.proto` and `proto/etcd/*.proto`, and the newtypes that
-//! every side of a wire needs.
+//! The messages of all APIs, generated from the `.proto` files in this folder, and types for keys, paths and ids.
 //!
-//! Invariants:
-//! - A [`Key`] is 1 to [`Key::BYTES_MAX`] bytes long; a [`Path`] is a key with a place in the tree.
-//! - Without the `wire` feature this crate has no dependency worth naming, so that the state
-//!   machine can use its newtypes and still build in seconds.
+//! Without the feature `wire` there are only these types. So the crate of the state machine can use them and still
+//! builds in seconds.
 
 #[cfg(feature = "wire")]
 mod codec;
+#[cfg(feature = "wire")]
+mod detail;
 mod ids;
 mod key;
 mod path;
+#[cfg(feature = "wire")]
+mod secrets;
 
 #[cfg(feature = "wire")]
 pub use codec::{CallCodec, CallEncoder};
-pub use ids::{ClientId, ClusterId, LeaseId, MemberId, Revision, Token};
+pub use ids::{ApiTokenId, ClientId, ClusterId, LeaseId, MemberId, Revision, Token};
 pub use key::{Key, KeyError};
 pub use path::{Path, PathError};
 
@@ -32,7 +33,7 @@ pub mod peer {
     tonic::include_proto!("quorate.peer.v1");
 }
 
-/// Messages and services of etcd's v3 wire. The packages refer to each other as siblings.
+/// Messages and services of the etcd v3 API. Generated code expects the packages side by side.
 #[cfg(feature = "wire")]
 #[allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
 pub mod etcd {

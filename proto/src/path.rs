@@ -1,8 +1,8 @@
-//! Paths: keys with a place in the tree.
+//! Paths are keys that belong to a directory.
 //!
 //! Invariants:
-//! - A path starts with `/`, is UTF-8, has no empty segment and no trailing `/`; the root `/` itself
-//!   is a directory but not a key, so it is not a [`Path`].
+//! - A path is UTF-8 and starts with `/`. It has no empty segments, and no `/` at the end.
+//! - The root `/` is a directory but not a key, so it is not a [`Path`].
 //!
 //! Example: `/config/db/url` has parent `/config/db` and name `url`; `/config` has parent `/`.
 
@@ -16,34 +16,34 @@ use crate::key::{Key, KeyError};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(Key);
 
-/// Why some bytes are not a path.
+/// Why bytes are not a path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// Not even a key.
+    /// The bytes are not a key.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Not text.
+    /// The bytes are not UTF-8.
     #[error("the path is not UTF-8 (byte {at} is not); name it in UTF-8, or use it as a plain key")]
     NotUtf8 {
-        /// Offset of the first byte that is wrong.
+        /// The offset of the first wrong byte.
         at: usize,
     },
     /// `a/b`.
     #[error("the path {path:?} does not start with '/'; write it as \"/{path}\"")]
     NotAbsolute {
-        /// What was given.
+        /// The given text.
         path: String,
     },
     /// `/a//b`.
     #[error("the path {path:?} has an empty segment; write it with single '/'")]
     EmptySegment {
-        /// What was given.
+        /// The given text.
         path: String,
     },
     /// `/a/`.
     #[error("the path {path:?} ends with '/'; write it without")]
     TrailingSlash {
-        /// What was given.
+        /// The given text.
         path: String,
     },
     /// `/` where a key is needed.
@@ -59,7 +59,7 @@ impl Path {
         Ok(Self(key))
     }
 
-    /// `Some` when this key is a path, which gives it a place in the tree.
+    /// This key as a path, if it is one.
     pub fn of(key: &Key) -> Option<Self> {
         Self::check(key.as_bytes()).ok().map(|()| Self(key.clone()))
     }
@@ -86,7 +86,7 @@ impl Path {
         &self.0
     }
 
-    /// The path as a key, given up.
+    /// The path as a key, without a copy.
     pub fn into_key(self) -> Key {
         self.0
     }
@@ -96,7 +96,7 @@ impl Path {
         self.0.as_bytes()
     }
 
-    /// Bytes of the directory that holds this path; `/` for the top level.
+    /// The path of the directory, which may be `/`.
     pub fn parent(&self) -> &[u8] {
         let bytes = self.as_bytes();
         match bytes.iter().rposition(|byte| *byte == b'/') {

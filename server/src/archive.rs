@@ -1,4 +1,5 @@
-//! A snapshot as one stream of bytes: what `Admin.Snapshot` sends, `quorate snapshot save` stores and `restore` reads.
+//! A snapshot as one stream of bytes. `Admin.Snapshot` sends it, `quorate snapshot save` stores it, and `restore` reads
+//! it.
 //!
 //! ```text
 //! header   "quorate archive\n"  version u8 = 1  length u32  note (text)  xxh3-64 of all before, u64
@@ -8,8 +9,8 @@
 //! Integers are big-endian. Nothing follows the trailer.
 //!
 //! Invariants:
-//! - A stream that ends early, or has a bit flipped anywhere, is refused; what was unpacked of it is removed.
-//! - Files land in the directory asked for and nowhere else: a name is a plain file name.
+//! - A stream that ends early, or has a changed bit anywhere, is refused. Files that were already unpacked are removed.
+//! - Files are written to the given directory and nowhere else, because each name is checked to be a plain file name.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -29,55 +30,30 @@ const NOTE_BYTES_MAX: usize = 64 * 1024;
 /// Why an archive cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// Something else.
     #[error("this is no archive of Quorate; give the file that `quorate snapshot save` wrote")]
     NotAnArchive,
     /// Written by a newer program.
     #[error("the archive has version {found}, this program knows {VERSION}; use a newer program")]
-    Newer {
-        /// Its version.
-        found: u8,
-    },
-    /// Cut short.
+    Newer { found: u8 },
     #[error("the archive ends too early, in {in_what}; it was not saved completely: save it again")]
-    Truncated {
-        /// Where.
-        in_what: String,
-    },
-    /// Wrong bytes.
+    Truncated { in_what: String },
     #[error("the archive is damaged: {what}; use another copy, or save it again")]
-    Damaged {
-        /// What is wrong.
-        what: String,
-    },
-    /// A file changed while it was packed.
+    Damaged { what: String },
+    /// A file changed while it was being packed.
     #[error("{name} changed while it was packed; it must not: pack a checkpoint")]
-    Changed {
-        /// Which file.
-        name: String,
-    },
-    /// The destination has something in it.
+    Changed { name: String },
+    /// The destination directory has content.
     #[error("{} is not empty; unpack into an empty or new directory", path.display())]
-    NotEmpty {
-        /// Which directory.
-        path: PathBuf,
-    },
-    /// The disk or the stream.
+    NotEmpty { path: PathBuf },
+    /// The disk or the stream failed.
     #[error("{what}: {error}")]
-    Io {
-        /// Which file.
-        what: String,
-        /// What went wrong.
-        error: io::Error,
-    },
+    Io { what: String, error: io::Error },
 }
 
-/// What an archive holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contents {
-    /// What the writer noted.
     pub note: String,
-    /// Names and lengths of the files, in the order of the archive.
+    /// Names and sizes of the files, in the order of the archive.
     pub files: Vec<(String, u64)>,
 }
 
@@ -86,10 +62,10 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> ArchiveError {
     |error| ArchiveError::Io { what, error }
 }
 
-/// Packs the plain files of a directory, chunk by chunk. Blocking: call it where that is allowed.
+/// Packs the plain files of a directory, chunk by chunk. It blocks its thread.
 pub struct Packer {
     directory: PathBuf,
-    /// Left to pack, the next one last.
+    /// Files still to be packed, in reverse order.
     names: Vec<String>,
     files: u32,
     header: Option<Vec<u8>>,
@@ -106,7 +82,7 @@ struct PackedFile {
 }
 
 impl Packer {
-    /// Prepares; `note` is text that a reader sees first.
+    /// `note` is text that a reader of the archive sees first.
     pub fn new(directory: &Path, note: &str) -> Result<Self, ArchiveError> {
         let shown = directory.display().to_string();
         let mut names = Vec::new();
@@ -134,7 +110,7 @@ impl Packer {
         Ok(Self { directory, names, files: 0, header: Some(header), current: None, whole: Xxh3::new(), done: false })
     }
 
-    /// Bytes of the whole archive, before anything of it was packed.
+    /// The size of the whole archive. Call it before the first chunk.
     pub fn total_bytes(&self) -> Result<u64, ArchiveError> {
         let mut bytes = self.header.as_ref().map_or(0, Vec::len) + 1 + 4 + 8;
         let mut content = 0;
@@ -145,8 +121,8 @@ impl Packer {
         Ok(content + bytes as u64)
     }
 
-    /// The next bytes of the archive; `None` after the last.
-    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, ArchiveError> {
+    /// The next bytes of the archive, or `None` after the last.
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, ArchiveError> {
         if self.done {
             return Ok(None);
         }
@@ -169,14 +145,6 @@ impl Packer {
             self.whole.update(&chunk);
         }
         Ok(Some(chunk.into()))
-    }
-
-    /// Packs everything into `output`.
-    pub fn write_to(mut self, output: &mut impl Write) -> Result<(), ArchiveError> {
-        while let Some(chunk) = self.next_chunk()? {
-            output.write_all(&chunk).map_err(io_error("the archive"))?;
-        }
-        Ok(())
     }
 }
 
@@ -226,14 +194,14 @@ pub fn unpack(input: impl Read, directory: &Path) -> Result<Contents, ArchiveErr
     });
     if synced.is_err() {
         for path in written {
-            // It was created above; when it cannot be removed either, the first error is the one to tell.
+            // This call created the file. If removing it fails, the first error is still the one to report.
             let _ = fs::remove_file(path);
         }
     }
     synced
 }
 
-/// Checks an archive without keeping anything of it.
+/// Checks an archive without writing its files.
 pub fn verify(input: impl Read) -> Result<Contents, ArchiveError> {
     Unpacker::new(input).run(|_| Ok(None))
 }
@@ -256,7 +224,7 @@ impl<R: Read> Unpacker<R> {
                 [FILE] => {
                     let (name, bytes) = self.file(&mut create)?;
                     if !names.insert(name.clone()) {
-                        return Err(ArchiveError::Damaged { what: format!("{name} stands there twice") });
+                        return Err(ArchiveError::Damaged { what: format!("{name} occurs twice") });
                     }
                     files.push((name, bytes));
                 }
@@ -356,12 +324,12 @@ impl<R: Read> Unpacker<R> {
     }
 }
 
-/// A name that stays in its directory.
+/// Whether a file of this name stays in its directory.
 pub(crate) fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.len() <= 255 && name != "." && name != ".." && !name.contains(['/', '\\', '\0'])
 }
 
-/// Lengths here are bounded far below 4 GiB; a larger one would be noticed by the reader's checksum.
+/// Lengths here are far below 4 GiB. A larger one would fail the reader's checksum.
 fn length_u32(length: usize) -> [u8; 4] {
     u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes()
 }

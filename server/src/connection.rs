@@ -1,127 +1,119 @@
-//! Whether a client's connection still stands, as its requests can ask.
+//! Lets a request ask whether its client's connection is broken, and which certificate the client has presented.
 //!
-//! A call that is dropped was cancelled by its client, or its connection broke. HTTP/2 tells the two apart on the wire
-//! only: so the socket notes its end before the calls on it are dropped, and each request carries the note.
+//! When a call is dropped, either its client cancelled it or the connection broke. Only HTTP/2 itself knows which. So
+//! the socket sets a flag when the connection ends, before the calls on it are dropped, and each request carries the
+//! flag.
 //!
 //! Invariants:
-//! - The end is noted before the HTTP/2 library hears of it, so that whoever is dropped because of it finds the note.
-//! - A client that cancels and closes at once may count as one whose connection broke.
+//! - The flag is set before the HTTP/2 library learns of the end. So a call that is dropped because of it finds the
+//!   flag set.
+//! - A client that cancels a call and closes the connection at once may count as one whose connection broke.
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::service::Routes;
-use tower::Service;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+
+use crate::security::certificates::user_name;
 
 /// A client's connection. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Connection(Arc<AtomicBool>);
+pub struct Connection(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    is_broken: AtomicBool,
+    certificate: Option<CertificateDer<'static>>,
+    /// Read from the certificate when it is first needed.
+    user_name: OnceLock<Option<String>>,
+}
 
 impl Connection {
-    /// The one that a request came by.
+    /// `certificate` must have been checked.
+    pub fn new(certificate: Option<CertificateDer<'static>>) -> Self {
+        Self(Arc::new(State { certificate, ..State::default() }))
+    }
+
+    /// The certificate of the client. `None`: it has presented none, or uses no TLS.
+    pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.0.certificate.as_ref()
+    }
+
+    /// The user that the certificate names. There may be no such user.
+    pub fn user_name(&self) -> Option<&str> {
+        self.0.user_name.get_or_init(|| user_name(self.certificate()?)).as_deref()
+    }
+
+    /// The connection by which a request came.
     pub fn of<T>(request: &tonic::Request<T>) -> Self {
         request.extensions().get::<Self>().cloned().unwrap_or_default()
     }
 
-    /// Whether it has ended.
     pub fn is_broken(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.0.is_broken.load(Ordering::Acquire)
     }
 
-    /// Notes its end, before the calls on it are dropped.
-    pub fn broke(&self) {
-        self.0.store(true, Ordering::Release);
+    /// Call it before the calls on the connection are dropped.
+    pub fn set_broken(&self) {
+        self.0.is_broken.store(true, Ordering::Release);
     }
 }
 
-/// A socket that notes its end.
-pub struct NotedSocket<S> {
+/// A socket that reports the end of its connection.
+pub(crate) struct MonitoredSocket<S> {
     socket: S,
     connection: Connection,
 }
 
-impl<S> NotedSocket<S> {
-    /// Notes the end of `socket` for those who hold `connection`.
+impl<S> MonitoredSocket<S> {
     pub fn new(socket: S, connection: Connection) -> Self {
         Self { socket, connection }
     }
 }
 
-impl<S> Drop for NotedSocket<S> {
+impl<S> Drop for MonitoredSocket<S> {
     fn drop(&mut self) {
-        self.connection.broke();
+        self.connection.set_broken();
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for NotedSocket<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (before, room) = (buffer.filled().len(), buffer.remaining());
         let read = ready!(Pin::new(&mut self.socket).poll_read(cx, buffer));
         if read.is_err() || (room > 0 && buffer.filled().len() == before) {
-            self.connection.broke();
+            self.connection.set_broken();
         }
         Poll::Ready(read)
     }
 }
 
-impl<S: AsyncWrite + Unpin> NotedSocket<S> {
-    fn noted<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+impl<S: AsyncWrite + Unpin> MonitoredSocket<S> {
+    fn check<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if matches!(done, Poll::Ready(Err(_))) {
-            self.connection.broke();
+            self.connection.set_broken();
         }
         done
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for NotedSocket<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let done = Pin::new(&mut self.socket).poll_write(cx, bytes);
-        self.noted(done)
+        self.check(done)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let done = Pin::new(&mut self.socket).poll_flush(cx);
-        self.noted(done)
+        self.check(done)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
-}
-
-/// The services of one connection: each request is told by which one it came.
-#[derive(Clone)]
-pub struct OfConnection {
-    routes: Routes,
-    connection: Connection,
-}
-
-impl OfConnection {
-    /// Serves `routes` on `connection`.
-    pub fn new(routes: Routes, connection: Connection) -> Self {
-        Self { routes, connection }
-    }
-}
-
-impl<B> Service<http::Request<B>> for OfConnection
-where
-    Routes: Service<http::Request<B>>,
-{
-    type Response = <Routes as Service<http::Request<B>>>::Response;
-    type Error = <Routes as Service<http::Request<B>>>::Error;
-    type Future = <Routes as Service<http::Request<B>>>::Future;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Service::<http::Request<B>>::poll_ready(&mut self.routes, cx)
-    }
-
-    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        request.extensions_mut().insert(self.connection.clone());
-        self.routes.call(request)
     }
 }
 
@@ -132,10 +124,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_end_of_what_comes_is_noted_and_so_is_a_drop() {
+    async fn a_closed_connection_and_a_dropped_socket_are_broken() {
         let (client, server) = tokio::io::duplex(64);
         let connection = Connection::default();
-        let mut socket = NotedSocket::new(server, connection.clone());
+        let mut socket = MonitoredSocket::new(server, connection.clone());
         let mut client = Some(client);
         client.as_mut().unwrap().write_all(b"ping").await.unwrap();
         let mut read = [0; 4];
@@ -145,7 +137,7 @@ mod tests {
         assert_eq!((client.is_none(), socket.read(&mut read).await.unwrap()), (true, 0));
         assert!(connection.is_broken());
         let other = Connection::default();
-        drop(NotedSocket::new(tokio::io::empty(), other.clone()));
+        drop(MonitoredSocket::new(tokio::io::empty(), other.clone()));
         assert!(other.is_broken());
     }
 }

@@ -1,23 +1,28 @@
-//! The directory in which a member keeps everything: who may use it, what is in it, and whose it is.
+//! The data directory of a member: its lock, its layout, and the identity of the member.
 //!
 //! ```text
-//! LOCK        held exclusively while a process uses the directory
+//! ```text
 //! FORMAT      version of this layout
 //! identity    member id, cluster id, name
+//! session-key signs the sessions of users; if it is deleted, a new one is made at the next start
+//! founding    this member's answers to members that want to form a cluster; removed after the first start
 //! log/        Raft log and vote
 //! state/      the state machine
 //! snapshots/  snapshots made, received, and being received
 //! ```
 //!
 //! Invariants:
-//! - One process at a time; nothing in the directory is read or written before the lock is held.
-//! - A member id is minted once, fsynced before it is told to anybody, and never changes; a cluster id, once set,
-//!   never changes. An empty directory therefore always comes back under a new id.
-//! - `identity` and `FORMAT` are replaced as a whole: written beside, fsynced, renamed, the directory fsynced.
-//! - What is not understood is refused and left untouched.
+//! - One process uses the directory at a time. It takes the lock before it reads or writes anything else.
+//! - A member id is created once, fsynced before any other member learns it, and never changes. A cluster id never
+//!   changes once it is set. So an empty directory always gets a new id.
+//! - `identity` and `FORMAT` are replaced as a whole: written to another file, fsynced, renamed, and the directory
+//!   fsynced.
+//! - Content that this version does not understand is refused and left untouched.
+//! - Only the owner may read the subdirectories of a new member. They have all values, and hashes of passwords.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -25,144 +30,109 @@ use quorate_proto::{ClusterId, MemberId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::chance;
-use crate::consensus::state_dir::sync_parent;
+use crate::consensus::store::state_dir::{create_dir_durably, read_if_exists, write_atomically};
 
-/// Version of the layout that this program writes.
+/// The version of the layout that this program writes.
 pub const FORMAT: u32 = 1;
 
 const LOCK: &str = "LOCK";
-const FORMAT_FILE: &str = "FORMAT";
+pub(crate) const FORMAT_FILE: &str = "FORMAT";
 const IDENTITY: &str = "identity";
 const FORMAT_LINE: &str = "quorate data directory, format ";
 const IDENTITY_LINE: &str = "quorate identity 1";
+const FOUNDING: &str = "founding";
+const FOUNDING_LINE: &str = "quorate founding 1\n";
 const DIRECTORIES: [&str; 3] = ["log", "state", "snapshots"];
+const DIRECTORY_MODE: u32 = 0o700;
 
-/// Whose directory it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// The member.
+pub struct StoredIdentity {
     pub member: MemberId,
-    /// Its cluster, once it belongs to one.
+    /// `None` until this member belongs to a cluster.
     pub cluster: Option<ClusterId>,
-    /// Name that the operator gave.
+    /// The name that the operator gave.
     pub name: String,
-    /// It was told that it no longer belongs to its cluster.
+    /// The member knows that it was removed from its cluster.
     pub removed: bool,
 }
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    identity: Mutex<Identity>,
-    /// Released by the kernel when the file is closed, also when the process is killed.
+    identity: Mutex<StoredIdentity>,
+    /// The kernel releases the lock when the file is closed, also when the process is killed.
     _lock: File,
 }
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Locked.
     #[error("{} is in use by another process; stop it, or give this member a directory of its own", path.display())]
-    InUse {
-        /// Which directory.
-        path: PathBuf,
-    },
-    /// Somebody else's files.
+    InUse { path: PathBuf },
     #[error(
         "{} is not empty and is no data directory of a member (it has {found:?}); choose an empty or new directory",
         path.display()
     )]
-    Foreign {
-        /// Which directory.
-        path: PathBuf,
-        /// Something in it.
-        found: String,
-    },
+    Foreign { path: PathBuf, found: String },
     /// Written by a newer program.
     #[error("{} has format {found}, this program knows {FORMAT}; start it with a newer program", path.display())]
-    Newer {
-        /// Which directory.
-        path: PathBuf,
-        /// Its format.
-        found: u32,
-    },
-    /// A file does not say what it must, or is gone.
+    Newer { path: PathBuf, found: u32 },
+    /// A file is missing or has wrong content.
     #[error(
         "{}: {what}; do not repair it by hand: remove this member from the cluster, then start it with an empty \
          directory and --join (the only member of a cluster: restore a snapshot)",
         path.display()
     )]
-    Damaged {
-        /// Which file or directory.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
-    /// Another member's.
+    Damaged { path: PathBuf, what: String },
     #[error(
         "{} belongs to member {found:?} ({id}), not to {asked:?}; check --data-dir and --name",
         path.display()
     )]
     OtherMember {
-        /// Which directory.
         path: PathBuf,
-        /// Whose it is.
         found: String,
-        /// Id of whose it is.
+        /// The id of the member that the directory belongs to.
         id: MemberId,
-        /// Who asked.
         asked: String,
     },
-    /// Of another cluster.
     #[error(
         "{} belongs to cluster {found}, not to {asked}; check --data-dir and the addresses of the other members, or \
          choose an empty directory",
         path.display()
     )]
     OtherCluster {
-        /// Which directory.
         path: PathBuf,
-        /// Its cluster.
         found: ClusterId,
-        /// The cluster that was met.
+        /// The cluster that this member has reached.
         asked: ClusterId,
     },
-    /// The member was removed.
     #[error(
         "{}: member {id} was removed from its cluster; to bring it back, empty the directory and start it with --join",
         path.display()
     )]
-    Removed {
-        /// Which directory.
-        path: PathBuf,
-        /// Which member.
-        id: MemberId,
-    },
+    Removed { path: PathBuf, id: MemberId },
+    /// The first start was with another list of members.
+    #[error(
+        "{}: this member has agreed to begin a cluster of {names}; start it with these names in --cluster, or choose an \
+         empty directory",
+        path.display()
+    )]
+    OtherList { path: PathBuf, names: String },
     /// A name that cannot be stored.
     #[error("the name {name:?} cannot be used: it has 1 to 64 characters, none of them a line break")]
-    Name {
-        /// What was given.
-        name: String,
-    },
-    /// The disk.
+    Name { name: String },
     #[error("{}: {error}; check that the directory exists, is writable and has space", path.display())]
-    Io {
-        /// Which file or directory.
-        path: PathBuf,
-        /// What went wrong.
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
 }
 
 impl DataDir {
-    /// Takes the directory for the member called `name`. An empty or missing one is set up with a newly minted id.
+    /// Locks the directory for the member called `name`. An empty or missing directory is set up with a new id.
     pub fn open(path: &Path, name: &str) -> Result<Self, DataDirError> {
         if name.is_empty() || name.chars().count() > 64 || name.contains(['\n', '\r']) {
             return Err(DataDirError::Name { name: name.to_owned() });
         }
-        fs::create_dir_all(path).map_err(io_error(path))?;
-        path.canonicalize().and_then(|path| sync_parent(&path)).map_err(io_error(path))?;
+        create_dir_durably(path).map_err(io_error(path))?;
         refuse_foreign(path)?;
         let lock = take_lock(path)?;
         check_format(path)?;
@@ -185,66 +155,88 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), _lock: lock })
     }
 
-    /// Whose directory it is.
-    pub fn identity(&self) -> Identity {
+    /// Whether the member in this directory has ever belonged to a cluster. A damaged directory counts as one that has.
+    pub(crate) fn has_cluster(path: &Path) -> bool {
+        read_identity(path).map_or(true, |identity| identity.is_some_and(|identity| identity.cluster.is_some()))
+    }
+
+    pub fn identity(&self) -> StoredIdentity {
         self.identity.lock().clone()
     }
 
-    /// Remembers for ever to which cluster this member belongs. Durable when it returns.
-    pub fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError> {
+    /// Stores to which cluster this member belongs. The change is durable when this returns.
+    pub(crate) fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError> {
         let mut identity = self.identity.lock();
         match identity.cluster {
             Some(found) if found == cluster => Ok(()),
             Some(found) => Err(DataDirError::OtherCluster { path: self.path.clone(), found, asked: cluster }),
             None => {
-                let next = Identity { cluster: Some(cluster), ..identity.clone() };
-                write_identity(&self.path, &next)?;
-                *identity = next;
-                Ok(())
+                let next = StoredIdentity { cluster: Some(cluster), ..identity.clone() };
+                self.replace_identity(&mut identity, next)
             }
         }
     }
 
-    /// Gives the member a new cluster of its own, whatever it belonged to. For the ways back only. Durable when it
-    /// returns.
-    pub fn begin_cluster(&self) -> Result<ClusterId, DataDirError> {
-        let cluster = loop {
-            if let Some(id) = ClusterId::new(chance::draw()) {
-                break id;
-            }
-        };
+    /// Gives the member a new cluster id, whatever cluster it belonged to. Only for `restore` and
+    /// `--force-new-cluster`. The change is durable when this returns.
+    pub(crate) fn begin_cluster(&self) -> Result<ClusterId, DataDirError> {
+        let cluster = chance::id(ClusterId::new);
         let mut identity = self.identity.lock();
-        let next = Identity { cluster: Some(cluster), ..identity.clone() };
-        write_identity(&self.path, &next)?;
-        *identity = next;
+        let next = StoredIdentity { cluster: Some(cluster), ..identity.clone() };
+        self.replace_identity(&mut identity, next)?;
         Ok(cluster)
     }
 
-    /// Remembers that this member was removed: it does not start again from this directory.
-    pub fn set_removed(&self) -> Result<(), DataDirError> {
+    /// Stores that this member was removed, so that it does not start again from this directory.
+    pub(crate) fn set_removed(&self) -> Result<(), DataDirError> {
         let mut identity = self.identity.lock();
-        let next = Identity { removed: true, ..identity.clone() };
+        let next = StoredIdentity { removed: true, ..identity.clone() };
+        self.replace_identity(&mut identity, next)
+    }
+
+    fn replace_identity(&self, identity: &mut StoredIdentity, next: StoredIdentity) -> Result<(), DataDirError> {
         write_identity(&self.path, &next)?;
         *identity = next;
         Ok(())
     }
 
-    /// The directory itself.
+    /// The member's answers to members that want to form a cluster, until its first start is over. `decode` reads what
+    /// `set_founding` has stored.
+    pub fn founding<T>(&self, decode: impl Fn(&str) -> Option<T>) -> Result<Option<T>, DataDirError> {
+        let file = self.path.join(FOUNDING);
+        let Some(bytes) = read_if_exists(&file).map_err(io_error(&file))? else { return Ok(None) };
+        let text = String::from_utf8(bytes).ok();
+        let note = text.as_deref().and_then(checked).and_then(|text| decode(text.strip_prefix(FOUNDING_LINE)?));
+        note.map(Some).ok_or_else(|| damaged(file, "it does not say what this member has agreed to"))
+    }
+
+    /// Replaces the stored answers. The change is durable when this returns.
+    pub(crate) fn set_founding(&self, note: &str) -> Result<(), DataDirError> {
+        replace(&self.path, FOUNDING, with_check(format!("{FOUNDING_LINE}{note}")).as_bytes())
+    }
+
+    /// Deletes the stored answers: the first start is over.
+    pub(crate) fn end_founding(&self) -> Result<(), DataDirError> {
+        let file = self.path.join(FOUNDING);
+        match fs::remove_file(&file) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(&file)(error)),
+            _ => Ok(()),
+        }
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Raft log and vote.
     pub fn log(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// The state machine.
     pub fn state(&self) -> PathBuf {
         self.path.join("state")
     }
 
-    /// Snapshots. On the file system of `state/`, so that checkpoints can be hard links.
+    /// The snapshots. They must be on the file system of `state/`, because checkpoints consist of hard links.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
@@ -259,22 +251,29 @@ fn damaged(path: PathBuf, what: impl Into<String>) -> DataDirError {
     DataDirError::Damaged { path, what: what.into() }
 }
 
-/// Before anything is created: a directory without `FORMAT` must hold nothing but what a first start that was cut
-/// short leaves, or what file systems put at their root.
+/// Called before anything is created. A directory without `FORMAT` must be empty. Entries of the system do not count,
+/// and neither do files of an interrupted first start.
 fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     if path.join(FORMAT_FILE).exists() {
         return Ok(());
     }
-    for item in fs::read_dir(path).map_err(io_error(path))? {
-        let name = item.map_err(io_error(path))?.file_name().to_string_lossy().into_owned();
+    for name in entries(path).map_err(io_error(path))? {
         if name == IDENTITY {
             return Err(damaged(path.join(FORMAT_FILE), "it is missing"));
         }
-        if !["lost+found", LOCK, "FORMAT.new"].contains(&name.as_str()) {
+        if ![LOCK, "FORMAT.new"].contains(&name.as_str()) && !is_system_entry(&name) {
             return Err(DataDirError::Foreign { path: path.to_owned(), found: name });
         }
     }
     Ok(())
+}
+
+/// Whether a file system, a desktop or version control puts entries of this name into directories that their owner
+/// calls empty. Such a name is hidden (`.snapshot`, `.nfs0001`, `.DS_Store`) or begins with a sign that storage systems
+/// use (`$RECYCLE.BIN`, `@eaDir`, `#recycle`, `~snapshot`). The names in the list follow neither custom.
+pub(crate) fn is_system_entry(name: &str) -> bool {
+    let known = ["lost+found", "Thumbs.db", "desktop.ini", "System Volume Information", "aquota.user", "aquota.group"];
+    name.starts_with(['.', '$', '@', '#', '~']) || known.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 fn take_lock(path: &Path) -> Result<File, DataDirError> {
@@ -289,7 +288,7 @@ fn take_lock(path: &Path) -> Result<File, DataDirError> {
 
 fn check_format(path: &Path) -> Result<(), DataDirError> {
     let file = path.join(FORMAT_FILE);
-    let Some(bytes) = read(&file)? else {
+    let Some(bytes) = read_if_exists(&file).map_err(io_error(&file))? else {
         return replace(path, FORMAT_FILE, format!("{FORMAT_LINE}{FORMAT}\n").as_bytes());
     };
     let found = std::str::from_utf8(&bytes)
@@ -299,90 +298,84 @@ fn check_format(path: &Path) -> Result<(), DataDirError> {
     if found > FORMAT { Err(DataDirError::Newer { path: path.to_owned(), found }) } else { Ok(()) }
 }
 
-/// Sets up an empty directory. Its parts exist before its identity, so that an identity without them means damage.
-fn mint(path: &Path, name: &str) -> Result<Identity, DataDirError> {
+/// Sets up an empty directory. The subdirectories are created before the identity. If they are missing later, the
+/// directory is damaged.
+fn mint(path: &Path, name: &str) -> Result<StoredIdentity, DataDirError> {
     for part in ["log", "state"] {
         if !is_empty(&path.join(part))? {
             return Err(damaged(path.join(IDENTITY), format!("it is missing, but {part}/ has data")));
         }
     }
     for part in DIRECTORIES {
-        fs::create_dir_all(path.join(part)).map_err(io_error(path))?;
+        // An interrupted first start may have created it.
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path.join(part)).map_err(io_error(path))?;
     }
-    let member = loop {
-        if let Some(id) = MemberId::new(chance::draw()) {
-            break id;
-        }
-    };
-    let identity = Identity { member, cluster: None, name: name.to_owned(), removed: false };
+    let member = chance::id(MemberId::new);
+    let identity = StoredIdentity { member, cluster: None, name: name.to_owned(), removed: false };
     write_identity(path, &identity)?;
     Ok(identity)
 }
 
-/// A member of a cluster without its log could vote away what it had acknowledged.
-fn check_parts(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
+/// Without its log, a member of a cluster could vote against entries that it has acknowledged.
+fn check_parts(path: &Path, identity: &StoredIdentity) -> Result<(), DataDirError> {
     for part in DIRECTORIES {
         if !path.join(part).is_dir() {
             return Err(damaged(path.join(part), "it is missing"));
         }
     }
-    // A database without this file would be begun anew, in silence.
+    // RocksDB would silently create a new database if this file were missing.
     if identity.cluster.is_some() && !path.join("log/CURRENT").exists() {
         return Err(damaged(path.join("log/CURRENT"), "it is missing, but this member belongs to a cluster"));
     }
     Ok(())
 }
 
+/// The names of the entries of a directory.
+pub(crate) fn entries(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
 fn is_empty(directory: &Path) -> Result<bool, DataDirError> {
-    match fs::read_dir(directory) {
-        Ok(mut items) => Ok(items.next().is_none()),
+    match entries(directory) {
+        Ok(names) => Ok(names.iter().all(|name| is_system_entry(name))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(io_error(directory)(error)),
     }
 }
 
-fn read(file: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
-    match fs::read(file) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io_error(file)(error)),
-    }
-}
-
-/// Replaces a file as a whole; durable when it returns.
+/// Replaces a file as a whole. The change is durable when this returns.
 fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
-    let next = directory.join(format!("{name}.new"));
-    let write = || -> io::Result<()> {
-        let mut file = File::create(&next)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&next, directory.join(name))?;
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(io_error(&next))
+    let file = directory.join(name);
+    write_atomically(&file, bytes).map_err(io_error(&file.with_extension("new")))
 }
 
-fn write_identity(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
+fn write_identity(path: &Path, identity: &StoredIdentity) -> Result<(), DataDirError> {
     replace(path, IDENTITY, encode_identity(identity).as_bytes())
 }
 
-/// Lines that people can read; the last has a checksum of those before it.
-fn encode_identity(identity: &Identity) -> String {
+/// Readable lines. The last one is a checksum of the others.
+fn encode_identity(identity: &StoredIdentity) -> String {
     let cluster = identity.cluster.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    let lines = format!(
+    with_check(format!(
         "{IDENTITY_LINE}\nmember {}\ncluster {cluster}\nname {}\nremoved {}\n",
         identity.member, identity.name, identity.removed
-    );
-    format!("{lines}check {:016x}\n", xxh3_64(lines.as_bytes()))
+    ))
 }
 
-fn decode_identity(text: &str) -> Option<Identity> {
+fn with_check(lines: String) -> String {
+    let check = xxh3_64(lines.as_bytes());
+    lines + &format!("check {check:016x}\n")
+}
+
+/// The lines before the checksum, if the checksum is right.
+fn checked(text: &str) -> Option<&str> {
     let (lines, check) = text.split_at(text.find("\ncheck ")? + 1);
     let check = check.strip_prefix("check ")?.strip_suffix('\n')?;
-    if check.len() != 16 || u64::from_str_radix(check, 16).ok()? != xxh3_64(lines.as_bytes()) {
-        return None;
-    }
-    let mut lines = lines.lines();
+    (check.len() == 16 && u64::from_str_radix(check, 16).ok()? == xxh3_64(lines.as_bytes())).then_some(lines)
+}
+
+fn decode_identity(text: &str) -> Option<StoredIdentity> {
+    let mut lines = checked(text)?.lines();
     if lines.next()? != IDENTITY_LINE {
         return None;
     }
@@ -393,12 +386,12 @@ fn decode_identity(text: &str) -> Option<Identity> {
     };
     let name = lines.next()?.strip_prefix("name ")?.to_owned();
     let removed = lines.next()?.strip_prefix("removed ")?.parse().ok()?;
-    lines.next().is_none().then_some(Identity { member, cluster, name, removed })
+    lines.next().is_none().then_some(StoredIdentity { member, cluster, name, removed })
 }
 
-fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
+fn read_identity(path: &Path) -> Result<Option<StoredIdentity>, DataDirError> {
     let file = path.join(IDENTITY);
-    let Some(bytes) = read(&file)? else { return Ok(None) };
+    let Some(bytes) = read_if_exists(&file).map_err(io_error(&file))? else { return Ok(None) };
     let identity = String::from_utf8(bytes).ok().as_deref().and_then(decode_identity);
     identity.map(Some).ok_or_else(|| damaged(file, "it does not say whose directory this is (its checksum is wrong)"))
 }

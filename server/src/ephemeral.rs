@@ -1,7 +1,7 @@
-//! A member for the tests of those who use Quorate: in this process, on a free port, gone when dropped.
+//! A member for the tests of programs that use Quorate: in this process, on a free port, removed when it is dropped.
 //!
 //! Invariants:
-//! - Its data directory is a temporary one and is removed when the member is dropped.
+//! - The data directory is a temporary one. It is removed when the member is dropped.
 
 use tempfile::TempDir;
 
@@ -10,12 +10,12 @@ use crate::server::{Server, StartError};
 
 /// A single member in this process.
 pub struct Ephemeral {
-    // Dropped in this order: first the member, then its directory.
+    // Dropped in this order: the member must end before its directory is removed.
     server: Server,
     _dir: TempDir,
 }
 
-/// Starts a single durable member on a free loopback port, with everything in a temporary directory.
+/// Starts a single durable member on a free loopback port. Its files are in a temporary directory.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -39,17 +39,17 @@ pub async fn ephemeral() -> Result<Ephemeral, StartError> {
 }
 
 impl Ephemeral {
-    /// `http://127.0.0.1:port`, for clients.
+    /// The endpoint for clients: `http://127.0.0.1:port`.
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.server.client_address())
     }
 
-    /// The member itself.
+    /// The member.
     pub fn server(&self) -> &Server {
         &self.server
     }
 
-    /// Stops it in good order; dropping it cuts it off.
+    /// Stops the member in good order. Dropping it ends requests without an answer.
     pub async fn stop(self) {
         self.server.stop().await;
     }

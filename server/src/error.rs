@@ -1,105 +1,61 @@
-//! What can go wrong between a door and the log, and whether the write happened all the same.
+//! Why a request failed inside the member, and whether its write has taken effect.
 //!
 //! Invariants:
-//! - `Happened::No` is claimed only where our own checks, or a refusal before append, prove it; everything that
-//!   may have reached a log is `Unknown`.
+//! - `Happened::No` is proven: by our own checks, or by a refusal before the log was written. Everything that may have
+//!   reached a log is `Unknown`.
 
 use std::time::Duration;
 
 use quorate_proto::MemberId;
+use quorate_state::outcome::Rejection;
+use quorate_state::view::ReadError;
 
-/// Whether a write has taken effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Happened {
-    /// It has not and will not.
-    No,
-    /// It has.
-    Yes,
-    /// It may have, or may yet. A retry must carry the same request id.
-    Unknown,
-}
+use crate::security::limits::LimitReached;
 
-/// Why consensus gave no outcome.
+/// Whether a write has taken effect. `No`: it will not do so later either. `Unknown`: it may do so later, and a retry
+/// must carry the same request id.
+pub use quorate_proto::v1::error_detail::Happened;
+
+/// Why consensus returned no outcome.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ConsensusError {
     /// No leader is known, or it cannot reach a quorum.
     #[error("no quorum: {reason}; try again, or another member")]
-    NoQuorum {
-        /// What was seen.
-        reason: String,
-        /// Whether the write happened.
-        happened: Happened,
-    },
+    NoQuorum { reason: String, happened: Happened },
     /// A bounded queue is full.
     #[error("overloaded: {queue} is full; try again in {} ms", retry_after.as_millis())]
-    Overloaded {
-        /// Which queue.
-        queue: &'static str,
-        /// When to come back.
-        retry_after: Duration,
-    },
-    /// A member that the quorum needs is short of disk.
+    Overloaded { queue: &'static str, retry_after: Duration },
+    /// A member that the quorum needs is short of disk space.
     #[error(
         "disk space is short on member {member}: nothing that grows is taken; delete keys and compact (quorate compact --keep 1), \
          or give it more disk, and it clears by itself"
     )]
-    DiskSpace {
-        /// Where.
-        member: MemberId,
-    },
-    /// The caller's deadline passed.
+    DiskSpace { member: MemberId },
     #[error("the deadline passed while waiting for {waiting_for}")]
-    Deadline {
-        /// What it was waiting for.
-        waiting_for: &'static str,
-        /// Whether the write happened.
-        happened: Happened,
-    },
-    /// The member is stopping.
+    Deadline { waiting_for: &'static str, happened: Happened },
     #[error("this member is shutting down; use another")]
-    ShuttingDown {
-        /// Whether the write happened.
-        happened: Happened,
-    },
+    ShuttingDown { happened: Happened },
     /// The member has taken itself out of service.
     #[error("this member cannot serve: {reason}; use another")]
-    MemberFailed {
-        /// Why.
-        reason: String,
-        /// Whether the write happened.
-        happened: Happened,
-    },
-    /// An encoded command is over the bound.
+    MemberFailed { reason: String, happened: Happened },
+    /// An encoded command is larger than the limit.
     #[error("the command has {bytes} bytes encoded, at most {bytes_max} are allowed; split it")]
-    TooLarge {
-        /// How large.
-        bytes: usize,
-        /// Bound.
-        bytes_max: usize,
-    },
-    /// A command that not all members may know.
+    TooLarge { bytes: usize, bytes_max: usize },
+    /// Not all members may know this command.
     #[error(
         "the command needs state version {needed}, the cluster is at {in_force}: upgrade all members first, then it rises \
          by itself (quorate status shows the members)"
     )]
-    StateVersion {
-        /// Of the command.
-        needed: u32,
-        /// Of the cluster.
-        in_force: u32,
-    },
-    /// A change of membership was refused.
+    StateVersion { needed: u32, in_force: u32 },
+    /// A change of the membership was refused. The reason says what to do.
     #[error("{reason}")]
-    Membership {
-        /// Why, and what to do.
-        reason: String,
-    },
+    Membership { reason: String },
 }
 
 impl ConsensusError {
-    /// The same error of a larger whole, of which an earlier part may have taken effect.
+    /// The same error of a larger operation. An earlier part of it may have taken effect.
     #[must_use]
-    pub fn of_what_may_have_happened(mut self) -> Self {
+    pub(crate) fn with_unknown_outcome(mut self) -> Self {
         match &mut self {
             Self::NoQuorum { happened, .. }
             | Self::Deadline { happened, .. }
@@ -110,7 +66,7 @@ impl ConsensusError {
         self
     }
 
-    /// Whether the write that failed so has taken effect.
+    /// Whether the failed write has taken effect.
     pub fn happened(&self) -> Happened {
         match self {
             Self::NoQuorum { happened, .. }
@@ -124,4 +80,23 @@ impl ConsensusError {
             | Self::Membership { .. } => Happened::No,
         }
     }
+}
+
+/// Why a read or a write failed. Each API translates it to its own codes.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+    /// The state machine refused the command.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// The store could not be read at the requested revision.
+    #[error(transparent)]
+    Unreadable(#[from] ReadError),
+    /// The request itself is wrong.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// The client may not send or open more now.
+    #[error(transparent)]
+    Limited(#[from] LimitReached),
 }

@@ -1,45 +1,46 @@
-//! Damaged bytes for the decoders of this crate, with an eye on their memory. For tests only; the targets are in files
-//! `fuzz.rs` beside their decoders.
+//! Runs decoders on damaged bytes and measures their memory. For tests only. The targets are in files named `fuzz.rs`
+//! beside the decoders.
 //!
 //! Invariants:
-//! - Only what the thread of the target takes is counted: other tests run beside it.
+//! - Only allocations of the target's own thread are counted, because other tests run beside it.
 
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::codec::{decode_envelope, encode_envelope};
 use quorate_state::command::{Batch, Command, Envelope, Owner, Principal, Put, RangeQuery, RequestId};
 use quorate_state::store::{MemoryStore, Store as _};
-use quorate_state::testing::fuzz::{Room, fuzz_within, inputs};
+use quorate_state::testing::fuzz::{MemoryLimit, fuzz_within, inputs};
 use quorate_state::versions::STATE_VERSION;
 use quorate_state::view::{ReadError, View};
 
-/// Throws damaged inputs of the corpus at a decoder, which says whether it took them.
+/// Runs a decoder on damaged inputs of the corpus. `target` returns whether it accepted the input.
 pub fn fuzz(name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
-    fuzz_in(Room::DECODER, name, corpus, target);
+    fuzz_in(MemoryLimit::DECODER, name, corpus, target);
 }
 
-/// The same for what needs other room than a decoder.
-pub fn fuzz_in(room: Room, name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
+/// The same, for a target that needs more memory than a decoder.
+pub fn fuzz_in(room: MemoryLimit, name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
     fuzz_within(room, |run| allocation_counter::measure(run).bytes_max, name, corpus, target);
 }
 
-/// The same for requests, of which what passes is decided on a small store: see [`Decided`]. All of the corpus has to pass.
+/// The same for requests. The target applies each accepted request to a small store: see [`SmallStore`]. It must accept
+/// the whole corpus.
 pub fn fuzz_requests(name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
     for input in inputs(corpus) {
         assert!(target(&input), "{input:02x?} is refused");
     }
-    // Each decision copies what it changes of the store.
-    fuzz_in(Room { base: 256 << 10, each: 512 }, name, corpus, target);
+    // Each apply opens a machine, whose cache takes 256 KiB, and copies what it changes of the store.
+    fuzz_in(MemoryLimit { base: 320 << 10, each: 512 }, name, corpus, target);
 }
 
-/// A small store on which is decided what passed a door.
-pub struct Decided {
+/// A small store to which accepted requests are applied.
+pub struct SmallStore {
     store: MemoryStore,
     next: u64,
 }
 
-impl Decided {
-    /// With keys of every kind, two leases, contenders, and some history.
+impl SmallStore {
+    /// Holds keys of every kind, two leases, contenders, and some history.
     pub fn new() -> Self {
         let mut machine = Machine::open(MemoryStore::new()).unwrap();
         let key = |text: &str| Key::new(text.to_owned()).unwrap();
@@ -67,20 +68,20 @@ impl Decided {
         Self { store: machine.store().clone(), next }
     }
 
-    /// The log takes a command and gives it back; the machine decides it, and again, and never fails.
-    pub fn decide(&self, request: Option<RequestId>, command: &Command) {
+    /// Encodes, decodes and applies a command, twice. Both runs must give the same result, and neither may fail.
+    pub fn apply(&self, request: Option<RequestId>, command: &Command) {
         let entries: Vec<_> = [0, 1].iter().map(|more| entry(self.next + more, request, command.clone())).collect();
         let Payload::Batch(batch) = &entries[0].payload else { unreachable!() };
         let envelope = &batch.commands[0];
         assert_eq!(decode_envelope(&encode_envelope(envelope)).as_ref(), Ok(envelope));
-        let decided = || {
+        let applied = || {
             let mut machine = Machine::open(self.store.clone()).unwrap();
             (machine.apply(&entries).unwrap(), machine.digest())
         };
-        assert_eq!(decided(), decided());
+        assert_eq!(applied(), applied());
     }
 
-    /// The store answers a read, or says why not.
+    /// A read is answered or refused, but never fails.
     pub fn read(&self, query: &RangeQuery) {
         let view = View::new(self.store.snapshot()).unwrap();
         match view.range(query) {

@@ -1,33 +1,42 @@
 //! A Quorate member as a library: start one with [`config::Config`], stop it, or embed one in a test.
+//!
+//! Other programs may use [`Server`], [`StartError`], [`config`] and [`ephemeral`]. The other modules are public only
+//! for this workspace, and change without notice.
+#![deny(clippy::disallowed_macros)]
 
-mod alarm;
+mod addresses;
 pub mod api;
 pub mod archive;
 mod authority;
 pub mod chance;
+pub mod client_port;
+#[warn(missing_docs)]
 pub mod config;
 pub mod connection;
 pub mod consensus;
 pub mod data_dir;
+pub mod discovery;
 mod due;
+#[warn(missing_docs)]
 mod ephemeral;
 pub mod error;
 #[cfg(test)]
 mod fuzzing;
+mod goodbye;
 pub mod leader;
-mod merges;
-mod pump;
-pub mod recipes;
-mod relay;
+pub mod locks;
+pub mod log_queue;
+pub mod member;
+pub mod open_files;
+mod overflow;
 pub mod restore;
-mod rewrites;
-mod scheduling;
-pub mod serve;
+pub mod security;
+#[warn(missing_docs)]
 mod server;
 mod socket;
-pub mod store_rocks;
 pub mod sync;
 pub mod tasks;
+mod wake_batcher;
 pub mod watch;
 
 pub use ephemeral::{Ephemeral, ephemeral};

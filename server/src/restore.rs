@@ -1,11 +1,11 @@
-//! The ways back that begin a new cluster: from a snapshot archive, and from what one member has after the loss of a
-//! majority. Both work on a data directory that nobody has open.
+//! Two ways to begin a new cluster from existing data: from a snapshot archive, and from one member's data after the
+//! loss of a majority. Both work on a data directory that no process uses.
 //!
 //! Invariants:
-//! - The new cluster has an id of its own, a revision far above the old one, compacted history and leases at their full
-//!   time, so that no token, revision or cache of a client goes back.
-//! - The log goes on behind the last applied position, in a term that is not lower.
-//! - A restore that is broken off leaves no directory that a member would start from.
+//! - The new cluster has its own id and a revision far above the old one. History is compacted and leases get their
+//!   full time. So no token, revision or cache of a client goes back.
+//! - The log continues after the last applied position, in a term that is not lower.
+//! - An interrupted restore leaves no directory from which a member would start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -21,37 +21,37 @@ use rocksdb::Cache;
 
 use crate::archive::{self, ArchiveError};
 use crate::config::Config;
-use crate::consensus::apply_thread::state_entry;
-use crate::consensus::codec;
-use crate::consensus::log_disk::{LogDisk as _, LogOp, RocksLogDisk};
-use crate::consensus::state_dir::{StateDir, sync_parent};
+use crate::consensus::apply::thread::state_entry;
+use crate::consensus::log::codec;
+use crate::consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
+use crate::consensus::store::rocks::RocksStore;
+use crate::consensus::store::snapshot::meta_of;
+use crate::consensus::store::state_dir::StateDir;
 use crate::consensus::types::{LogId, Membership, Node, SnapshotDir, Vote, log_id};
-use crate::data_dir::{DataDir, DataDirError};
-use crate::store_rocks::RocksStore;
+use crate::data_dir::{DataDir, DataDirError, FORMAT_FILE, entries, is_system_entry};
+use crate::security::sessions::forget_key;
 
-/// Entries applied at a time when a log is replayed.
+/// A log is replayed in steps of this many bytes.
 const REPLAY_BYTES: u64 = 8 << 20;
 const CACHE_BYTES: usize = 32 << 20;
+/// The subdirectory of an incomplete restore. The name is not hidden, so that a member refuses to start beside it.
+const RESTORING: &str = "restoring";
 
-/// Why there is no way back from here.
+/// Why no new cluster can begin from this data.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The directory is in use, damaged, or not empty.
+    /// The data directory is in use, damaged, or not empty.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// There is something already.
     #[error("{} is not empty; name a directory that is empty or does not exist", .0.display())]
     NotEmpty(PathBuf),
-    /// The archive.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// The state in it.
     #[error(transparent)]
     State(#[from] Fault),
-    /// The member has nothing that could become a cluster.
+    /// The member has no data.
     #[error("{}: this member has no data; there is nothing to go on with", .0.display())]
     Nothing(PathBuf),
-    /// A disk.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -62,56 +62,44 @@ impl From<StoreError> for RestoreError {
     }
 }
 
-/// Who the first member of the new cluster is.
-#[derive(Debug, Clone)]
-pub struct RestoreOptions {
-    /// Its name.
-    pub name: String,
-    /// Where clients will reach it.
-    pub client_address: String,
-    /// Where members will reach it.
-    pub peer_address: String,
-}
-
-/// What the new cluster begins with.
+/// The state with which the new cluster begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
-    /// Its only member.
+    /// The only member.
     pub member: MemberId,
-    /// Its revision; older ones are compacted.
+    /// Older revisions are compacted.
     pub revision: Revision,
-    /// Leases, with their full time.
+    /// The number of leases.
     pub leases: u64,
 }
 
-/// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member. It is made beside its place
-/// and moved there when it is complete.
-pub fn restore(archive: &Path, data_dir: &Path, options: &RestoreOptions) -> Result<Restored, RestoreError> {
-    if fs::read_dir(data_dir).is_ok_and(|mut items| items.next().is_some()) {
+/// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member. The data directory may be
+/// the root of a file system. So the new content is made in a subdirectory and moved when it is complete.
+pub fn restore(archive: &Path, data_dir: &Path, first_member: Node) -> Result<Restored, RestoreError> {
+    if data_dir.exists() && entries(data_dir)?.iter().any(|name| name != RESTORING && !is_system_entry(name)) {
         return Err(RestoreError::NotEmpty(data_dir.to_owned()));
     }
-    // Checked whole before anything is made.
+    // The whole archive is checked before anything is created.
     archive::verify(File::open(archive)?)?;
-    let made = beside(data_dir);
+    let made = data_dir.join(RESTORING);
     if made.exists() {
-        // Left by a restore that was broken off; its name says whose it is.
+        // An earlier restore was interrupted.
         fs::remove_dir_all(&made)?;
     }
-    let restored = restore_into(archive, &made, options)?;
-    fs::create_dir_all(data_dir)?;
-    fs::rename(&made, data_dir)?;
-    sync_parent(&data_dir.canonicalize()?)?;
+    let restored = restore_into(archive, &made, first_member)?;
+    // A member refuses to start from parts without this file, so it moves last.
+    let parts = entries(&made)?.into_iter().filter(|name| name != FORMAT_FILE);
+    for name in parts.chain([FORMAT_FILE.to_owned()]) {
+        File::open(data_dir)?.sync_all()?;
+        fs::rename(made.join(&name), data_dir.join(&name))?;
+    }
+    fs::remove_dir(&made)?;
+    File::open(data_dir)?.sync_all()?;
     Ok(restored)
 }
 
-fn beside(data_dir: &Path) -> PathBuf {
-    let mut name = data_dir.file_name().unwrap_or_default().to_owned();
-    name.push(".restoring");
-    data_dir.with_file_name(name)
-}
-
-fn restore_into(archive: &Path, data_dir: &Path, options: &RestoreOptions) -> Result<Restored, RestoreError> {
-    let dir = DataDir::open(data_dir, &options.name)?;
+fn restore_into(archive: &Path, data_dir: &Path, first_member: Node) -> Result<Restored, RestoreError> {
+    let dir = DataDir::open(data_dir, &first_member.name)?;
     let unpacked = dir.snapshots().join("restore");
     fs::create_dir_all(&unpacked)?;
     archive::unpack(File::open(archive)?, &unpacked)?;
@@ -119,18 +107,13 @@ fn restore_into(archive: &Path, data_dir: &Path, options: &RestoreOptions) -> Re
     state.stage(&SnapshotDir::open(unpacked.clone())?)?;
     state.advance()?;
     fs::remove_dir_all(&unpacked)?;
-    let node = Node {
-        name: options.name.clone(),
-        peer_address: options.peer_address.clone(),
-        client_address: options.client_address.clone(),
-    };
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
     let log = RocksLogDisk::open(&dir.log())?;
-    begin_anew(&dir, &store, &log, node)
+    begin_cluster(&dir, &store, &log, first_member)
 }
 
-/// Makes what one member has the beginning of a new cluster of that member. All entries of its log are taken, for any
-/// of them may have been acknowledged.
+/// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
+/// been acknowledged.
 pub fn force_new_cluster(config: &Config) -> Result<Restored, RestoreError> {
     if !config.data_dir.is_dir() {
         return Err(RestoreError::Nothing(config.data_dir.clone()));
@@ -145,16 +128,17 @@ pub fn force_new_cluster(config: &Config) -> Result<Restored, RestoreError> {
     let mut machine = Machine::open(&store)?;
     replay(&mut machine, &log)?;
     drop(machine);
-    let address = |set: &Option<String>, listen: &String| set.clone().unwrap_or_else(|| listen.clone());
-    let node = Node {
+    // The next start corrects the addresses if they have changed.
+    let known = meta_of(&store)?.last_membership.membership().get_node(&dir.identity().member.get()).cloned();
+    let configured = || Node {
         name: config.name.clone(),
-        peer_address: address(&config.peer_advertise, &config.peer_listen),
-        client_address: address(&config.advertise, &config.listen),
+        peer_address: config.peer_listen.clone(),
+        client_address: config.listen.clone(),
     };
-    begin_anew(&dir, &store, &log, node)
+    begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured))
 }
 
-/// Applies all that the log has beyond what is applied.
+/// Applies the entries of the log that are not applied yet.
 fn replay(machine: &mut Machine<&RocksStore>, log: &RocksLogDisk) -> Result<(), RestoreError> {
     let Some(last) = log.load()?.last else { return Ok(()) };
     loop {
@@ -168,12 +152,15 @@ fn replay(machine: &mut Machine<&RocksStore>, log: &RocksLogDisk) -> Result<(), 
     }
 }
 
-/// The store becomes the state of a new cluster, the log goes on behind it.
-fn begin_anew(dir: &DataDir, store: &RocksStore, log: &RocksLogDisk, node: Node) -> Result<Restored, RestoreError> {
+/// Turns the store into the state of a new cluster. The log continues after it.
+fn begin_cluster(dir: &DataDir, store: &RocksStore, log: &RocksLogDisk, node: Node) -> Result<Restored, RestoreError> {
     let member = dir.identity().member;
-    // First: should this be broken off, no member of the old cluster listens to what is left, and it can be repeated.
+    // This comes first: if the process is interrupted later, members of the old cluster ignore this member, and the
+    // command can be repeated.
     dir.begin_cluster()?;
-    // Snapshots of the old cluster name its members, and what they have is in the store.
+    // The state forgets the public keys of sessions. With the same key, this member would make old sessions valid again.
+    forget_key(dir.path())?;
+    // Old snapshots name the members of the old cluster, and the store has their content.
     clear(&dir.snapshots())?;
     let nodes = BTreeMap::from([(member.get(), node)]);
     let membership = Membership::new(vec![BTreeSet::from([member.get()])], nodes)
@@ -187,7 +174,7 @@ fn begin_anew(dir: &DataDir, store: &RocksStore, log: &RocksLogDisk, node: Node)
     Ok(Restored { member, revision: rebased.revision, leases: rebased.leases })
 }
 
-/// Removes all that a directory has: a snapshot is a directory with a file beside it.
+/// Removes the content of a directory.
 fn clear(directory: &Path) -> io::Result<()> {
     for item in fs::read_dir(directory)? {
         let item = item?;

@@ -1,9 +1,10 @@
-//! A member: starts its parts in the order in which they depend on each other, and stops them in the other order.
+//! A member. [`Server::start`] starts its parts in the order in which they depend on each other, and the functions
+//! below it follow the same order. [`Server::stop`] ends the parts in the opposite order.
 //!
 //! Invariants:
-//! - Clients are let in only when this member belongs to a cluster and has applied again what was committed before.
-//! - Whatever ends a part that the member cannot do without ends the member; [`Server::failed`] says why.
-//! - Stopping hands leadership over first, then answers what was accepted, then closes.
+//! - The client port opens only when this member belongs to a cluster and has applied all entries that were committed
+//!   before the start.
+//! - If a part fails that the member cannot do without, the whole member fails. [`Server::failed`] gives the reason.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
@@ -12,281 +13,322 @@ use std::time::Duration;
 
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::versions::STATE_VERSION;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::api::{self, Identity, Rooms, dns};
+use crate::addresses::{Addresses, UnknownAddress};
+use crate::api::{self, dns};
+use crate::client_port::ClientPort;
 use crate::config::Config;
-use crate::consensus::assemble::{Assembled, Assembly};
-use crate::consensus::bootstrap::BootstrapError;
-use crate::consensus::hot::Caches;
-use crate::consensus::links::LocalMember;
-use crate::consensus::snapshotter::SnapshotRules;
-use crate::consensus::state_dir::with_advice;
+use crate::consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
+use crate::consensus::start::assemble::{Assembled, Assembly};
+use crate::consensus::store::read_cache::Caches;
+use crate::consensus::store::snapshotter::SnapshotRules;
+use crate::consensus::store::state_dir::with_advice;
 use crate::consensus::{Consensus, StartError as ConsensusStartError};
 use crate::data_dir::{DataDir, DataDirError};
+use crate::discovery::Discovery;
 use crate::error::ConsensusError;
-use crate::leader::{LeaderJobs, Lessor};
-use crate::recipes::discovery::Discovery;
-use crate::serve::{self, Doors};
-use crate::tasks::{Driven, Tasks};
-use crate::watch::{Hub, Listeners};
+use crate::leader::{LeaderJobs, Lessor, Listeners};
+use crate::locks::Locks;
+use crate::member::{Identity, Member};
+use crate::security::admission::Identified;
+use crate::security::call::Calls;
+use crate::security::layer::Authenticated;
+use crate::security::pem::Unusable;
+use crate::security::sessions::SessionKey;
+use crate::security::tls::MemberTls;
+use crate::tasks::{MemberRuntime, Task, Tasks};
+use crate::watch::Hub;
 
-/// What was committed before a restart is applied again within this, or the member does not start.
-const RECOVERY_PATIENCE: Duration = Duration::from_mins(10);
-/// For leadership to be taken over when stopping.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
-/// For what was accepted to be answered when stopping.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+/// The start fails if the committed entries are not applied within this time.
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(10);
+/// A part that has failed reports its reason within this time.
+const REASON_TIMEOUT: Duration = Duration::from_secs(1);
+/// A member that stops waits this long for another member to take over leadership.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A member that stops waits this long until all accepted requests are answered.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For a failed part to tell its reason.
-const REASON_PATIENCE: Duration = Duration::from_secs(1);
-
-/// For everything to end when a member is dropped.
-const CUT_OFF_PATIENCE: Duration = Duration::from_secs(5);
-
-/// Why a member did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The data directory is not this member's, is damaged, or is in use.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// An address cannot be listened on.
-    #[error("cannot listen on {address}: {error}; is another process there, or is it not an address of this machine?")]
-    Listen {
-        /// Which.
-        address: String,
-        /// Why.
-        error: io::Error,
-    },
-    /// The store, the log, or openraft.
-    #[error(transparent)]
-    Consensus(#[from] ConsensusStartError),
-    /// It could not come into its cluster.
-    #[error(transparent)]
-    Bootstrap(#[from] BootstrapError),
-    /// What was committed before could not be applied again.
-    #[error("recovery did not end: {0}")]
-    Recovery(ConsensusError),
-    /// A part failed while it waited for the others.
-    #[error("{0}")]
-    Failed(String),
-    /// The operating system refused something.
-    #[error("{}", with_advice(&.0.to_string()))]
-    Io(#[from] io::Error),
-    /// The services could not be put together.
-    #[error("the services could not be put together: {0}")]
-    Services(String),
-}
-
-/// A running member. Stop it with [`Server::stop`]; dropping it cuts everything off.
+/// A running member. Stop it with [`Server::stop`]: dropping it ends requests without an answer.
 pub struct Server {
-    id: MemberId,
     peer_address: SocketAddr,
     dns_address: Option<SocketAddr>,
-    doors: Doors,
-    rooms: Arc<Rooms>,
-    consensus: Arc<Consensus>,
-    core: Core,
-    /// Held until the very end: another process may open the directory once it is dropped.
+    client_port: ClientPort,
+    calls: Arc<Calls>,
+    member: Arc<Member>,
+    tasks: Tasks,
+    _runtime: MemberRuntime,
+    /// Dropped last. Another process may then open the directory.
     _data_dir: Arc<DataDir>,
 }
 
-/// The tasks and the runtime of consensus; ended when dropped.
-struct Core {
-    tasks: Tasks,
-    runtime: Driven,
-}
-
-impl Core {
-    fn new() -> io::Result<Self> {
-        let tasks = Tasks::default();
-        // Of one thread: a scheduler for several costs more for each wake.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { runtime: tasks.drive(runtime, CUT_OFF_PATIENCE)?, tasks })
-    }
-
-    fn handle(&self) -> tokio::runtime::Handle {
-        self.runtime.handle().clone()
-    }
-}
-
 impl Server {
-    /// Starts a member and returns once it serves. An empty one first comes into its cluster, which waits for the
-    /// other members as long as it takes; drop the future to give up.
+    /// Starts a member and returns once it serves clients. An empty member first joins its cluster, and waits for the
+    /// other members as long as it takes. Drop the future to give up.
     pub async fn start(config: Config) -> Result<Self, StartError> {
+        let mut tls = MemberTls::open(&config)?;
+        let calls = Calls::open(&config)?;
+        check_new_member(&config)?;
         let data_dir = Arc::new(DataDir::open(&config.data_dir, &config.name)?);
-        let client_listener = listen(&config.listen)?;
-        let dns_sockets = config.dns_listen.as_deref().map(bind_dns).transpose()?;
-        let core = Core::new()?;
+        let ports = Ports::bind(&config)?;
+        let peer_address = ports.peers.local_addr()?;
+        tls.check_ports(ports.clients.local_addr()?, peer_address);
+
+        let tasks = Tasks::default();
+        let runtime = tasks.start_runtime()?;
         let hub = Arc::new(Hub::new(config.watch_window_bytes));
         let lessor = Arc::new(Lessor::default());
-        let sink = Arc::new(Listeners::new(Arc::clone(&hub), Arc::clone(&lessor) as _));
-        let (assembled, peer_address) = assemble(&config, &data_dir, &core, &client_listener, sink).await?;
-        let consensus = Arc::new(assembled.consensus);
+        let sink = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor)).counting(calls.leases());
+        let addresses = advertised(&config, &ports)?;
+        tls.check_hosts(&addresses.client, &addresses.peer);
+        tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
+        let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
+        let Assembled { consensus, local, bootstrap, .. } = assembly.start().await?;
+        let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied_now().revision));
-        let come_in = async {
-            assembled.bootstrap.run().await?;
-            let recovered = consensus.recovered(Instant::now() + RECOVERY_PATIENCE).await;
-            recovered.map_err(StartError::Recovery)
-        };
-        // A member that fails, or learns that it was removed, while it waits for others must not wait on.
-        tokio::select! {
-            biased;
-            reason = failure(&core.tasks) => return Err(StartError::Failed(reason)),
-            done = come_in => if let Err(error) = done {
-                return Err(root_of(error, &core.tasks).await);
-            }
-        }
+        let election_max = config.timing.election_max;
+        api::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), election_max, &tasks, runtime.handle());
+        enter_cluster(bootstrap, &consensus, &tasks).await?;
 
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: config.auto_compaction };
-        jobs.start(&core.tasks, &core.handle());
-        let rooms = rooms(&config, &core, &consensus, &assembled.local, &hub);
-        let discovery = Discovery::start(&rooms, config.check_networks.clone())?;
-        let dns_address = serve_dns(dns_sockets, &discovery, &config, &core.tasks)?;
-        let routes = api::native::with_reflection(api::native::routes(&rooms, &discovery))
+        jobs.start(&tasks, runtime.handle());
+        let identity = Identity { cluster_id: local.cluster().map_or(0, ClusterId::get), member_id: local.id };
+        let member = Member::new(consensus, hub, identity, config.limits, election_max, tls.clone(), tasks.clone());
+        member.authenticator.use_key(SessionKey::open(data_dir.path())?, config.session_ttl);
+        let announced = Arc::clone(&member.authenticator).announce_key();
+        tasks.spawn_until_stopped(Task::SessionKey, runtime.handle(), announced);
+        if let Some(warning) = tls.without_users().filter(|_| !member.authenticator.is_enabled()) {
+            tracing::warn!("{warning}");
+        }
+        let discovery = Discovery::start(&member, config.check_networks.clone())?;
+        let dns_address = ports.dns.map(|sockets| serve_dns(sockets, &discovery, &config, &tasks)).transpose()?;
+        let routes = api::native::with_reflection(api::native::routes(&Locks::new(&member), &discovery))
             .map_err(|error| StartError::Services(error.to_string()))?;
-        let doors = serve::open(client_listener, &routes, config.door_threads, &core.tasks, &core.handle())?;
-        let id = data_dir.identity().member;
-        tracing::info!(%id, name = config.name, clients = %doors.address(), peers = %peer_address, "serving");
-        Ok(Self { id, peer_address, dns_address, doors, rooms, consensus, core, _data_dir: data_dir })
+        let routes = Authenticated::new(Identified(routes), &member.authenticator);
+        let threads = config.door_threads;
+        let client_port =
+            ClientPort::open(ports.clients, &tls.clients, &routes, &calls, threads, &tasks, runtime.handle())?;
+        let (id, clients) = (identity.member_id, client_port.address());
+        tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
+        Ok(Self {
+            peer_address,
+            dns_address,
+            client_port,
+            calls,
+            member,
+            tasks,
+            _runtime: runtime,
+            _data_dir: data_dir,
+        })
     }
 
-    /// Its id.
+    /// The id of this member.
     pub fn id(&self) -> MemberId {
-        self.id
+        self.member.identity.member_id
     }
 
-    /// Where clients are served.
+    /// The address at which this member serves clients.
     pub fn client_address(&self) -> SocketAddr {
-        self.doors.address()
+        self.client_port.address()
     }
 
-    /// Where members are served.
+    /// The address at which this member serves other members.
     pub fn peer_address(&self) -> SocketAddr {
         self.peer_address
     }
 
-    /// Where names of services are answered, if they are.
+    /// The address at which this member answers DNS queries, if `dns-listen` is set.
     pub fn dns_address(&self) -> Option<SocketAddr> {
         self.dns_address
     }
 
     /// Consensus, for programs that embed a member and want to look inside.
     pub fn consensus(&self) -> &Arc<Consensus> {
-        &self.consensus
+        &self.member.consensus
     }
 
-    /// Completes when the member cannot go on, with the reason. Stop it then.
+    /// Completes when the member cannot go on, with the reason. Stop the member then.
     pub async fn failed(&self) -> String {
-        failure(&self.core.tasks).await
+        failure(&self.tasks).await
     }
 
-    /// Stops: leadership is handed over, what was accepted is answered, streams end, everything is closed.
+    /// Hands leadership over, answers all accepted requests, ends the streams, and closes everything.
     pub async fn stop(self) {
-        if !self.consensus.hand_over(HAND_OVER_PATIENCE).await {
+        if !self.member.consensus.hand_over(HAND_OVER_TIMEOUT).await {
             tracing::info!("no other member has taken over leadership; stopping all the same");
         }
-        self.rooms.close();
-        self.doors.drain(DRAIN_PATIENCE).await;
-        self.consensus.stop().await;
-        self.core.tasks.stop();
-        self.core.tasks.ended().await;
-        tracing::info!(id = %self.id, "stopped");
+        self.member.close();
+        self.client_port.drain(DRAIN_TIMEOUT).await;
+        self.member.consensus.stop().await;
+        self.tasks.stop();
+        self.tasks.ended().await;
+        self.calls.flush();
+        tracing::info!(id = %self.id(), "stopped");
     }
 }
 
-/// Who waited for a part that failed may hear of its end before its reason is told.
-async fn root_of(error: StartError, tasks: &Tasks) -> StartError {
-    match error {
-        StartError::Recovery(_) | StartError::Bootstrap(BootstrapError::Consensus(_)) => {
-            let reason = tokio::time::timeout(REASON_PATIENCE, failure(tasks)).await;
-            reason.map_or(error, StartError::Failed)
-        }
-        error => error,
+/// Refuses a new member whose address the others could not use, before its data directory is created.
+fn check_new_member(config: &Config) -> Result<(), StartError> {
+    if !DataDir::has_cluster(&config.data_dir) {
+        let (clients, peers) = (resolve(&config.listen)?, resolve(&config.peer_listen)?);
+        Addresses::new(config, clients[0], peers[0]).check(config)?;
+    }
+    Ok(())
+}
+
+/// The ports of a member: bound, but not served yet.
+struct Ports {
+    clients: TcpListener,
+    dns: Option<dns::Sockets>,
+    peers: TcpListener,
+}
+
+impl Ports {
+    fn bind(config: &Config) -> Result<Self, StartError> {
+        let listen = |address: &str| {
+            TcpListener::bind(&resolve(address)?[..]).map_err(|error| StartError::listen(address, error))
+        };
+        let dns = |address: &str| dns::Sockets::bind(address).map_err(|error| StartError::listen(address, error));
+        Ok(Self {
+            clients: listen(&config.listen)?,
+            dns: config.dns_listen.as_deref().map(dns).transpose()?,
+            peers: listen(&config.peer_listen)?,
+        })
+    }
+}
+
+/// The socket addresses of `HOST:PORT`, at least one.
+fn resolve(address: &str) -> Result<Vec<SocketAddr>, StartError> {
+    match address.to_socket_addrs().map(Iterator::collect::<Vec<_>>) {
+        Ok(found) if found.is_empty() => Err(StartError::listen(address, io::ErrorKind::AddrNotAvailable.into())),
+        Ok(found) => Ok(found),
+        Err(error) => Err(StartError::listen(address, error)),
+    }
+}
+
+/// The addresses that this member announces.
+fn advertised(config: &Config, ports: &Ports) -> io::Result<Addresses> {
+    let addresses = Addresses::new(config, ports.clients.local_addr()?, ports.peers.local_addr()?);
+    if let Err(unknown) = addresses.check(config) {
+        tracing::warn!("{unknown}; until then the list of members keeps the address that it has");
+    }
+    Ok(addresses)
+}
+
+/// Everything that consensus starts from.
+fn assembly(
+    config: &Config,
+    tls: &MemberTls,
+    data_dir: &Arc<DataDir>,
+    peers: TcpListener,
+    addresses: Addresses,
+    sink: Listeners,
+    (tasks, runtime): (&Tasks, &MemberRuntime),
+) -> io::Result<Assembly> {
+    peers.set_nonblocking(true)?;
+    let _entered = runtime.handle().enter();
+    Ok(Assembly {
+        data_dir: Arc::clone(data_dir),
+        peer_listener: tokio::net::TcpListener::from_std(peers)?,
+        peer_address: addresses.peer,
+        client_address: addresses.client,
+        start: config.start.clone(),
+        timing: config.timing,
+        tls: tls.clone(),
+        tasks: tasks.clone(),
+        runtime: runtime.handle().clone(),
+        sink: Arc::new(sink),
+        caches: Caches::new(config.cache_bytes),
+        disk_reserve_bytes: config.disk_reserve_bytes,
+        snapshot_rules: SnapshotRules { every_bytes: config.snapshot_log_bytes, ..SnapshotRules::default() },
+        state_version_max: STATE_VERSION,
+    })
+}
+
+/// Waits until this member belongs to its cluster and has applied the committed entries.
+async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, tasks: &Tasks) -> Result<(), StartError> {
+    let entered = async {
+        bootstrap.run().await?;
+        consensus.recovered(Instant::now() + RECOVERY_TIMEOUT).await.map_err(StartError::Recovery)
+    };
+    tokio::select! {
+        biased;
+        // A member that fails, or learns that it was removed, stops waiting for the others.
+        reason = failure(tasks) => Err(StartError::Failed(reason)),
+        entered = entered => match entered {
+            Err(error @ (StartError::Recovery(_) | StartError::Bootstrap(BootstrapError::Consensus(_)))) => {
+                // The cause may be a part that has failed and has not reported its reason yet.
+                let reason = timeout(REASON_TIMEOUT, failure(tasks)).await;
+                Err(reason.map_or(error, StartError::Failed))
+            }
+            entered => entered,
+        },
     }
 }
 
 /// Completes when a part has failed that the member cannot do without, with the reason.
 async fn failure(tasks: &Tasks) -> String {
-    let mut failed = tasks.failed();
-    match failed.wait_for(Option::is_some).await {
+    match tasks.failed().wait_for(Option::is_some).await {
         Ok(reason) => reason.as_deref().map(with_advice).unwrap_or_default(),
         Err(_) => "the member has stopped".to_owned(),
     }
 }
 
-/// The parts of consensus, assembled and started.
-async fn assemble(
-    config: &Config,
-    data_dir: &Arc<DataDir>,
-    core: &Core,
-    clients: &TcpListener,
-    sink: Arc<Listeners>,
-) -> Result<(Assembled, SocketAddr), StartError> {
-    let peers = listen(&config.peer_listen)?;
-    let peer_address = peers.local_addr()?;
-    let advertised_to_peers = advertised(config.peer_advertise.as_ref(), &peers)?;
-    let runtime = core.handle();
-    let assembly = Assembly {
-        data_dir: Arc::clone(data_dir),
-        peer_listener: on_runtime(&runtime, peers)?,
-        peer_address: advertised_to_peers,
-        client_address: advertised(config.advertise.as_ref(), clients)?,
-        start: config.start.clone(),
-        timing: config.timing,
-        tasks: core.tasks.clone(),
-        runtime,
-        sink,
-        caches: Caches::new(config.cache_bytes),
-        disk_reserve_bytes: config.disk_reserve_bytes,
-        snapshot_rules: SnapshotRules { every_bytes: config.snapshot_log_bytes, ..SnapshotRules::default() },
-        state_version_max: STATE_VERSION,
-    };
-    Ok((assembly.start().await?, peer_address))
-}
-
-fn on_runtime(runtime: &tokio::runtime::Handle, listener: TcpListener) -> io::Result<tokio::net::TcpListener> {
-    listener.set_nonblocking(true)?;
-    let _entered = runtime.enter();
-    tokio::net::TcpListener::from_std(listener)
-}
-
-fn rooms(config: &Config, core: &Core, consensus: &Arc<Consensus>, local: &LocalMember, hub: &Arc<Hub>) -> Arc<Rooms> {
-    let identity = Identity { cluster_id: local.cluster().map_or(0, ClusterId::get), member_id: local.id() };
-    let election_max = config.timing.election_max;
-    api::watch_contact(Arc::clone(consensus), Arc::clone(hub), election_max, &core.tasks, &core.handle());
-    let tasks = core.tasks.clone();
-    Rooms::new(Arc::clone(consensus), Arc::clone(hub), identity, config.limits, election_max, tasks)
-}
-
-fn listen(address: &str) -> Result<TcpListener, StartError> {
-    let failed = |error| StartError::Listen { address: address.to_owned(), error };
-    let addresses: Vec<SocketAddr> = address.to_socket_addrs().map_err(failed)?.collect();
-    TcpListener::bind(&addresses[..]).map_err(failed)
-}
-
-fn bind_dns(address: &str) -> Result<dns::Sockets, StartError> {
-    dns::Sockets::bind(address).map_err(|error| StartError::Listen { address: address.to_owned(), error })
-}
-
-/// Answers names of services, if that is wanted. Gives where.
+/// Answers DNS queries. Returns the address.
 fn serve_dns(
-    sockets: Option<dns::Sockets>,
+    sockets: dns::Sockets,
     discovery: &Arc<Discovery>,
     config: &Config,
     tasks: &Tasks,
-) -> io::Result<Option<SocketAddr>> {
-    let Some(sockets) = sockets else { return Ok(None) };
+) -> io::Result<SocketAddr> {
     let address = sockets.address()?;
     sockets.serve(discovery, &config.dns_domain, tasks)?;
     tracing::info!(%address, domain = %config.dns_domain, "answering names of services");
-    Ok(Some(address))
+    Ok(address)
 }
 
-/// What others are told: what was set, else where the listener is.
-fn advertised(set: Option<&String>, listener: &TcpListener) -> io::Result<String> {
-    match set {
-        Some(address) => Ok(address.clone()),
-        None => Ok(listener.local_addr()?.to_string()),
+/// Why a member did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The certificates of the member cannot be used.
+    #[error(transparent)]
+    Certificates(#[from] Unusable),
+    /// The data directory belongs to another member, is damaged, or is in use.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The member cannot listen on an address.
+    #[error("cannot listen on {address}: {error}; is another process there, or is it not an address of this machine?")]
+    Listen {
+        /// The address, as the configuration has it.
+        address: String,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// A new member does not know the address at which others reach it.
+    #[error(transparent)]
+    Address(#[from] UnknownAddress),
+    /// The store, the log or openraft did not start.
+    #[error(transparent)]
+    Consensus(#[from] ConsensusStartError),
+    /// The member could not join or form its cluster.
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+    /// The committed entries could not be applied.
+    #[error("recovery did not end: {0}")]
+    Recovery(ConsensusError),
+    /// A part of the member failed during the start.
+    #[error("{0}")]
+    Failed(String),
+    /// The operating system refused something.
+    #[error("{}", with_advice(&.0.to_string()))]
+    Io(#[from] io::Error),
+    /// The gRPC services could not be built.
+    #[error("the services could not be put together: {0}")]
+    Services(String),
+}
+
+impl StartError {
+    fn listen(address: &str, error: io::Error) -> Self {
+        Self::Listen { address: address.to_owned(), error }
     }
 }

@@ -1,58 +1,74 @@
-//! A socket that gathers what is written to it: many small frames leave in one write call, at the end of the
-//! scheduler's tick, when every task that was ready has queued its own.
+//! A socket that gathers writes: many small frames leave in one write call, at the end of the scheduler's tick.
 //!
-//! One write call an event is what a watch with many watchers costs most, and a call answered at once what a unary call
-//! does. So the first flush only arms a wake at the end of the tick; the flush that follows it writes. Nothing waits for
-//! a timer: with nothing else ready, the end of the tick is now.
+//! Otherwise each event of each watcher, and each answer, would cost a write call, the most expensive part of its way.
+//! So the first flush writes nothing. It starts a `yield_now`, which completes when the runtime has polled the tasks
+//! that were ready. By then they have queued their frames, and the next flush writes all of them. Nothing waits for a
+//! timer: if no other task is ready, the tick ends at once.
+//!
+//! Tokio promises that `yield_now` completes, but not exactly when. If a version of tokio completed it earlier, fewer
+//! frames would share a write call, and nothing else would change.
 //!
 //! Invariants:
-//! - What was written leaves at the end of the tick, when the buffer is full, or at shutdown, in order.
-//! - The buffer is bounded: whoever writes more waits for the socket.
-//! - Not vectored: a vectored socket would be given a payload and its frame's head in a write call of their own.
+//! - Gathered bytes leave in order: at the end of the tick, when the buffer is full, or at shutdown.
+//! - The buffer is bounded. A writer that would exceed it waits for the socket.
+//! - Not vectored: with a vectored socket, the HTTP/2 library would write a payload and its frame header in a call of
+//!   their own.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use futures::future::BoxFuture;
+use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 
-use crate::alarm::Alarm;
-
-/// What is gathered at most.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// After a socket failed.
-const REST: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(50);
 
-/// Rests after a socket brought an error instead of a connection or a packet, for want of descriptors for one: it will
-/// serve again, but not at once.
-pub async fn rest_after(error: &io::Error, wanted: &'static str) {
+/// Logs that a socket failed to give a connection or packet, and pauses. The usual cause is a lack of file descriptors,
+/// which would make the next attempt fail at once.
+pub async fn pause_after(error: &io::Error, wanted: &'static str) {
     tracing::warn!(%error, wanted, "a socket failed");
-    sleep(REST).await;
+    sleep(PAUSE).await;
 }
 
-/// The wrapper. Flushing it returns before the bytes have left.
+/// Flushing this socket returns before the bytes have left.
 pub struct GatheringSocket<S> {
     socket: S,
     buffer: BytesMut,
-    /// Rings at the end of the scheduler's tick.
-    tick: Arc<Alarm>,
-    /// The end of this tick will wake the connection.
-    armed: bool,
-    /// A flush has begun and the socket did not take everything.
+    /// Runs while gathered bytes wait for the end of the tick.
+    tick: Option<BoxFuture<'static, ()>>,
+    tick_end: Arc<TickEnd>,
+    /// A write has begun, and the socket has not taken or flushed everything.
     writing: bool,
 }
 
+/// Wakes the connection at the end of the tick. The flag tells this wake from all others.
+#[derive(Default)]
+struct TickEnd {
+    reached: AtomicBool,
+    connection: AtomicWaker,
+}
+
+impl Wake for TickEnd {
+    fn wake(self: Arc<Self>) {
+        self.reached.store(true, Ordering::Release);
+        self.connection.wake();
+    }
+}
+
 impl<S: AsyncWrite + Unpin> GatheringSocket<S> {
-    /// Gathers what is written to `socket`. Use it on tokio's runtimes only.
+    /// Use it on tokio's runtimes only.
     pub fn new(socket: S) -> Self {
-        Self { socket, buffer: BytesMut::new(), tick: Alarm::silent(), armed: false, writing: false }
+        Self { socket, buffer: BytesMut::new(), tick: None, tick_end: Arc::default(), writing: false }
     }
 
-    /// Writes all that was gathered.
+    /// Writes all gathered bytes.
     fn drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.writing = true;
         while !self.buffer.is_empty() {
@@ -62,19 +78,21 @@ impl<S: AsyncWrite + Unpin> GatheringSocket<S> {
             }
             self.buffer.advance(written);
         }
+        // With TLS, the socket has a buffer of its own.
+        ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
         self.writing = false;
-        Pin::new(&mut self.socket).poll_flush(cx)
+        Poll::Ready(Ok(()))
     }
 
-    /// Has the connection woken when the tick is over.
-    fn arm(&mut self, cx: &Context<'_>) {
-        self.tick.wakes(cx.waker());
-        if !self.armed {
-            self.armed = true;
-            let waker = Waker::from(Arc::clone(&self.tick));
-            let end = std::pin::pin!(tokio::task::yield_now());
-            // The runtime keeps the waker; polling again is not needed.
-            let _ = end.poll(&mut Context::from_waker(&waker));
+    /// Has the connection woken at the end of the tick.
+    fn wake_at_tick_end(&mut self, cx: &Context<'_>) {
+        self.tick_end.connection.register(cx.waker());
+        if self.tick.is_none() {
+            let waker = Waker::from(Arc::clone(&self.tick_end));
+            let tick = self.tick.insert(Box::pin(tokio::task::yield_now()));
+            if tick.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+                waker.wake();
+            }
         }
     }
 }
@@ -96,15 +114,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatheringSocket<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.tick.rang().is_some() {
-            self.armed = false;
+        if self.tick_end.reached.swap(false, Ordering::AcqRel) {
+            self.tick = None;
             return self.drain(cx);
         }
         if self.writing {
             return self.drain(cx);
         }
         if !self.buffer.is_empty() {
-            self.arm(cx);
+            self.wake_at_tick_end(cx);
         }
         Poll::Ready(Ok(()))
     }
@@ -127,12 +145,15 @@ mod tests {
 
     use super::*;
 
-    /// Counts write calls, and takes so many bytes in each.
+    /// Counts calls, and takes at most `at_most` bytes in each.
     struct Counting {
         taken: Vec<u8>,
         calls: usize,
+        flushes: usize,
         at_most: usize,
         blocked: bool,
+        /// The next flush has to wait.
+        is_slow: bool,
     }
 
     impl AsyncWrite for Counting {
@@ -147,7 +168,12 @@ mod tests {
             Poll::Ready(Ok(taken))
         }
 
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+            if std::mem::take(&mut self.is_slow) {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            self.flushes += 1;
             Poll::Ready(Ok(()))
         }
 
@@ -157,10 +183,17 @@ mod tests {
     }
 
     fn socket(at_most: usize) -> GatheringSocket<Counting> {
-        GatheringSocket::new(Counting { taken: Vec::new(), calls: 0, at_most, blocked: false })
+        GatheringSocket::new(Counting {
+            taken: Vec::new(),
+            calls: 0,
+            flushes: 0,
+            at_most,
+            blocked: false,
+            is_slow: false,
+        })
     }
 
-    /// What a connection does: flushes whenever it is woken.
+    /// Flushes at each wake, as a connection does.
     async fn until_empty(socket: &mut GatheringSocket<Counting>) {
         poll_fn(|cx| {
             ready!(Pin::new(&mut *socket).poll_flush(cx)).unwrap();
@@ -170,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_in_a_tick_leaves_in_one_call_after_it() {
+    async fn writes_of_one_tick_leave_in_one_call_after_it() {
         let mut socket = socket(usize::MAX);
         for i in 0..10u8 {
             socket.write_all(&[i; 100]).await.unwrap();
@@ -197,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_that_is_full_is_written_on_when_it_has_room() {
+    async fn writing_goes_on_when_a_full_socket_has_room() {
         let mut socket = socket(10);
         socket.write_all(&[7; 95]).await.unwrap();
         socket.socket.blocked = true;
@@ -205,8 +238,18 @@ mod tests {
         assert_eq!(socket.socket.taken, [7; 95]);
     }
 
+    /// A socket with TLS takes bytes into a buffer of its own. They stayed there if its first flush had to wait.
     #[tokio::test]
-    async fn over_tcp_what_one_side_writes_the_other_reads() {
+    async fn a_flush_that_has_to_wait_is_completed() {
+        let mut socket = socket(usize::MAX);
+        socket.write_all(b"more").await.unwrap();
+        socket.socket.is_slow = true;
+        until_empty(&mut socket).await;
+        assert_eq!((socket.socket.calls, socket.socket.flushes), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn a_tcp_connection_carries_bytes_both_ways() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();

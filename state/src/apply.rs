@@ -1,101 +1,92 @@
-//! The machine: committed log entries in, outcomes and changes out, one atomic write for all that was asked at once.
+//! The machine applies committed log entries. Each call writes to the store once, and returns outcomes and changes.
 //!
 //! Invariants:
-//! - What an entry does depends on the store and the entry alone; how entries are grouped into calls leaves no trace.
-//! - Outcome, data, digest and applied position are in the same write.
-//! - Entries come without gaps. After a fault the machine refuses everything until it is opened again.
+//! - What an entry does depends only on the store and the entry. The store does not show how calls grouped the entries.
+//! - Data, digest and applied position of an entry are in the same write.
+//! - Entries come without gaps. After a fault, the machine refuses everything until it is opened again.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::Revision;
 
+use crate::accounts::{Accounts, AuthStatus};
 use crate::codec::{keys, records};
 use crate::command::{Batch, Envelope};
 use crate::dedup::{Verdict, Window};
 use crate::digest::{self, Digest, DigestMark};
 use crate::draft::Draft;
 use crate::flaw::Flaw;
-use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, RevisionChanges};
-use crate::store::{Gapped, Gaps, Read, Recalled, Recent, Roster, Store, WriteBatch};
+use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, Rejection, RevisionChanges};
+use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
 use crate::versions::STATE_VERSION;
 use crate::view;
 
-/// Where an entry stands in the log.
+/// The position of an entry in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
-    /// Term of the leader that wrote it.
+    /// Term of the leader that wrote the entry.
     pub term: u64,
-    /// Index.
     pub index: u64,
 }
 
-/// What an entry carries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// Nothing: the first entry of a leader.
+    /// No commands: the first entry of a leader.
     Blank,
-    /// The members, in bytes that only consensus reads.
+    /// The members, encoded by consensus.
     Membership(Bytes),
-    /// Commands.
     Batch(Batch),
 }
 
-/// A committed log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it stands.
     pub position: LogPosition,
-    /// What it carries.
     pub payload: Payload,
 }
 
-/// What became of an entry.
+/// The result of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
     /// One for each command, in order.
     pub outcomes: Vec<Outcome>,
-    /// What changed, for watchers.
     pub changes: Changes,
-    /// What happened to leases, for the leader's clocks.
+    /// For the lease clocks of the leader.
     pub leases: Vec<LeaseChange>,
-    /// The compaction mark, if it moved.
+    /// The new compaction mark, if the entry moved it.
     pub compacted: Option<Revision>,
-    /// The version of apply's behaviour, if it rose.
+    /// The new state version, if the entry raised it.
     pub state_version: Option<u32>,
+    /// The new state of access control, if the entry changed users, roles or tokens. Rights may have ended.
+    pub auth: Option<AuthStatus>,
 }
 
-/// Entries that are decided and not yet in the store.
+/// Entries that are decided, but not yet written to the store.
 #[must_use]
 #[derive(Debug)]
 pub struct Decided {
     batch: WriteBatch,
     head: records::Head,
+    accounts: Arc<Accounts>,
     applied: Vec<Applied>,
 }
 
-/// Where keys come and go, and how many gaps are known there at most. Who looks at what a lease has looks once, when it ends.
-const GAPS_IN: &[(u8, usize)] =
-    &[(keys::table::CURRENT, 16 * 1024), (keys::table::CHILD, 16 * 1024), (keys::table::ATTACHED, 1024)];
-/// Where small records are written again and again.
-const RECENT_OF: &[u8] = &[keys::table::CURRENT, keys::table::DIRECTORY, keys::table::CHILD, keys::table::LEASE];
-
-/// The state machine over a store, which nobody else writes to in the tables of keys.
+/// The state machine over a store. Others may write only how far history is purged, and the results of scrubs.
 #[derive(Debug)]
 pub struct Machine<S> {
     store: S,
-    gaps: RefCell<Gaps>,
-    recent: RefCell<Recent>,
-    leases: Roster,
+    cache: RefCell<StoreCache>,
     pub(crate) head: records::Head,
+    accounts: Arc<Accounts>,
     membership: Option<(LogPosition, Bytes)>,
     window: Window,
-    /// Entries were decided and not written.
+    /// Entries were decided but not written.
     latched: bool,
 }
 
 impl<S: Store> Machine<S> {
-    /// Opens what is there; an empty store is fine. Rebuilds the memory of request ids.
+    /// Opens a store, which may be empty. Rebuilds the window of request ids.
     pub fn open(store: S) -> Result<Self, Fault> {
         let head = check_format(&store)?;
         let membership = view::membership(&store)?;
@@ -103,27 +94,35 @@ impl<S: Store> Machine<S> {
         if head.state_version > STATE_VERSION {
             return Err(Fault::NewerFormat { found: head.state_version, known: STATE_VERSION });
         }
-        let (gaps, recent) = (RefCell::new(Gaps::of(GAPS_IN)), RefCell::new(Recent::of(RECENT_OF)));
-        let leases = Roster::read(&store, keys::table::LEASE, head.leases)?;
-        Ok(Self { store, gaps, recent, leases, head, membership, window, latched: false })
+        let cache = RefCell::new(StoreCache::open(&store)?);
+        let accounts = Arc::new(Accounts::open(&store)?);
+        Ok(Self { store, cache, head, accounts, membership, window, latched: false })
     }
 
-    /// The store.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Version of apply's behaviour in force.
+    /// The state version in force.
     pub fn state_version(&self) -> u32 {
         self.head.state_version
     }
 
-    /// Position of the last applied entry, and position and bytes of the last membership.
+    /// The state of access control.
+    pub fn auth(&self) -> AuthStatus {
+        self.head.auth
+    }
+
+    /// Users, roles and tokens, while access control is enabled.
+    pub(crate) fn accounts_in_force(&self) -> Option<Arc<Accounts>> {
+        self.head.auth.enabled.then(|| Arc::clone(&self.accounts))
+    }
+
+    /// The position of the last applied entry, and the last membership with its position.
     pub fn applied(&self) -> (Option<LogPosition>, Option<(LogPosition, Bytes)>) {
         (self.head.applied, self.membership.clone())
     }
 
-    /// Revision of the store.
     pub fn revision(&self) -> Revision {
         self.head.revision
     }
@@ -133,21 +132,21 @@ impl<S: Store> Machine<S> {
         DigestMark { index: self.head.applied.map_or(0, |position| position.index), digest: self.head.digest }
     }
 
-    /// Applies entries, in order, in one write of the store. Each has its own change record, digest step and outcomes.
+    /// Applies entries in order, with one write to the store. Each entry has its own change record, digest step and
+    /// outcomes.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Applied>, Fault> {
         let decided = self.decide(entries)?;
         self.write(decided)
     }
 
-    /// The first step of [`Self::apply`], which leaves the store as it is. What it gives must be written.
+    /// The first half of [`Self::apply`]. It does not change the store. Its result must be passed to [`Self::write`].
     pub fn decide(&mut self, entries: &[Entry]) -> Result<Decided, Fault> {
-        // Until it is written: what is remembered of requests is ahead of the store.
+        // Until the write, the window of request ids is ahead of the store.
         if std::mem::replace(&mut self.latched, true) {
             return Err(Fault::Latched);
         }
-        let gapped = Gapped::new(&self.store, &self.gaps);
-        let known = Recalled::new(&gapped, &self.recent, &self.leases);
-        let mut draft = Draft::new(&known, self.head);
+        let store = CachedStore { store: &self.store, cache: &self.cache };
+        let mut draft = Draft::new(&store, self.head, Arc::clone(&self.accounts));
         let mut applied = Vec::with_capacity(entries.len());
         for entry in entries {
             applied.push(apply_entry(&mut draft, &mut self.window, entry)?);
@@ -155,7 +154,7 @@ impl<S: Store> Machine<S> {
                 self.membership = Some((entry.position, members.clone()));
             }
         }
-        let head = draft.head;
+        let (head, accounts) = (draft.head, Arc::clone(&draft.accounts));
         if !entries.is_empty() {
             if self.head.applied.is_none() {
                 draft.store.put(keys::FORMAT.to_vec(), records::number(u64::from(records::STORE_FORMAT)));
@@ -167,17 +166,15 @@ impl<S: Store> Machine<S> {
             };
             draft.store.put(keys::HEAD.to_vec(), stored.encode());
         }
-        Ok(Decided { batch: draft.store.into_batch(), head, applied })
+        Ok(Decided { batch: draft.store.into_batch(), head, accounts, applied })
     }
 
-    /// The second step.
     pub fn write(&mut self, decided: Decided) -> Result<Vec<Applied>, Fault> {
-        let Decided { batch, head, applied } = decided;
-        self.gaps.get_mut().note(&batch);
-        self.recent.get_mut().note(&batch);
-        self.leases.note(&batch);
+        let Decided { batch, head, accounts, applied } = decided;
+        self.cache.get_mut().note(&batch);
         self.store.write(batch)?;
         self.head = head;
+        self.accounts = accounts;
         self.latched = false;
         Ok(applied)
     }
@@ -187,14 +184,14 @@ impl<S: Store> Machine<S> {
         self.window.set_bounds(indexes, u64::MAX, bytes);
     }
 
-    /// What is remembered of requests, in a form to compare.
+    /// All remembered requests, for comparison.
     #[cfg(any(test, feature = "testing"))]
     pub fn dump_requests(&self) -> Vec<(quorate_proto::ClientId, u64, u64, Bytes)> {
         self.window.dump()
     }
 }
 
-/// Refuses a store of another or newer format. Gives its head, the default for an empty store.
+/// Refuses a store in an unknown format. Returns its head, or the default for an empty store.
 pub(crate) fn check_format<R: Read>(read: &R) -> Result<records::Head, Fault> {
     let head = read.get(keys::HEAD)?;
     match (view::number(read, keys::FORMAT)?, head) {
@@ -206,7 +203,9 @@ pub(crate) fn check_format<R: Read>(read: &R) -> Result<records::Head, Fault> {
         }
         (format, head) => {
             let (format, head) = (format.is_some(), head.is_some());
-            Err(Fault::Corrupt(format!("of format and head only one is there or known ({format}, {head})")))
+            Err(Fault::Corrupt(format!(
+                "the store lacks its format or its head (has format: {format}, has head: {head})"
+            )))
         }
     }
 }
@@ -225,15 +224,15 @@ fn apply_entry<S: Read>(draft: &mut Draft<'_, S>, window: &mut Window, entry: &E
         Payload::Membership(members) => {
             draft.store.put(keys::MEMBERSHIP.to_vec(), records::membership(entry.position, members));
         }
-        Payload::Batch(batch) => BatchUnderWay::new(draft, window, index).run(batch, &mut applied)?,
+        Payload::Batch(batch) => BatchRun::new(draft, window, index).run(batch, &mut applied)?,
     }
     window.forget(index, &mut draft.head);
     digest::mark(&mut draft.store, index, draft.head.digest);
     Ok(applied)
 }
 
-/// One batch while it is decided.
-struct BatchUnderWay<'d, 's, S> {
+/// Decides the commands of one batch.
+struct BatchRun<'d, 's, S> {
     draft: &'d mut Draft<'s, S>,
     window: &'d mut Window,
     index: u64,
@@ -242,7 +241,7 @@ struct BatchUnderWay<'d, 's, S> {
     record: records::ChangeRecord,
 }
 
-impl<'d, 's, S: Read> BatchUnderWay<'d, 's, S> {
+impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     fn new(draft: &'d mut Draft<'s, S>, window: &'d mut Window, index: u64) -> Self {
         let (first_revision, digest) = (draft.head.revision.next(), Digest::new(draft.head.digest, index));
         Self { draft, window, index, first_revision, digest, record: records::ChangeRecord::default() }
@@ -250,6 +249,7 @@ impl<'d, 's, S: Read> BatchUnderWay<'d, 's, S> {
 
     fn run(mut self, batch: &Batch, applied: &mut Applied) -> Result<(), Fault> {
         self.draft.begin_batch(batch.stamp_ms);
+        let auth_before = self.draft.head.auth;
         applied.outcomes.reserve_exact(batch.commands.len());
         for envelope in &batch.commands {
             let outcome = self.command(envelope, applied)?;
@@ -263,6 +263,10 @@ impl<'d, 's, S: Read> BatchUnderWay<'d, 's, S> {
         if let Some(version) = applied.state_version {
             self.digest.state_version(version);
         }
+        if self.draft.head.auth != auth_before {
+            applied.auth = Some(self.draft.head.auth);
+            self.digest.auth(self.draft.head.auth);
+        }
         if !self.record.revisions.is_empty() || !self.record.requests.is_empty() {
             self.draft.store.put(keys::record(self.first_revision, self.index), self.record.encode());
         }
@@ -272,14 +276,15 @@ impl<'d, 's, S: Read> BatchUnderWay<'d, 's, S> {
 
     fn command(&mut self, envelope: &Envelope, applied: &mut Applied) -> Result<Outcome, Fault> {
         if let Some(request) = &envelope.request {
-            match self.window.judge(&self.draft.head, request, &envelope.command)? {
+            // The first attempt was authorised. Its answer stays the same, even if the right has ended since.
+            match self.window.check(&self.draft.head, request, &envelope.command)? {
                 Verdict::Answer(outcome) => return Ok(outcome),
                 Verdict::New => {}
             }
         }
-        let result = self.draft.decide(&envelope.command)?;
+        let result = self.draft.decide(&envelope.principal, &envelope.command)?;
         if !self.draft.changes.is_empty() {
-            // Of the size that they have: watchers keep them for long.
+            // Collected anew without spare capacity, because watchers keep the list for long.
             let changes = self.draft.changes.drain(..).collect();
             self.publish(changes, applied);
         }
@@ -288,8 +293,12 @@ impl<'d, 's, S: Read> BatchUnderWay<'d, 's, S> {
             self.digest.lease(change);
         }
         applied.leases.extend(lease_changes);
+        for (key, value) in self.draft.account_writes.drain(..) {
+            self.digest.account(&key, &value);
+        }
         let outcome = Outcome { revision: self.draft.head.revision, replayed: false, result };
-        if let Some(request) = &envelope.request {
+        let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());
+        if let Some(request) = envelope.request.as_ref().filter(|_| !asks_for_login) {
             let entry = self.window.remember(self.index, self.first_revision, request, &envelope.command, &outcome);
             self.digest.request(&entry);
             self.record.requests.push(entry);
@@ -297,7 +306,7 @@ impl<'d, 's, S: Read> BatchUnderWay<'d, 's, S> {
         Ok(outcome)
     }
 
-    /// The changes of one transaction become a revision.
+    /// Gives the changes of one transaction a revision.
     fn publish(&mut self, changes: Vec<Change>, applied: &mut Applied) {
         let revision = self.draft.head.revision.next();
         if !(Flaw::ReusesRevision.is_put_in() && revision.get() % 64 == 0) {

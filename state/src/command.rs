@@ -1,161 +1,172 @@
-//! The one language in: what every door says to the state machine.
+//! Commands: the input of the state machine. All APIs translate their requests into them.
 //!
 //! Invariants:
-//! - A command is plain data. Time, ids and randomness were decided before and stand in it or in its [`Batch`].
-//! - One [`Batch`] is exactly one log entry; its commands see each other's effects, in order.
-//! - The edge has checked what depends on nothing but the request (lengths, paths, limits); apply checks
-//!   again whatever its own invariants need, and answers with a rejection.
+//! - A command is plain data. The proposer has chosen times, ids and random numbers, and put them into the command or
+//!   its [`Batch`].
+//! - One [`Batch`] is exactly one log entry. A command sees the effects of the commands before it.
+//! - The API has checked lengths, paths and limits. Apply checks again whatever its own invariants need, and rejects
+//!   the command if necessary.
+
+use std::fmt;
 
 use bytes::Bytes;
-use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
+use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, Path, Revision};
 
-/// One log entry: what was waiting at the leader at one moment.
+use crate::accounts::AccountChange;
+use crate::history;
+
+/// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// The leader's wall clock when it sealed the batch, in ms since the Unix epoch.
-    /// Apply uses the larger of this and the last one it used.
+    /// The leader's wall clock when it closed the batch, in ms since the Unix epoch. Apply never goes back: it uses the
+    /// larger one of this and the previous stamp.
     pub stamp_ms: i64,
-    /// In the order in which they are decided.
     pub commands: Vec<Envelope>,
 }
 
-/// A command with what stands around it.
+/// A command with its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope {
-    /// Makes a retry safe; `None` for commands of the leader's own jobs.
+    /// Makes a retry safe. `None` for commands of the leader itself.
     pub request: Option<RequestId>,
-    /// On whose behalf.
     pub principal: Principal,
-    /// What to do.
     pub command: Command,
 }
 
-/// Who asks, and as of which revision of the rights the edge has let him pass.
+/// Who sent a command. The edge has checked the credentials. Apply checks the rights.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Principal {
-    /// Name of the user; empty while there are no users, and for the leader's own jobs.
-    pub user: String,
-    /// Revision of users and roles that the edge saw.
-    pub auth_revision: u64,
+pub enum Principal {
+    /// A client without credentials.
+    #[default]
+    Nobody,
+    User {
+        name: String,
+        /// The auth revision of the view in which the edge has checked the user. If the user has changed since, the
+        /// command is refused.
+        auth_revision: u64,
+    },
+    ApiToken(ApiTokenId),
+    /// The members themselves, for the jobs of the leader. It may do everything. No credentials of a client lead to it.
+    Cluster,
 }
 
-/// Names one write of one client, so that a retry is applied once.
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nobody => f.write_str("a client without a user"),
+            Self::User { name, .. } => f.write_str(name),
+            Self::ApiToken(id) => write!(f, "the API token {id}"),
+            Self::Cluster => f.write_str("the cluster"),
+        }
+    }
+}
+
+/// Identifies one write of one client, so that it is applied once, however often it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestId {
-    /// The client process.
     pub client: ClientId,
-    /// 1, 2, 3, … for each of its writes.
+    /// 1, 2, 3, … for the writes of the client.
     pub sequence: u64,
-    /// The lowest sequence whose answer the client has not seen: what is below may be forgotten.
+    /// The lowest sequence without an answer at the client. The cluster may forget lower ones.
     pub lowest_unacknowledged: u64,
-    /// The highest log index that the client saw in an answer. Older than the window: refused as expired.
+    /// The highest log index that the client had seen before the first attempt. If it is older than the window, the
+    /// request is refused as expired.
     pub seen_index: u64,
 }
 
-/// Everything that can change the store, and the reads that stand inside transactions.
+/// Everything that can change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Write one key.
     Put(Put),
-    /// Delete keys.
     Delete(Delete),
     /// Compare, then one of two lists of operations.
     Txn(Txn),
     /// Copy or move a subtree.
     CopyTree(CopyTree),
-    /// Make a lease. The proposer has chosen the id.
+    /// Create a lease. The proposer has chosen the id.
     LeaseGrant {
-        /// Not in use, else rejected.
+        /// Rejected if it is in use.
         lease: LeaseId,
         /// 500 ms to 10 years.
         ttl_ms: u64,
     },
-    /// End leases and delete their keys, all in one revision.
+    /// End leases, and delete their keys in one revision.
     LeaseRevoke {
-        /// Those that do not exist are passed over, unless it is the only one and `cause` is `Asked`: rejected.
+        /// Leases that do not exist are ignored. But if a client asked for a single lease, the command is rejected.
         leases: Vec<LeaseId>,
-        /// Why.
         cause: LeaseEnd,
     },
-    /// Note how much time leases have left, so that a new leader does not start them afresh.
-    /// `None` clears the note. Changes no revision.
+    /// Store the remaining time of leases, so that a new leader does not start with the full TTL. `None` clears it. The
+    /// revision does not change.
     LeaseCheckpoint(Vec<(LeaseId, Option<u64>)>),
-    /// Move the compaction mark. Lower than it is: rejected as compacted; above the revision: as future.
+    /// Raise the compaction mark. A lower revision than the mark is rejected as compacted, and one above the store's
+    /// revision as in the future.
     Compact {
-        /// New mark.
         revision: Revision,
-        /// A mark that stands there already is rejected as compacted too, as the etcd wire has it.
+        /// Reject a revision that equals the mark, as etcd does.
         only_forward: bool,
     },
-    /// Raise the version of apply's behaviour; a lower one is passed over.
+    /// Raise the state version. A lower one is ignored.
     SetStateVersion(u32),
-    /// Every member hashes its whole content as it is after this entry, for comparison. Changes nothing.
+    /// Make all members hash their whole content after this entry, for comparison. Changes nothing.
     Scrub,
+    /// Change users, roles, API tokens or session keys. The revision of the store does not change.
+    Accounts(AccountChange),
 }
 
-/// Why a lease ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseEnd {
-    /// Somebody asked for it.
     Asked,
-    /// Its time was over.
     Expired,
 }
 
-/// Which lease a written key is to have.
+/// The lease that a written key gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Owner {
-    /// None.
     #[default]
     None,
-    /// This one; rejected when it does not exist.
+    /// Rejected if the lease does not exist.
     Lease(LeaseId),
-    /// The one it has already, if any.
+    /// The key keeps its lease, if it has one.
     Keep,
-    /// A new one for this key alone, with an id that the proposer chose; it ends when the key gets another owner.
+    /// A new lease for this key alone. It ends when the key gets another owner. The proposer has chosen the id.
     Ttl {
-        /// Id of the new lease.
         lease: LeaseId,
         /// 500 ms to 10 years.
         ttl_ms: u64,
     },
 }
 
-/// What must hold before a single-key operation; else it is rejected as a failed precondition.
+/// A precondition of an operation on a single key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Expect {
-    /// Nothing.
     #[default]
     Anything,
-    /// The key must not exist.
     Absent,
-    /// The key must exist.
     Present,
-    /// The key must exist with this mod revision.
+    /// The key must have this mod revision.
     ModRevision(Revision),
 }
 
-/// Write one key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// `Debug` does not show the value.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Put {
-    /// The key; with `sequential`, the directory (a path).
+    /// With `sequential`, this is the directory.
     pub key: Key,
-    /// New value; `None` keeps the old one (the key must exist), for doors that know "ignore value".
+    /// `None` keeps the old value. Then the key must exist.
     pub value: Option<Bytes>,
-    /// Lease of the key afterwards.
     pub owner: Owner,
-    /// Checked first.
     pub expect: Expect,
-    /// Give back what stood there.
+    /// Return the replaced version.
     pub return_previous: bool,
-    /// The parent of the path must exist as a key or directory.
+    /// The parent of the path must exist, as a key or directory.
     pub must_have_parent: bool,
-    /// Write `<key>/<next sequence, 20 digits>` instead.
+    /// Write the key `<key>/<next sequence number, 20 digits>`.
     pub sequential: bool,
 }
 
 impl Put {
-    /// Of a value, whatever stands there.
+    /// A put without preconditions.
     pub fn new(key: Key, value: Bytes, owner: Owner) -> Self {
         Self {
             key,
@@ -169,144 +180,124 @@ impl Put {
     }
 }
 
-/// Which keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Span {
-    /// One.
     Key(Key),
-    /// `start <= key < end`; `None`: no end. An empty start is the first key.
+    /// `start <= key < end`. Without an end, all keys from `start` on.
     Range {
-        /// Inclusive.
         start: Bytes,
-        /// Exclusive.
         end: Option<Bytes>,
     },
-    /// The path itself and everything below it.
+    /// The path itself and all paths below it.
     Subtree(Path),
 }
 
-/// Delete keys.
+impl Span {
+    /// All keys that begin with a directory and a `/`. The directory is a path, or `/`.
+    pub fn below(directory: &[u8]) -> Self {
+        let (start, end) = history::below(directory);
+        Self::Range { start, end }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delete {
-    /// Which.
     pub span: Span,
-    /// For `Span::Key`.
+    /// Only for `Span::Key`.
     pub expect: Expect,
-    /// For a path: rejected when it has children.
+    /// Only for paths, which must not have children.
     pub must_be_empty: bool,
-    /// Give back what stood there.
+    /// Return the deleted keys.
     pub return_previous: bool,
-    /// More keys than this: rejected, nothing deleted. The native API says 10 000; the etcd door says none.
+    /// The command is rejected if it would delete more keys. The native API sets 10 000, and the etcd API has no limit.
     pub limit: Option<u64>,
 }
 
 impl Delete {
-    /// Of all these, whatever they are.
+    /// A delete without preconditions.
     pub fn new(span: Span) -> Self {
         Self { span, expect: Expect::Anything, must_be_empty: false, return_previous: false, limit: None }
     }
 }
 
-/// A transaction: one revision, all or nothing; a rejection anywhere in it rejects the whole.
+/// A transaction changes everything in one revision, or nothing. A rejection of one operation rejects the transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Txn {
-    /// All must hold for `then`.
+    /// If all hold, `then` runs, else `otherwise`.
     pub compares: Vec<Compare>,
-    /// If they hold.
     pub then: Vec<TxnOp>,
-    /// If not.
     pub otherwise: Vec<TxnOp>,
 }
 
-/// One operation of a transaction. It sees the effects of those before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnOp {
-    /// Read keys.
     Range(RangeQuery),
-    /// Write a key.
     Put(Put),
-    /// Delete keys.
     Delete(Delete),
-    /// A transaction inside.
     Txn(Txn),
 }
 
 /// A condition on a key, or on every key of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compare {
-    /// Which keys. `Subtree` is not used here.
+    /// Never a `Subtree`.
     pub span: Span,
-    /// A range without keys is compared like one missing key, as the etcd wire has it; else it holds.
+    /// An empty range is compared like one missing key, as in etcd. Otherwise the condition holds for it.
     pub empty_as_missing: bool,
-    /// How the key's property relates to `target`: `key.property <relation> target`.
+    /// The condition is `key.property <relation> target`.
     pub relation: Relation,
-    /// With what.
     pub target: Target,
 }
 
 impl Compare {
-    /// The key's property is `target`.
     pub fn equal(key: Key, target: Target) -> Self {
         Self { span: Span::Key(key), empty_as_missing: false, relation: Relation::Equal, target }
     }
 }
 
-/// How two things compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relation {
-    /// =
     Equal,
-    /// ≠
     NotEqual,
-    /// >
     Greater,
-    /// <
     Less,
 }
 
-/// Which property of a key is compared, with what. A missing key has 0 for all numbers and matches no value.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The property of a key, and the value to compare it with. A missing key has 0 for all numbers, and matches no
+/// [`Target::Value`].
+#[derive(Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Changes since creation.
     Version(i64),
-    /// Revision of creation.
     CreateRevision(Revision),
-    /// Revision of the last change.
     ModRevision(Revision),
-    /// Owner.
     Lease(Option<LeaseId>),
-    /// Bytes.
     Value(Bytes),
-    /// `Equal` or `NotEqual` only.
+    /// Only with `Equal` or `NotEqual`.
     Exists(bool),
 }
 
-/// A read of keys in order. Also the language of reads outside transactions (see `view`).
+/// A read of keys in order, inside or outside a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "four independent options of a read, as the wires have them")]
+#[expect(clippy::struct_excessive_bools, reason = "independent options of a read, as in the APIs")]
 pub struct RangeQuery {
-    /// Which keys.
     pub span: Span,
-    /// As of when; `None`: the newest.
+    /// `None` is the newest.
     pub revision: Option<Revision>,
-    /// At most so many keys; `None`: all. (The edge bounds it for the native API.)
+    /// The largest number of keys.
     pub limit: Option<usize>,
-    /// Stop after so many bytes of keys and values; `None`: no bound.
+    /// The largest size of keys and values. The first key is always returned.
     pub bytes_max: Option<usize>,
     /// From the last key to the first.
     pub descending: bool,
-    /// Leave the values out.
     pub keys_only: bool,
-    /// Only count.
     pub count_only: bool,
-    /// Count all keys of the span even when `limit` cuts the answer (the etcd wire wants it).
+    /// Count all keys of the span, even if `limit` cuts the answer. etcd does so.
     pub count_all: bool,
-    /// Other orders, and only some of the keys.
     pub refine: Refine,
 }
 
 impl RangeQuery {
-    /// All keys of a span with their values, in order, the newest.
+    /// The newest versions of all keys of a span, with their values.
     pub fn all(span: Span) -> Self {
         Self {
             span,
@@ -322,48 +313,40 @@ impl RangeQuery {
     }
 }
 
-/// What the etcd wire adds to a read: orders other than by key, and bounds on the revisions of the keys. A read that is
-/// refined looks at its whole span, counts it, and knows no `bytes_max`.
+/// Options that only the etcd API has: other orders, and bounds on the revisions of keys. Such a read scans and counts
+/// its whole span, and ignores `bytes_max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Refine {
-    /// In this order; keys that are equal in it stay in order of the key. `None`: by key.
+    /// `None` sorts by key. Equal entries stay in order of their keys.
     pub sort: Option<SortBy>,
-    /// Only the first `limit + 1` keys of the span, by key, are sorted; then `limit` cuts.
+    /// Sort only the first `limit + 1` keys of the span, then cut to `limit`.
     pub window_first: bool,
-    /// Only keys changed last at or after this.
+    /// The bounds are inclusive.
     pub mod_min: Option<Revision>,
-    /// Only keys changed last at or before this.
     pub mod_max: Option<Revision>,
-    /// Only keys created at or after this.
     pub create_min: Option<Revision>,
-    /// Only keys created at or before this.
     pub create_max: Option<Revision>,
 }
 
-/// By what keys are sorted, other than themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortBy {
-    /// Changes since creation.
     Version,
-    /// Revision of creation.
     CreateRevision,
-    /// Revision of the last change.
     ModRevision,
-    /// Bytes of the value.
     Value,
 }
 
-/// Copy a path and all below it to another place, in one revision.
+/// Copies or moves a path and all paths below it, in one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyTree {
-    /// Source.
     pub from: Path,
-    /// Destination; must not exist (neither key nor directory), nor lie inside the source or around it.
+    /// The destination must not exist, neither as a key nor as a directory. Source and destination must not contain
+    /// each other.
     pub to: Path,
-    /// Copies keep the lease of their source; else they have none.
+    /// Copies get the lease of their source. Otherwise they have none.
     pub keep_leases: bool,
     /// Delete the source in the same revision.
     pub remove_source: bool,
-    /// More keys than this: rejected.
+    /// The command is rejected if the source has more keys.
     pub limit: u64,
 }

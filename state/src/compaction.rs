@@ -1,11 +1,11 @@
-//! Purging of compacted history: local, in small steps, invisible to every permitted read.
+//! Purges compacted history in small steps. Each member does so on its own, and no allowed read can see it.
 //!
 //! Invariants:
-//! - Deleted is only what a later revision ≤ the compaction mark has superseded: never the newest version ≤ R of a
-//!   key for an R that may be read. A tombstone goes in the same write as the version below it or later.
-//! - How far the purge came is in the same write as the deletions.
-//! - A record of `r` stays while its revisions may be watched (≥ the mark) or its requests may be remembered.
-//! - The mark is read from the store that is purged, so a store that holds a purge holds its command too.
+//! - A version is deleted only if a later one replaced it at or below the compaction mark. So each key keeps its
+//!   version at every readable revision. A tombstone is deleted together with the version before it, or later.
+//! - Each write with deletions also stores how far the purge is.
+//! - A change record stays while its revisions may be watched (≥ the mark), or while its requests may be remembered.
+//! - The mark comes from the purged store itself, so a store never has a purge without the command that allowed it.
 
 use quorate_proto::Revision;
 
@@ -15,16 +15,14 @@ use crate::outcome::Fault;
 use crate::store::{Cursor, Read, Store, WriteBatch};
 use crate::view;
 
-/// Changes dealt with in one step.
+/// Changes that are purged in one step.
 pub const CHANGES_PER_STEP: u64 = 1000;
 
-/// Steps between two removals of records, if there is more to do.
+/// Change records are deleted after this many steps, and when the purge is done.
 const STEPS_PER_DROP: u64 = 16;
 
-/// Whether there is more to purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purge {
-    /// Nothing is left to do.
     Done,
     /// Call again, after a pause.
     More,
@@ -41,7 +39,7 @@ pub fn purge_step<S: Store>(store: &S) -> Result<Purge, Fault> {
     purge_at_most(store, CHANGES_PER_STEP)
 }
 
-/// The same with another bound, so that tests reach it with few changes.
+/// The same with another bound, for tests with few changes.
 pub(crate) fn purge_at_most<S: Store>(store: &S, changes_max: u64) -> Result<Purge, Fault> {
     let mark = view::head(store)?.compacted;
     let before = purged(store)?;
@@ -60,15 +58,35 @@ pub(crate) fn purge_at_most<S: Store>(store: &S, changes_max: u64) -> Result<Pur
     Ok(if more { Purge::More } else { Purge::Done })
 }
 
+/// Revision and log index from which on change records are needed: for the changes from `revision` on, and for
+/// remembered requests. `None` if no record is as old.
+pub(crate) fn needed_records<R: Read>(
+    read: &R,
+    head: &records::Head,
+    revision: Revision,
+) -> Result<Option<(Revision, u64)>, Fault> {
+    let mut cursor = read.cursor(false);
+    cursor.seek_for_prev(&keys::record(revision, u64::MAX));
+    let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() == Some(&keys::table::RECORD)) else {
+        cursor.status()?;
+        return Ok(None);
+    };
+    let window = (head.window_revision, head.forgotten_index.saturating_add(1));
+    Ok(Some(keys::split_record(key)?.min(window)))
+}
+
 pub(crate) fn purged<R: Read>(read: &R) -> Result<records::Purged, Fault> {
     Ok(read.get(keys::PURGED)?.map(|bytes| records::Purged::decode(&bytes)).transpose()?.unwrap_or_default())
 }
 
-/// Where a walk over changes ends: with the records, at the mark, or because the step is full.
+/// Why a walk over the change records ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
+    /// There are no more records.
     Records,
+    /// The compaction mark is reached.
     Mark,
+    /// The step has as many changes as allowed.
     Full,
 }
 
@@ -80,7 +98,7 @@ struct Step {
 }
 
 impl Step {
-    /// Deals with changes after what is purged up to the mark. True: there are more.
+    /// Purges changes up to the mark. Returns true if there are more.
     fn walk<S: Store>(&mut self, store: &S, mark: Revision) -> Result<bool, Fault> {
         let mut cursor = store.cursor(false);
         let from = self.purged.revision.next();
@@ -110,7 +128,7 @@ impl Step {
         Ok(false)
     }
 
-    /// Deals with one change. Anything but `End::Records`: it was not dealt with, and the walk is over.
+    /// Purges one change. Any result but `End::Records` ends the walk before this change.
     fn change(&mut self, mark: Revision, revision: Revision, position: u64, change: records::ChangeRef<'_>) -> End {
         if revision > mark {
             return End::Mark;
@@ -138,19 +156,11 @@ impl Step {
         End::Records
     }
 
-    /// Drops the records that neither a watch nor the memory of requests needs any more.
+    /// Deletes the change records that neither watches nor remembered requests need.
     fn drop_records<S: Store>(&mut self, store: &S, mark: Revision) -> Result<(), Fault> {
         self.purged.steps = 0;
-        let head = view::head(store)?;
-        let window = (head.window_revision, head.forgotten_index.saturating_add(1));
-        // The record that holds the first revision still needed: the mark itself, or the first not purged.
-        let needed = mark.min(self.purged.revision.next());
-        let mut cursor = store.cursor(false);
-        cursor.seek_for_prev(&keys::record(needed, u64::MAX));
-        let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() == Some(&keys::table::RECORD)) else {
-            return Ok(cursor.status()?);
-        };
-        let (revision, index) = keys::split_record(key)?.min(window);
+        let needed = needed_records(store, &view::head(store)?, mark.min(self.purged.revision.next()))?;
+        let Some((revision, index)) = needed else { return Ok(()) };
         let dropped = (self.purged.dropped_revision, self.purged.dropped_index);
         if (revision, index) > dropped {
             cov_mark::hit!(purge_drops_records);

@@ -1,10 +1,10 @@
-//! A hash of everything that may be read up to a revision, so that members can be compared by hand.
+//! A hash of all readable versions up to a revision, with which operators compare members.
 //!
 //! Invariants:
-//! - It depends on the compaction mark and on what may be read, not on how far a member has purged: what a purge may
-//!   remove is passed over.
-//! - Layout: xxh3-64 of, for each version in order of key and then newest first: key length, key, revision, then 0 for a
-//!   deletion, or 1, create revision, version, lease, value length, value. Integers are 8 bytes, big-endian.
+//! - The hash does not depend on how far a member has purged. It skips everything that a purge may remove.
+//! - It is the xxh3-64 of all versions, in order of the key, then newest first. Each has: key length, key, revision,
+//!   then 0 for a deletion, or 1, create revision, version, lease, value length, value. Integers have 8 bytes,
+//!   big-endian.
 
 use bytes::Bytes;
 use quorate_proto::{LeaseId, Revision};
@@ -14,15 +14,15 @@ use crate::codec::{keys, records};
 use crate::outcome::{Fault, Meta};
 use crate::store::{Cursor, Read};
 
-/// Of all versions at or below `revision` that may still be read when the mark stands at `compacted`.
+/// Hashes the versions at or below `revision` that are readable with the compaction mark `compacted`.
 pub(crate) fn of<R: Read>(read: &R, revision: Revision, compacted: Revision) -> Result<u64, Fault> {
     let mut hash = Xxh3::new();
     visit_readable(read, revision, compacted, |_| true, |key, found, version| take(&mut hash, key, found, version))?;
     Ok(hash.digest())
 }
 
-/// Visits those versions, `None` for a deletion, in order of key and then newest first. `go_on` is asked at each stored
-/// version, with its bytes, also at those that are passed over; once it says no, the answer is false.
+/// Visits these versions, in order of the key, then newest first. A deletion is `None`. Calls `go_on` with the size of
+/// each stored version, also of skipped ones. Returns false once `go_on` does.
 pub(crate) fn visit_readable<R: Read>(
     read: &R,
     revision: Revision,
@@ -32,7 +32,7 @@ pub(crate) fn visit_readable<R: Read>(
 ) -> Result<bool, Fault> {
     let mut cursor = read.cursor(false);
     cursor.seek(&[keys::table::HISTORY]);
-    // The key whose version at or below the mark was taken: its older ones may be purged.
+    // The key whose version at the mark was visited. Its older versions may be purged.
     let mut settled: Option<Bytes> = None;
     while let Some((stored_key, stored)) = cursor.entry() {
         if stored_key.first() != Some(&keys::table::HISTORY) {
@@ -42,8 +42,8 @@ pub(crate) fn visit_readable<R: Read>(
             return Ok(false);
         }
         let (key, found) = keys::split_history(stored_key)?;
-        let passed_over = found > revision || settled.as_ref() == Some(&key);
-        if !passed_over {
+        let is_skipped = found > revision || settled.as_ref() == Some(&key);
+        if !is_skipped {
             let version = records::copy_version(stored)?;
             let below_mark = found <= compacted;
             if !below_mark || version.is_some() {

@@ -1,10 +1,9 @@
-//! Copy and move of a subtree in one revision.
+//! Copies or moves a subtree in one revision.
 //!
 //! Invariants:
-//! - Copies are new keys: create revision and version start afresh; the lease is dropped unless it is to be kept.
-//! - Source and destination do not overlap, so that each key changes once.
-//! - A lease made for one key goes with it in a move that keeps leases; a copy that keeps it makes it an ordinary
-//!   lease, since two keys have it then.
+//! - Copies are new keys with a new create revision and version 1. They have no lease, unless the command keeps leases.
+//! - Source and destination do not overlap, so each key changes once.
+//! - A lease that was made for one key stays so in a move. A copy makes it an ordinary lease, because two keys have it.
 
 use quorate_proto::{Key, LeaseId, Path, Revision};
 
@@ -12,10 +11,10 @@ use crate::codec::{keys, records};
 use crate::command::{CopyTree, Span};
 use crate::draft::{Draft, OwnLease, Stop};
 use crate::history;
-use crate::leases;
 use crate::outcome::{Fault, Rejection};
 use crate::store::Read;
 use crate::view::LeaseRecord;
+use crate::{leases, scan};
 
 impl<S: Read> Draft<'_, S> {
     pub(crate) fn copy_tree(&mut self, copy: &CopyTree) -> Result<u64, Stop> {
@@ -37,9 +36,9 @@ impl<S: Read> Draft<'_, S> {
         }
         let mut targets = Vec::with_capacity(found.len());
         for (key, _) in &found {
-            targets.push(moved(key, copy)?);
+            targets.push(destination(key, copy)?);
         }
-        // From here on nothing is rejected any more.
+        // Nothing is rejected after this line.
         for ((key, meta), target) in found.iter().zip(&targets) {
             let value = history::value_of(&self.store, key, meta)?.value;
             let lease = meta.lease.filter(|_| copy.keep_leases);
@@ -57,11 +56,11 @@ impl<S: Read> Draft<'_, S> {
         Ok(u64::try_from(found.len()).unwrap_or(u64::MAX))
     }
 
-    /// Whether any key of a span exists, also one such as `/a//b` that no directory counts.
+    /// Whether any key of a span exists. This includes keys such as `/a//b`, which no directory has.
     fn holds_any(&self, span: &Span) -> Result<bool, Fault> {
         let mut any = false;
         for bounds in history::bounds_of(span) {
-            history::scan_current(&self.store, &bounds, false, |_, _| {
+            scan::scan_current(&self.store, &bounds, false, |_, _| {
                 any = true;
                 Ok(false)
             })?;
@@ -69,10 +68,10 @@ impl<S: Read> Draft<'_, S> {
         Ok(any)
     }
 
-    /// Two keys have this lease now.
+    /// Makes the lease of one key an ordinary lease, because two keys have it now.
     fn share(&mut self, id: LeaseId) -> Result<(), Fault> {
         let record = leases::lease(&self.store, id)?;
-        let record = record.ok_or_else(|| Fault::Corrupt(format!("lease {id} of a copied key is not there")))?;
+        let record = record.ok_or_else(|| Fault::Corrupt(format!("lease {id} of a copied key does not exist")))?;
         if record.own_key {
             cov_mark::hit!(own_lease_becomes_shared);
             self.store.put(keys::lease(id), records::lease(&LeaseRecord { own_key: false, ..record }));
@@ -88,8 +87,7 @@ fn overlap(from: &Path, to: &Path) -> bool {
     inside(from.as_bytes(), to.as_bytes()) || inside(to.as_bytes(), from.as_bytes())
 }
 
-/// Where a key of the source comes to stand.
-fn moved(key: &Key, copy: &CopyTree) -> Result<Key, Stop> {
+fn destination(key: &Key, copy: &CopyTree) -> Result<Key, Stop> {
     let Some(rest) = key.as_bytes().strip_prefix(copy.from.as_bytes()) else {
         return Err(Fault::Corrupt(format!("{key} is not below {}", copy.from)).into());
     };

@@ -1,68 +1,66 @@
-//! The memory of request ids: a write that is sent again is answered from it, not applied again.
+//! The window of request ids. A write that a client sends again gets the remembered answer, and is not applied again.
 //!
-//! The rule. A client gives each write a sequence, and with it, *fixed at the first attempt*, a `seen_index`: any log
-//! index that it knew to be committed before it first sent the write. The write can only stand in the log above
-//! that index. Apply then decides, in this order:
-//! 1. the sequence is remembered: the remembered answer (another kind of command: `RequestIdReused`);
-//! 2. the sequence is below what the client has acknowledged: `RequestExpired`;
-//! 3. `seen_index` < `forgotten_index`: it may have been applied and forgotten: `RequestExpired`;
-//! 4. else it was never applied: decide it and remember the decision, rejections too.
+//! A client gives each write a sequence number and a `seen_index`: a log index that it knew to be committed before it
+//! first sent the write. The `seen_index` stays the same in all attempts. So the write can only be in the log above
+//! that index. Apply decides in this order:
+//! 1. The sequence is remembered: return the remembered answer, or `RequestIdReused` for another kind of command.
+//! 2. The client has acknowledged the sequence: `RequestExpired`.
+//! 3. `seen_index` < `forgotten_index`: the write may have been applied and forgotten, so `RequestExpired`.
+//! 4. Otherwise it was never applied: decide it, and remember the answer, also a rejection. Only a refusal that asks
+//!    for a new login is not remembered, so that the client can log in and repeat the request. A second copy in the log
+//!    has the same sender, so it is refused too, unless access control was disabled in between.
 //!
-//! Example: the window has dropped everything up to index 500. Client 7 sends sequence 1 with `seen_index` 0: expired,
-//! though it never was applied, for it may have been at index 3. A client that knows that this was its first attempt
-//! asks any member for its applied index, 620, and sends sequence 2 with `seen_index` 620: decided at 621. The
-//! answer is lost; it sends sequence 2 with `seen_index` 620 again. Until the window has dropped 621 that finds the
-//! memory; afterwards `forgotten_index` ≥ 621 > 620, and it is refused. At no time is it applied twice.
+//! Example: the window has dropped all entries up to index 500. Client 7 sends sequence 1 with `seen_index` 0. The
+//! answer is `RequestExpired`, because the write may have been at index 3. The client knows that this was its first
+//! attempt. So it asks a member for its applied index, 620, and sends sequence 2 with `seen_index` 620. The write is
+//! applied at 621, but the answer is lost. The client sends sequence 2 with `seen_index` 620 again. While the window
+//! has index 621, it returns the remembered answer. Afterwards `forgotten_index` ≥ 621 > 620, and the write is refused.
+//! It is never applied twice.
 //!
-//! The first entry of a log, index 0, is its membership; no request stands there.
+//! The first entry of a log, at index 0, is its membership. It has no requests.
 //!
 //! Invariants:
-//! - What is in memory is a function of `forgotten_index` and of the records of `r` above it, so that rebuilding at
-//!   open gives what apply had: each record carries the client's lowest sequence as it was after the command, and
-//!   answers from memory and refusals by id change nothing.
-//! - Forgetting is a function of the log: by index, by number and by bytes, oldest entry first, at the end of each entry.
-//! - Of what its client has acknowledged nothing is kept, whatever the window holds.
+//! - The window depends only on `forgotten_index` and the change records above it. So a rebuild at open gives the same
+//!   window as apply had. For this, each record has the client's lowest sequence after the command. Remembered answers
+//!   and refusals by request id change nothing.
+//! - The log alone determines what is forgotten: after each entry the oldest ones, by log index, number and bytes.
+//! - Nothing is kept of requests that their client has acknowledged.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_proto::{ClientId, Revision};
 
-use crate::codec::records::{Head, RequestEntry, RequestRef, visit_requests};
-use crate::codec::varint::{Reader, put_lease, put_option, put_revision};
-use crate::codec::{DecodeError, keys, put_outcome, read_outcome};
+use crate::codec::records::{ChangeRecord, Head, RequestEntry};
+use crate::codec::{DecodeError, Reader, Writer, keys, read_outcome};
 use crate::command::{Command, RequestId};
 use crate::flaw::Flaw;
-use crate::outcome::{DeleteDone, Done, Fault, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult};
+use crate::outcome::{
+    AccessError, DeleteDone, Done, Fault, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult,
+};
 use crate::store::{Cursor, Read};
 
-/// Log entries whose requests are remembered.
-pub const WINDOW_INDEXES: u64 = 100_000;
+/// The window covers this many log entries.
+const WINDOW_INDEXES: u64 = 100_000;
 
-/// Requests in those entries, acknowledged ones too: all are read again at open.
-pub const WINDOW_REQUESTS: u64 = 2_000_000;
+/// The window covers at most this many requests, with the acknowledged ones, because open reads them all.
+const WINDOW_REQUESTS: u64 = 2_000_000;
 
-/// Bytes of memory, estimated, that the window may take.
-pub const WINDOW_BYTES: usize = 64 << 20;
+/// The estimated memory of the window.
+const WINDOW_BYTES: usize = 64 << 20;
 
-/// What is remembered of most requests takes no more.
-const MEMORY_BYTES: usize = 32;
+/// Most encoded answers are not longer.
+const ANSWER_BYTES: usize = 32;
 
-/// What a remembered request costs besides its bytes, roughly.
+/// The approximate memory of a remembered request without its answer.
 const REQUEST_OVERHEAD_BYTES: usize = 96;
 
-/// Remembered requests.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     clients: BTreeMap<ClientId, Client>,
-    /// Oldest first.
     entries: VecDeque<WindowEntry>,
-    /// What is remembered, by the log index at which it goes.
+    /// Remembered requests, by log index.
     by_index: BTreeSet<(u64, ClientId, u64)>,
-    /// Clients, by their `last_index`.
-    by_last: BTreeSet<(u64, ClientId)>,
-    /// In all entries.
     requests: u64,
     bytes: usize,
     bounds: Bounds,
@@ -81,24 +79,22 @@ impl Default for Bounds {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Client {
-    /// By sequence.
+    /// Never empty, because a client cannot acknowledge its last request.
     remembered: BTreeMap<u64, Remembered>,
-    /// Sequences below are acknowledged and forgotten.
+    /// Lower sequences are acknowledged and forgotten.
     lowest: u64,
-    /// Log index of its last command.
-    last_index: u64,
 }
 
 #[derive(Debug)]
 struct Remembered {
-    /// Log index of the command.
+    /// The log index of the command.
     index: u64,
-    memory: Bytes,
+    answer: Bytes,
 }
 
-/// A log entry that had requests.
+/// A log entry with requests.
 #[derive(Debug)]
 struct WindowEntry {
     index: u64,
@@ -106,24 +102,22 @@ struct WindowEntry {
     requests: u64,
 }
 
-/// What the window says of a request.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// It was not applied before; decide it.
+    /// The request was not applied before.
     New,
-    /// Answer this, and remember nothing.
+    /// The request must not be applied. This is its answer.
     Answer(Outcome),
 }
 
 impl Window {
-    /// What to do with a request.
-    pub(crate) fn judge(&self, head: &Head, request: &RequestId, command: &Command) -> Result<Verdict, Fault> {
+    pub(crate) fn check(&self, head: &Head, request: &RequestId, command: &Command) -> Result<Verdict, Fault> {
         let refuse = |rejection| {
             Ok(Verdict::Answer(Outcome { revision: head.revision, replayed: false, result: Err(rejection) }))
         };
         let client = self.clients.get(&request.client);
         if let Some(remembered) = client.and_then(|client| client.remembered.get(&request.sequence)) {
-            if let Some(outcome) = recall(&remembered.memory, command)? {
+            if let Some(outcome) = decode_answer(&remembered.answer, command)? {
                 cov_mark::hit!(dedup_replayed);
                 return Ok(Verdict::Answer(outcome));
             }
@@ -141,7 +135,7 @@ impl Window {
         Ok(Verdict::New)
     }
 
-    /// Notes a decision, in memory and as an entry for the record of this batch.
+    /// Remembers an outcome. Returns the entry for the change record of the batch.
     pub(crate) fn remember(
         &mut self,
         index: u64,
@@ -151,10 +145,10 @@ impl Window {
         outcome: &Outcome,
     ) -> RequestEntry {
         let before = self.clients.get(&request.client).map_or(0, |client| client.lowest);
-        // A client that acknowledges what it is asking would make its own retry unsafe.
+        // A client that acknowledges the request it is sending would make its own retry unsafe.
         let lowest = before.max(request.lowest_unacknowledged.min(request.sequence));
-        let memory = memory_of(command, outcome);
-        let entry = RequestEntry { client: request.client, sequence: request.sequence, lowest, memory };
+        let answer = encode_answer(command, outcome);
+        let entry = RequestEntry { client: request.client, sequence: request.sequence, lowest, answer };
         self.take(index, first_revision, &entry);
         entry
     }
@@ -165,31 +159,20 @@ impl Window {
             _ => self.entries.push_back(WindowEntry { index, first_revision, requests: 1 }),
         }
         self.requests += 1;
-        let client = match self.clients.entry(entry.client) {
-            Entry::Vacant(new) => {
-                self.by_last.insert((index, entry.client));
-                new.insert(Client::new(index))
-            }
-            Entry::Occupied(known) => known.into_mut(),
-        };
-        if client.last_index != index {
-            self.by_last.remove(&(client.last_index, entry.client));
-            self.by_last.insert((index, entry.client));
-            client.last_index = index;
-        }
+        let client = self.clients.entry(entry.client).or_default();
         client.lowest = client.lowest.max(entry.lowest);
-        self.bytes += cost(&entry.memory);
-        client.remembered.insert(entry.sequence, Remembered { index, memory: entry.memory.clone() });
+        self.bytes += cost(&entry.answer);
+        client.remembered.insert(entry.sequence, Remembered { index, answer: entry.answer.clone() });
         self.by_index.insert((index, entry.client, entry.sequence));
         let lowest = client.lowest;
         while let Some(acknowledged) = client.remembered.first_entry().filter(|first| *first.key() < lowest) {
             let (sequence, gone) = acknowledged.remove_entry();
-            self.bytes -= cost(&gone.memory);
+            self.bytes -= cost(&gone.answer);
             self.by_index.remove(&(gone.index, entry.client, sequence));
         }
     }
 
-    /// Forgets what is over the bounds after the entry at `index`.
+    /// Forgets the oldest entries beyond the bounds, after the entry at `index`.
     pub(crate) fn forget(&mut self, index: u64, head: &mut Head) {
         while let Some(oldest) = self.entries.front() {
             if oldest.index.saturating_add(self.bounds.indexes) > index
@@ -208,19 +191,21 @@ impl Window {
     }
 
     fn forget_through(&mut self, index: u64) {
-        while let Some((_, id, sequence)) = pop_first_if(&mut self.by_index, |(at, ..)| *at <= index) {
-            let client = self.clients.get_mut(&id);
-            if let Some(gone) = client.and_then(|client| client.remembered.remove(&sequence)) {
-                self.bytes -= cost(&gone.memory);
+        while let Some(oldest) = self.by_index.first().copied().filter(|(at, ..)| *at <= index) {
+            self.by_index.remove(&oldest);
+            let (_, id, sequence) = oldest;
+            let Some(client) = self.clients.get_mut(&id) else { continue };
+            if let Some(gone) = client.remembered.remove(&sequence) {
+                self.bytes -= cost(&gone.answer);
             }
-        }
-        while let Some((_, id)) = pop_first_if(&mut self.by_last, |(at, _)| *at <= index) {
-            self.clients.remove(&id);
+            if client.remembered.is_empty() {
+                self.clients.remove(&id);
+            }
         }
     }
 
-    /// What the records above `forgotten_index` say. Read backwards: the newest record of a client says which of its
-    /// requests are acknowledged, so that those are only counted.
+    /// Reads the change records above `forgotten_index`, newest first. The newest record of a client says which of its
+    /// requests are acknowledged. Those are only counted.
     pub(crate) fn rebuild<R: Read>(read: &R, head: &Head) -> Result<Self, Fault> {
         let mut window = Self::default();
         if Flaw::ForgetsRequestIds.is_put_in() {
@@ -241,70 +226,53 @@ impl Window {
         Ok(window)
     }
 
-    /// Takes a record that is older than all that were taken.
+    /// Adds a record that is older than all others.
     fn take_older(&mut self, index: u64, first_revision: Revision, record: &[u8]) -> Result<(), Fault> {
-        let mut requests = 0;
-        visit_requests(record, |request| {
-            requests += 1;
-            let client = self.clients.entry(request.client).or_insert_with(|| Client::new(index));
-            if client.last_index == index {
-                client.lowest = client.lowest.max(request.lowest);
-                self.by_last.insert((index, request.client));
-            }
-        })?;
-        if requests == 0 {
+        let requests = ChangeRecord::decode(record)?.requests;
+        if requests.is_empty() {
             return Ok(());
         }
-        visit_requests(record, |RequestRef { client: id, sequence, memory, .. }| {
+        let count = u64::try_from(requests.len()).unwrap_or(u64::MAX);
+        self.requests += count;
+        self.entries.push_front(WindowEntry { index, first_revision, requests: count });
+        for request in &requests {
+            let client = self.clients.entry(request.client).or_default();
+            client.lowest = client.lowest.max(request.lowest);
+        }
+        for RequestEntry { client: id, sequence, answer, .. } in requests {
             if let Some(client) = self.clients.get_mut(&id).filter(|client| sequence >= client.lowest) {
-                let memory = Bytes::copy_from_slice(memory);
-                self.bytes += cost(&memory);
-                client.remembered.insert(sequence, Remembered { index, memory });
+                self.bytes += cost(&answer);
+                client.remembered.insert(sequence, Remembered { index, answer });
                 self.by_index.insert((index, id, sequence));
             }
-        })?;
-        self.requests += requests;
-        self.entries.push_front(WindowEntry { index, first_revision, requests });
+        }
         Ok(())
     }
 
-    /// Other bounds than those of service.
+    /// Sets bounds that short histories reach.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn set_bounds(&mut self, indexes: u64, requests: u64, bytes: usize) {
         self.bounds = Bounds { indexes, requests, bytes };
     }
 
-    /// All that is remembered, in a form to compare.
+    /// All remembered requests, for comparison.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn dump(&self) -> Vec<(ClientId, u64, u64, Bytes)> {
         let clients = self.clients.iter();
         let of = |(id, client): (&ClientId, &Client)| {
             let lowest = client.lowest;
             let id = *id;
-            let all: Vec<_> = client.remembered.iter().map(|(s, r)| (id, lowest, *s, r.memory.clone())).collect();
+            let all: Vec<_> = client.remembered.iter().map(|(s, r)| (id, lowest, *s, r.answer.clone())).collect();
             all
         };
         clients.flat_map(of).collect()
     }
 }
 
-impl Client {
-    fn new(index: u64) -> Self {
-        Self { remembered: BTreeMap::new(), lowest: 0, last_index: index }
-    }
+fn cost(answer: &Bytes) -> usize {
+    answer.len() + REQUEST_OVERHEAD_BYTES
 }
 
-fn pop_first_if<T: Ord + Copy>(set: &mut BTreeSet<T>, condition: impl FnOnce(&T) -> bool) -> Option<T> {
-    let first = set.first().copied().filter(condition)?;
-    set.remove(&first);
-    Some(first)
-}
-
-fn cost(memory: &Bytes) -> usize {
-    memory.len() + REQUEST_OVERHEAD_BYTES
-}
-
-/// Kinds of commands, as remembered.
 fn kind_of(command: &Command) -> u8 {
     match command {
         Command::Put(_) => 1,
@@ -317,36 +285,35 @@ fn kind_of(command: &Command) -> u8 {
         Command::Compact { .. } => 8,
         Command::SetStateVersion(_) => 9,
         Command::Scrub => 10,
+        Command::Accounts(_) => 11,
     }
 }
 
-/// The kind is followed by a whole outcome.
+/// A whole outcome follows.
 const WHOLE: u8 = 0;
-/// The kind is followed by what a put adds to its command: revision, lease, and the key if apply chose it.
+/// The answer to a put follows: revision, lease, and the key if apply chose it.
 const PUT: u8 = 1;
 
-/// What is remembered: decision, revision and counts; neither values nor texts.
-/// Its bytes are part of what members must agree on: they bound the window and enter the digest. So the words of a
-/// rejection may change from one version of the program to the next, this form may not.
-fn memory_of(command: &Command, outcome: &Outcome) -> Bytes {
-    let mut out = Vec::with_capacity(MEMORY_BYTES);
-    out.push(kind_of(command));
+/// Encodes an answer with its decision, revision and counts, but without values and texts.
+///
+/// Members must agree on these bytes, because they count for the bounds of the window and for the digest. So this
+/// format must not change, while the text of a rejection may change between versions of the program.
+fn encode_answer(command: &Command, outcome: &Outcome) -> Bytes {
+    let mut out = Writer::with_capacity(ANSWER_BYTES);
+    out.byte(kind_of(command));
     if let (Command::Put(put), Ok(Done::Put(done))) = (command, &outcome.result) {
-        out.push(PUT);
-        put_revision(&mut out, outcome.revision);
-        put_lease(&mut out, done.lease);
         let chosen = Some(&done.key).filter(|key| **key != put.key);
-        put_option(&mut out, chosen, |out, key| crate::codec::varint::put_bytes(out, key.as_bytes()));
+        out.byte(PUT).revision(outcome.revision).lease(done.lease);
+        out.option(chosen, |out, key| out.bytes(key.as_bytes()));
     } else {
-        out.push(WHOLE);
-        put_outcome(&mut out, &without_values(outcome));
+        out.byte(WHOLE).outcome(&without_values(outcome));
     }
-    out.into()
+    out.finish().into()
 }
 
-/// The remembered answer for a command; `None` when another kind was remembered.
-fn recall(memory: &Bytes, command: &Command) -> Result<Option<Outcome>, DecodeError> {
-    let mut reader = Reader::sharing(memory);
+/// Decodes the remembered answer to a command. `None` if it belongs to another kind of command.
+fn decode_answer(answer: &Bytes, command: &Command) -> Result<Option<Outcome>, DecodeError> {
+    let mut reader = Reader::sharing(answer);
     if reader.byte()? != kind_of(command) {
         return Ok(None);
     }
@@ -366,6 +333,9 @@ fn recall(memory: &Bytes, command: &Command) -> Result<Option<Outcome>, DecodeEr
             *reason = "it was not when this request was first decided".into();
         }
         Err(Rejection::Invalid(reason)) => *reason = "this request was refused as invalid when first decided".into(),
+        Err(Rejection::Access(AccessError::Denied(reason) | AccessError::InvalidChange(reason))) => {
+            *reason = "access control refused this request when it was first decided".into();
+        }
         _ => {}
     }
     Ok(Some(outcome))
@@ -377,6 +347,8 @@ fn without_values(outcome: &Outcome) -> Outcome {
             Err(Rejection::Precondition { key: key.clone(), reason: String::new(), current: *current })
         }
         Err(Rejection::Invalid(_)) => Err(Rejection::Invalid(String::new())),
+        Err(Rejection::Access(AccessError::Denied(_))) => Err(AccessError::Denied(String::new()).into()),
+        Err(Rejection::Access(AccessError::InvalidChange(_))) => Err(AccessError::InvalidChange(String::new()).into()),
         Ok(Done::Delete(done)) => Ok(Done::Delete(delete_without_values(done))),
         Ok(Done::Txn(txn)) => Ok(Done::Txn(txn_without_values(txn))),
         result => result.clone(),
@@ -404,17 +376,17 @@ fn txn_without_values(txn: &TxnDone) -> TxnDone {
 mod tests {
     use super::*;
 
-    /// A client that acknowledges at once leaves nothing to remember, but its records are read at the next open.
+    /// Open reads the records of acknowledged requests too.
     #[test]
-    fn acknowledged_requests_count_although_nothing_of_them_is_kept() {
+    fn acknowledged_requests_count_though_they_are_not_kept() {
         let mut window = Window::default();
         window.set_bounds(100, 4, usize::MAX);
         let mut head = Head::default();
         for sequence in 1..=6u64 {
-            let memory = Bytes::from_static(b"memory");
+            let answer = Bytes::from_static(b"answer");
             let client = ClientId::new(7).unwrap();
             let index = sequence.div_ceil(2);
-            window.take(index, Revision(2), &RequestEntry { client, sequence, lowest: sequence, memory });
+            window.take(index, Revision(2), &RequestEntry { client, sequence, lowest: sequence, answer });
             window.forget(index, &mut head);
             assert_eq!(window.dump().len(), 1);
         }

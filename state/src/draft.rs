@@ -1,37 +1,44 @@
-//! Decisions under way: one command after another, over an overlay on the store, until all is written at once.
+//! Decides commands one after another. Their writes stay in an overlay until all are written to the store at once.
 //!
 //! Invariants:
-//! - A command that is rejected leaves no write behind.
-//! - A key's metadata in `c`, its version in `h`, its place in the tree, its attachment to a lease and the counts
-//!   change together, here and nowhere else.
-//! - Overwriting an existing key that has no lease before or after reads `c` and writes `c` and `h`; nothing else.
+//! - A rejected command leaves no writes.
+//! - Only this file creates, changes and deletes keys. It changes metadata (`c`), version (`h`), directories, lease and
+//!   counts together.
+//! - An overwrite of a key without a lease reads `c`, and writes `c` and `h`. It touches no other table.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Path, Revision};
 
+use crate::accounts::Accounts;
 use crate::codec::{DecodeError, keys, records};
-use crate::command::{Command, Delete, Expect, Owner, Put, Span};
-use crate::copies::Copies;
+use crate::command::{Command, Delete, Expect, Owner, Principal, Put, Span};
 use crate::flaw::Flaw;
 use crate::history;
-use crate::outcome::{Change, ChangeKind, DeleteDone, Done, Fault, LeaseChange, Meta, PutDone, Rejection};
+use crate::outcome::{AccessError, Change, ChangeKind, DeleteDone, Done, Fault, LeaseChange, Meta, PutDone, Rejection};
 use crate::store::{Overlay, Read, StoreError};
 use crate::txn::Touched;
 use crate::versions::{self, STATE_VERSION};
-use crate::{leases, tree};
+use crate::{leases, scan, tree};
 
-/// Why a decision ended early.
+/// Why a command was not done.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The command is refused.
     Rejected(Rejection),
-    /// The member cannot go on.
+    /// The member must stop.
     Fault(Fault),
 }
 
 impl From<Rejection> for Stop {
     fn from(rejection: Rejection) -> Self {
         Self::Rejected(rejection)
+    }
+}
+
+impl From<AccessError> for Stop {
+    fn from(error: AccessError) -> Self {
+        Self::Rejected(error.into())
     }
 }
 
@@ -53,30 +60,43 @@ impl From<DecodeError> for Stop {
     }
 }
 
+impl Stop {
+    /// Separates rejections, which are answers, from faults.
+    pub(crate) fn split<T>(done: Result<T, Self>) -> Result<Result<T, Rejection>, Fault> {
+        match done {
+            Ok(done) => Ok(Ok(done)),
+            Err(Self::Rejected(rejection)) => Ok(Err(rejection)),
+            Err(Self::Fault(fault)) => Err(fault),
+        }
+    }
+}
+
 impl From<DecodeError> for Fault {
     fn from(error: DecodeError) -> Self {
         Self::Corrupt(error.to_string())
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Draft<'s, S> {
     pub(crate) store: Overlay<'s, S>,
     pub(crate) head: records::Head,
+    pub(crate) accounts: Arc<Accounts>,
+    /// Records of accounts that the command being decided has written. A deleted one has an empty value.
+    pub(crate) account_writes: Vec<(Vec<u8>, Bytes)>,
     /// Changes of the command being decided.
     pub(crate) changes: Vec<Change>,
     /// Lease changes of the command being decided.
     pub(crate) lease_changes: Vec<LeaseChange>,
-    /// Where the batch moved the compaction mark to.
+    /// The new compaction mark, if the batch moved it.
     pub(crate) moved_mark: Option<Revision>,
-    /// To what the batch raised the state version.
+    /// The new state version, if the batch raised it.
     pub(crate) raised_version: Option<u32>,
-    /// What the transaction under way has changed.
+    /// The keys that the current transaction has changed.
     pub(crate) touched: Option<Touched>,
 }
 
-/// What becomes of a lease that belongs to one key when the key lets go of it.
+/// What happens to a lease that was made for one key, when the key no longer has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OwnLease {
     Ends,
@@ -84,10 +104,12 @@ pub(crate) enum OwnLease {
 }
 
 impl<'s, S: Read> Draft<'s, S> {
-    pub(crate) fn new(store: &'s S, head: records::Head) -> Self {
+    pub(crate) fn new(store: &'s S, head: records::Head, accounts: Arc<Accounts>) -> Self {
         Self {
             store: Overlay::new(store),
             head,
+            accounts,
+            account_writes: Vec::new(),
             changes: Vec::new(),
             lease_changes: Vec::new(),
             moved_mark: None,
@@ -105,20 +127,29 @@ impl<'s, S: Read> Draft<'s, S> {
         self.raised_version = None;
     }
 
-    /// Revision of the command being decided, if it changes anything.
+    /// The revision that the current command gets if it changes anything.
     pub(crate) fn revision(&self) -> Revision {
         self.head.revision.next()
     }
 
-    /// Decides a command: done or rejected.
-    pub(crate) fn decide(&mut self, command: &Command) -> Result<Result<Done, Rejection>, Fault> {
+    pub(crate) fn decide(&mut self, who: &Principal, command: &Command) -> Result<Result<Done, Rejection>, Fault> {
         let (since, in_force) = (versions::since(command), self.head.state_version);
         if since > in_force {
             cov_mark::hit!(command_above_version);
             let reason = format!("the command is of state version {since}, in force is {in_force}");
             return Ok(Err(Rejection::Invalid(reason)));
         }
-        let done = match command {
+        let done = Stop::split(self.authorise(who, command).and_then(|()| self.carry_out(who, command)))?;
+        if let Err(rejection) = &done
+            && !(self.changes.is_empty() && self.lease_changes.is_empty() && self.account_writes.is_empty())
+        {
+            return Err(Fault::Corrupt(format!("a rejected command left changes: {rejection}")));
+        }
+        Ok(done)
+    }
+
+    fn carry_out(&mut self, who: &Principal, command: &Command) -> Result<Done, Stop> {
+        match command {
             Command::Put(put) => self.put(put).map(Done::Put),
             Command::Delete(delete) => self.delete(delete).map(Done::Delete),
             Command::Txn(txn) => self.txn(txn).map(Done::Txn),
@@ -135,16 +166,7 @@ impl<'s, S: Read> Draft<'s, S> {
             }
             Command::SetStateVersion(version) => self.set_state_version(*version).map(Done::StateVersion),
             Command::Scrub => Ok(Done::Scrub),
-        };
-        match done {
-            Ok(done) => Ok(Ok(done)),
-            Err(Stop::Rejected(rejection)) => {
-                if self.changes.is_empty() && self.lease_changes.is_empty() {
-                    return Ok(Err(rejection));
-                }
-                Err(Fault::Corrupt(format!("a rejected command left changes behind: {rejection}")))
-            }
-            Err(Stop::Fault(fault)) => Err(fault),
+            Command::Accounts(change) => self.change_accounts(who, change).map(|()| Done::Accounts),
         }
     }
 
@@ -160,7 +182,7 @@ impl<'s, S: Read> Draft<'s, S> {
         }
         let before = history::current(&self.store, key.as_bytes())?;
         check_expect(&key, before.as_ref(), put.expect)?;
-        // The lease before the value: the etcd wire says so.
+        // The lease is checked before the value, as in etcd.
         let lease = self.check_owner(put.owner, before.as_ref())?;
         let mut previous = None;
         if let Some(meta) = before.filter(|_| put.return_previous || put.value.is_none()) {
@@ -177,7 +199,7 @@ impl<'s, S: Read> Draft<'s, S> {
         if let Some(touched) = &mut self.touched {
             touched.put(&key)?;
         }
-        // From here on nothing is rejected any more.
+        // Nothing is rejected after this line.
         if let Some(sequence) = sequence {
             tree::take_sequence(&mut self.store, put.key.as_bytes(), sequence)?;
         }
@@ -188,7 +210,7 @@ impl<'s, S: Read> Draft<'s, S> {
         Ok(PutDone { key, lease, previous: previous.filter(|_| put.return_previous) })
     }
 
-    /// Writes a key's next version.
+    /// Writes the next version of a key.
     pub(crate) fn write(
         &mut self,
         key: &Key,
@@ -223,7 +245,7 @@ impl<'s, S: Read> Draft<'s, S> {
                 self.store.put(keys::attached(lease, key.as_bytes()), Bytes::new());
             }
             if let Some(old) = lease_before {
-                self.let_go(old, key, own)?;
+                self.detach(old, key, own)?;
             }
         }
         let kind = ChangeKind::Put { meta, value: value.clone() };
@@ -241,24 +263,24 @@ impl<'s, S: Read> Draft<'s, S> {
         self.store.put(keys::history(key.as_bytes(), revision), records::tombstone());
         tree::leave(&mut self.store, key, revision)?;
         self.head.keys =
-            self.head.keys.checked_sub(1).ok_or_else(|| Fault::Corrupt("fewer keys than deletions".into()))?;
+            self.head.keys.checked_sub(1).ok_or_else(|| Fault::Corrupt("more keys were deleted than exist".into()))?;
         if let Some(lease) = meta.lease {
-            self.let_go(lease, key, own)?;
+            self.detach(lease, key, own)?;
         }
         let kind = ChangeKind::Delete { lease_ended };
         self.changes.push(Change { kind, key: key.clone(), previous: meta.mod_revision });
         Ok(())
     }
 
-    /// A key no longer belongs to a lease.
-    fn let_go(&mut self, lease: LeaseId, key: &Key, own: OwnLease) -> Result<(), Fault> {
+    /// Detaches a key from its lease.
+    fn detach(&mut self, lease: LeaseId, key: &Key, own: OwnLease) -> Result<(), Fault> {
         self.store.delete(keys::attached(lease, key.as_bytes()));
         if own == OwnLease::Stays {
             return Ok(());
         }
         let record = leases::lease(&self.store, lease)?;
         let record =
-            record.ok_or_else(|| Fault::Corrupt(format!("key {key} has lease {lease}, which is not there")))?;
+            record.ok_or_else(|| Fault::Corrupt(format!("key {key} has lease {lease}, which does not exist")))?;
         if record.own_key {
             cov_mark::hit!(own_lease_ends_with_its_key);
             self.end_lease(lease)?;
@@ -271,7 +293,7 @@ impl<'s, S: Read> Draft<'s, S> {
             let meta = history::current(&self.store, key.as_bytes())?;
             check_expect(key, meta.as_ref(), delete.expect)?;
         } else if delete.expect != Expect::Anything {
-            return Err(Rejection::Invalid("an expectation needs a single key".into()).into());
+            return Err(Rejection::Invalid("a precondition needs a single key".into()).into());
         }
         if delete.must_be_empty {
             tree::check_empty(&self.store, &delete.span)?;
@@ -291,18 +313,18 @@ impl<'s, S: Read> Draft<'s, S> {
         Ok(done)
     }
 
-    /// The keys of a span, in order; rejected when there are more than `limit`.
+    /// The keys of a span, in order. More than `limit` keys are rejected.
     pub(crate) fn existing(&self, span: &Span, limit: Option<u64>) -> Result<Vec<(Key, Meta)>, Stop> {
         if let Span::Key(key) = span {
             let meta = history::current(&self.store, key.as_bytes())?;
             return Ok(meta.map(|meta| (key.clone(), meta)).into_iter().collect());
         }
         let limit = limit.unwrap_or(u64::MAX);
-        let (mut found, mut count, mut copies) = (Vec::new(), 0, Copies::default());
+        let (mut found, mut count) = (Vec::new(), 0);
         for bounds in history::bounds_of(span) {
-            history::scan_current(&self.store, &bounds, false, |key, meta| {
+            scan::scan_current(&self.store, &bounds, false, |key, meta| {
                 count += 1;
-                found.push((history::key_of(copies.of(key))?, meta));
+                found.push((history::key_of(Bytes::copy_from_slice(key))?, meta));
                 Ok(count <= limit)
             })?;
         }
@@ -342,7 +364,7 @@ impl<'s, S: Read> Draft<'s, S> {
     }
 }
 
-/// Refuses when what stands there is not what was expected.
+/// Rejects a command if the stored key is not as expected.
 fn check_expect(key: &Key, before: Option<&Meta>, expect: Expect) -> Result<(), Rejection> {
     let current = before.map_or(Revision::ZERO, |meta| meta.mod_revision);
     let reason = match expect {
@@ -357,7 +379,6 @@ fn check_expect(key: &Key, before: Option<&Meta>, expect: Expect) -> Result<(), 
     Err(Rejection::Precondition { key: key.clone(), reason, current })
 }
 
-/// A key as a path, or the rejection that says it must be one.
 pub(crate) fn path_of(key: &Key) -> Result<Path, Rejection> {
     Path::of(key).ok_or_else(|| {
         cov_mark::hit!(not_a_path);

@@ -1,87 +1,108 @@
-//! Flaws: bugs that are put in on purpose, one at a time, to see that the simulation finds them. docs/simulation.md has
-//! the table.
+//! Flaws are bugs that a test plants on purpose, one at a time, to check that the simulation finds them. The list is in
+//! docs/simulation.md.
 //!
 //! Invariants:
-//! - A program without debug assertions has none of them: there [`Flaw::is_put_in`] is `false` when it is compiled, and
-//!   nothing can put one in. Every release is such a program.
-//! - A flaw is one of its thread's alone. A simulation is one thread; real members, and other simulations, have none.
+//! - A release has no flaws: without debug assertions, [`Flaw::is_put_in`] is always false and [`Flaw::put_in`] is
+//!   missing.
+//! - A flaw is active only in the thread that planted it. A simulation runs in one thread, so other tests are not
+//!   affected.
 
 use crate::codec::keys;
 use crate::store::WriteBatch;
 
-/// A bug that can be put in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Flaw {
-    /// A write is answered before it is committed.
+macro_rules! flaws {
+    ($($(#[$doc:meta])* $flaw:ident,)*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Flaw {
+            $($(#[$doc])* $flaw,)*
+        }
+
+        impl Flaw {
+            pub const ALL: [Self; [$(Self::$flaw),*].len()] = [$(Self::$flaw),*];
+        }
+    };
+}
+
+flaws! {
+    /// The leader acknowledges a write before it is committed.
     AnswersBeforeCommit,
-    /// The log says that entries are written before they are.
+    /// The log reports entries as written before they are on disk.
     AcksBeforeWrite,
-    /// A vote is forgotten when the process ends.
+    /// A member does not write its vote to disk, so it can vote twice in a term after a restart.
     VoteNotSaved,
-    /// The log is purged though what it did is not flushed.
+    /// The log is purged up to entries whose effects are not yet flushed to the store's disk.
     PurgesBeforeFlush,
-    /// Entries are applied once more after a restart.
+    /// The store keeps the old applied position, so a restart applies entries a second time.
     AppliesAgain,
-    /// Half of a snapshot is installed.
+    /// A member installs a snapshot from which a part of the keys is missing.
     HalfSnapshot,
-    /// A removal is answered and not made: the removed member counts in the quorum.
+    /// The leader acknowledges the removal of a member but does not remove it, so the member still counts in the
+    /// quorum.
     RemovedCounts,
-    /// An entry that was discarded is told as "did not happen".
+    /// A write whose entry the leader discarded is answered as "not applied", though another leader may commit the
+    /// entry.
     DiscardedIsNo,
-    /// A failure is told as "did not happen" though an attempt before it may have.
+    /// A write is answered as "not applied" because the last attempt failed, though an earlier one may have been
+    /// applied.
     UnknownIsNo,
-    /// Reads need no barrier.
+    /// The etcd API answers a write with unknown outcome by a status code after which etcd's clients repeat the write.
+    InvitesRepeats,
+    /// Linearizable reads read the local state without a read barrier.
     NoBarrier,
-    /// A leader believes in itself, without a round.
+    /// The leader answers read barriers without asking a quorum whether it still leads.
     TrustsStaleLeader,
-    /// A read joins a barrier that is under way.
+    /// A read barrier accepts answers to appends that were sent before the barrier began.
+    CreditsOldAnswers,
+    /// A read that arrives during a barrier round takes the result of that round.
     JoinsRound,
-    /// Request ids are forgotten by a restart and by a snapshot.
+    /// The window of request ids is empty after a restart or a snapshot.
     ForgetsRequestIds,
-    /// A watch joins one revision after where it should, at the window's edge.
+    /// A watch that is one revision behind the window of recent changes goes live anyway, and misses that revision.
     WindowEdge,
-    /// A watch that read history goes on one revision too late.
+    /// A watch goes live one revision too late after it has read history, and misses changes.
     JointGap,
-    /// A watch that read history goes on one revision too early.
+    /// A watch goes live one revision too early after it has read history, and repeats changes.
     JointRepeat,
-    /// A transaction is split between messages.
+    /// The changes of one transaction come in several messages that are not marked as fragments.
     TornTransaction,
-    /// A mark overtakes events.
+    /// A watch reports that it has delivered everything up to a revision before it delivers the last changes.
     EarlyMark,
-    /// What is told as the previous value is the new one.
+    /// A watch delivers the new value as the previous one.
     WrongPrevious,
-    /// History is read though it is compacted.
+    /// Reads at compacted revisions are answered.
     ServesCompacted,
-    /// A lease is renewed though its end is proposed.
+    /// The leader renews a lease after it has proposed to end it.
     RenewsEnded,
-    /// A keep-alive is answered without a round.
+    /// The leader answers keep-alives without asking a quorum whether it still leads.
     DeposedKeepAlive,
-    /// A renewal does not clear the note of a shorter time.
+    /// A renewal does not clear the stored remaining time, so the next leader ends the lease too early.
     KeepsNote,
-    /// A new leader gives leases half of their time.
+    /// A new leader gives leases only half of their TTL.
     HastyLeader,
-    /// A renewed lease never comes due.
+    /// A lease that was renewed once never expires.
     Immortal,
-    /// Keys outlive their lease.
+    /// The end of a lease does not delete its keys.
     KeyOutlivesLease,
-    /// A lock is granted though its contender is gone.
+    /// A lock is granted though the contender key of the caller is deleted.
     GrantsToDead,
-    /// A clean-up that is late takes back what another attempt holds.
+    /// The late clean-up of a lock attempt deletes the contender key though another attempt has rewritten it.
     LateCleanUp,
-    /// Two exclusive contenders hold.
+    /// Two exclusive contenders hold a lock at the same time.
     TwoHolders,
-    /// A revision is given to two transactions.
+    /// Two transactions get the same revision.
     ReusesRevision,
-    /// The compares of a transaction do not matter.
+    /// A member checks the rights of a write when the request arrives. Apply does not check them again.
+    ChecksRightsEarly,
+    /// Compares of transactions always hold.
     IgnoresCompares,
-    /// Members decide differently.
+    /// Members store different times for the same entry.
     MembersDiffer,
-    /// Compaction takes what can still be read.
+    /// A purge deletes versions that are still readable.
     CompactsTooMuch,
-    /// A directory does not hear of a deleted child.
+    /// A directory does not get the revision at which a child was deleted.
     StaleDirectory,
-    /// What is held in memory for readers misses some changes.
-    StalePicture,
+    /// The read cache misses some changes.
+    StaleReadCache,
 }
 
 #[cfg(debug_assertions)]
@@ -92,46 +113,7 @@ thread_local! {
 }
 
 impl Flaw {
-    /// All of them.
-    pub const ALL: [Self; 35] = [
-        Self::AnswersBeforeCommit,
-        Self::AcksBeforeWrite,
-        Self::VoteNotSaved,
-        Self::PurgesBeforeFlush,
-        Self::AppliesAgain,
-        Self::HalfSnapshot,
-        Self::RemovedCounts,
-        Self::DiscardedIsNo,
-        Self::UnknownIsNo,
-        Self::NoBarrier,
-        Self::TrustsStaleLeader,
-        Self::JoinsRound,
-        Self::ForgetsRequestIds,
-        Self::WindowEdge,
-        Self::JointGap,
-        Self::JointRepeat,
-        Self::TornTransaction,
-        Self::EarlyMark,
-        Self::WrongPrevious,
-        Self::ServesCompacted,
-        Self::RenewsEnded,
-        Self::DeposedKeepAlive,
-        Self::KeepsNote,
-        Self::HastyLeader,
-        Self::Immortal,
-        Self::KeyOutlivesLease,
-        Self::GrantsToDead,
-        Self::LateCleanUp,
-        Self::TwoHolders,
-        Self::ReusesRevision,
-        Self::IgnoresCompares,
-        Self::MembersDiffer,
-        Self::CompactsTooMuch,
-        Self::StaleDirectory,
-        Self::StalePicture,
-    ];
-
-    /// Whether this thread has it.
+    /// Whether this flaw is active in this thread.
     #[inline]
     pub fn is_put_in(self) -> bool {
         #[cfg(debug_assertions)]
@@ -148,7 +130,7 @@ impl Flaw {
         }
     }
 
-    /// From now on this thread has this one, or none.
+    /// Activates a flaw in this thread, or none.
     #[cfg(debug_assertions)]
     pub fn put_in(flaw: Option<Self>) {
         PUT_IN.set(flaw);
@@ -156,15 +138,13 @@ impl Flaw {
         REACHED.set(0);
     }
 
-    /// How often this thread came to where its flaw is, since that was put in.
+    /// How often this thread has run code with the active flaw.
     #[cfg(debug_assertions)]
     pub fn reached() -> u64 {
         REACHED.get()
     }
-}
 
-impl Flaw {
-    /// True once in so many times that it is asked, where this thread has it.
+    /// If this flaw is active: true at every `one_in`-th call.
     pub fn happens(self, one_in: u64) -> bool {
         #[cfg(debug_assertions)]
         return self.is_put_in()
@@ -177,7 +157,7 @@ impl Flaw {
     }
 }
 
-/// Takes away what a snapshot lacks that is installed only half.
+/// The deletion for [`Flaw::HalfSnapshot`].
 pub fn half_of_a_store() -> WriteBatch {
     let mut batch = WriteBatch::default();
     batch.delete_range([keys::table::CURRENT], keys::current(b"/sim/3"));
@@ -190,7 +170,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods, reason = "what another thread sees is what is tested")]
-    fn a_flaw_is_of_its_thread_alone_and_one_at_a_time() {
+    fn one_flaw_is_active_and_only_in_its_thread() {
         assert!(Flaw::ALL.iter().all(|flaw| !flaw.is_put_in()));
         #[cfg(debug_assertions)]
         {

@@ -1,9 +1,9 @@
-//! Leases: granted, noted, ended; and the keys that end with them.
+//! Grants, checkpoints and revokes leases, and deletes their keys.
 //!
 //! Invariants:
-//! - `a lease key` exists exactly when the newest version of the key has that lease, and then `l lease` exists.
-//! - The keys of leases that end in one command go in one revision.
-//! - A lease made for one key holds that key alone.
+//! - `a lease key` exists exactly when the newest version of the key has that lease. Then `l lease` exists too.
+//! - A command that ends several leases deletes all their keys in one revision.
+//! - A lease that was made for one key has no other keys.
 
 use quorate_proto::{Key, LeaseId};
 
@@ -13,40 +13,34 @@ use crate::draft::{Draft, OwnLease, Stop};
 use crate::flaw::Flaw;
 use crate::history;
 use crate::outcome::{Fault, LeaseChange, Meta, Rejection};
-use crate::store::{Cursor, Read};
+use crate::store::{Read, visit_prefix};
 use crate::view::LeaseRecord;
 
-/// Shortest time to live.
-pub(crate) const TTL_MS_MIN: u64 = 500;
+const TTL_MS_MIN: u64 = 500;
 
-/// Longest time to live: ten years.
-pub(crate) const TTL_MS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
+/// Ten years.
+const TTL_MS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
 
-/// A lease.
 pub(crate) fn lease<R: Read>(read: &R, lease: LeaseId) -> Result<Option<LeaseRecord>, Fault> {
     Ok(read.get(&keys::lease(lease))?.map(|bytes| records::read_lease(&bytes)).transpose()?)
 }
 
-/// Keys of a lease, in order.
+/// The keys of a lease in order.
 pub(crate) fn keys_of<R: Read>(read: &R, lease: LeaseId, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, Fault> {
     let prefix = keys::attached(lease, b"");
-    let mut cursor = read.cursor(true);
-    match after {
-        Some(after) => cursor.seek(&[&prefix[..], after.as_bytes(), b"\0"].concat()),
-        None => cursor.seek(&prefix),
-    }
+    let start = after.map_or_else(|| prefix.clone(), |after| Key::after(&keys::attached(lease, after.as_bytes())));
     let mut found = Vec::new();
-    while let Some((stored, _)) = cursor.entry() {
-        let Some(key) = stored.strip_prefix(&prefix[..]).filter(|_| found.len() < limit) else { break };
-        found.push(Key::new(key.to_vec()).map_err(|_| DecodeError::Invalid("an attached key"))?);
-        cursor.next();
-    }
-    cursor.status()?;
+    visit_prefix(read, &start, &prefix, |stored, _| {
+        if found.len() < limit {
+            found.push(Key::new(stored[prefix.len()..].to_vec()).map_err(|_| DecodeError::Invalid("an attached key"))?);
+        }
+        Ok(found.len() < limit)
+    })?;
     Ok(found)
 }
 
 impl<S: Read> Draft<'_, S> {
-    /// Checks the lease that a put asks for, and gives what the key is to have.
+    /// Checks the owner that a put asks for. Returns the lease that the key gets.
     pub(crate) fn check_owner(&self, owner: Owner, before: Option<&Meta>) -> Result<Option<LeaseId>, Stop> {
         let has = before.and_then(|meta| meta.lease);
         match owner {
@@ -90,7 +84,7 @@ impl<S: Read> Draft<'_, S> {
         Ok(())
     }
 
-    /// Makes a lease that was checked.
+    /// Creates a lease. The caller has checked it.
     pub(crate) fn grant(&mut self, lease: LeaseId, ttl_ms: u64, own_key: bool) {
         let granted_revision = self.head.revision;
         let record = LeaseRecord { ttl_ms, remaining_ms: None, granted_revision, own_key };
@@ -99,11 +93,14 @@ impl<S: Read> Draft<'_, S> {
         self.lease_changes.push(LeaseChange::Granted { lease, ttl_ms });
     }
 
-    /// A lease is gone; its keys are dealt with by the caller.
+    /// Deletes a lease. The caller deletes or detaches its keys.
     pub(crate) fn end_lease(&mut self, lease: LeaseId) -> Result<(), Fault> {
         self.store.delete(keys::lease(lease));
-        self.head.leases =
-            self.head.leases.checked_sub(1).ok_or_else(|| Fault::Corrupt("fewer leases than ends".into()))?;
+        self.head.leases = self
+            .head
+            .leases
+            .checked_sub(1)
+            .ok_or_else(|| Fault::Corrupt("more leases have ended than exist".into()))?;
         self.lease_changes.push(LeaseChange::Ended { lease });
         Ok(())
     }
@@ -123,7 +120,7 @@ impl<S: Read> Draft<'_, S> {
             for key in keys_of(&self.store, *id, None, keys_max)? {
                 let meta = history::current(&self.store, key.as_bytes())?;
                 let meta = meta.filter(|meta| meta.lease == Some(*id));
-                let meta = meta.ok_or_else(|| Fault::Corrupt(format!("key {key} is not of lease {id}")))?;
+                let meta = meta.ok_or_else(|| Fault::Corrupt(format!("key {key} does not have lease {id}")))?;
                 self.remove(&key, &meta, true, OwnLease::Stays)?;
                 deleted += 1;
             }

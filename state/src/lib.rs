@@ -1,29 +1,34 @@
-//! The deterministic state machine of Quorate: keys, directories, history, transactions, leases, request ids,
-//! compaction and the running digest, as a function of (store, entry).
+//! The deterministic state machine of Quorate. It applies log entries to a store.
+//!
+//! [`apply::Machine`] writes, [`view::View`] reads. A [`command::Command`] goes in, and an [`outcome::Outcome`] comes
+//! out.
 //!
 //! Invariants:
-//! - The same entries applied to an empty store give the same store, on any machine, at any time; purging of
-//!   compacted history is the one exception, local and invisible.
-//! - Nothing here knows a clock, randomness, a thread, a network or which door a request came through.
+//! - The same entries, applied to an empty store, give the same store on every member. The only exception is how much
+//!   compacted history a member has purged, which no read can see.
+//! - This crate has no clock, no randomness, no threads and no network. It does not know which API a request used.
 
+pub mod accounts;
 pub mod apply;
 pub mod codec;
 pub mod command;
 pub mod compaction;
 mod content_hash;
-mod copies;
 mod copy;
-pub mod dedup;
+mod dedup;
 pub mod digest;
 mod draft;
 pub mod flaw;
+mod hidden;
 mod history;
 mod leases;
 mod list;
 pub mod outcome;
-pub mod picture;
+pub mod range_counts;
+pub mod read_cache;
 mod refine;
 pub mod restore;
+mod scan;
 pub mod scrub;
 pub mod store;
 #[cfg(any(test, feature = "testing"))]

@@ -1,13 +1,13 @@
-//! Listing the direct children of a directory: newest from its index, as of a revision from history.
+//! Lists the direct children of a directory, newest or at a past revision.
 //!
 //! Invariants:
-//! - Children come in byte order of their names, each once, and a page goes on exactly after the one before.
-//! - Newest: O(children returned). At a past revision there is no index: what lies below the directory is skipped
-//!   through, once for each page.
+//! - Children come in byte order of their names, each once. A page begins exactly after the previous one.
+//! - The newest children come from the table `e`, at a cost of O(children returned). A past revision has no such table,
+//!   so each page scans the keys below the directory.
 //!
-//! Why a past list looks twice: below `/d` keys order as `a`, `a-x`, `a/b`, since `-` < `/`. The directory `a` shows
-//! up after the child `a-x` though its name is smaller. So once a page is full, the directories whose names are
-//! prefixes of its last name are looked up one by one.
+//! Why a past list looks twice: below `/d`, keys are in the order `a`, `a-x`, `a/b`, because `-` < `/`. So the scan
+//! finds the directory `a` after the child `a-x`, though its name is smaller. Once a page is full, the directories
+//! whose names are prefixes of its last name are looked up one by one.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,11 @@ use quorate_proto::{Key, Revision};
 use crate::codec::{keys, records};
 use crate::history::{self, NEWEST};
 use crate::outcome::{Fault, KeyValue};
-use crate::store::{Cursor, Read};
+use crate::scan::{self, Wanted};
+use crate::store::{Read, visit_prefix};
 use crate::view::{Child, ListDone, ListQuery, ReadError, View};
 
 impl<R: Read> View<R> {
-    /// Direct children of a directory.
     pub fn list(&self, query: &ListQuery) -> Result<ListDone, ReadError> {
         let revision = self.readable(query.revision)?;
         let shown = query.revision.unwrap_or(self.revision());
@@ -41,24 +41,25 @@ impl<R: Read> View<R> {
         Ok(done)
     }
 
-    /// Reads the values of children that are keys: in one scan where that is all there is between them, else one by one.
+    /// Reads the values of children that are keys. One scan reads them all if only few other keys lie between, else
+    /// they are read one by one.
     fn fill_values(&self, dir: &[u8], children: &mut [Child], revision: Revision) -> Result<(), Fault> {
         if let [first, .., last] = &*children
             && children.iter().all(|child| !child.is_directory)
         {
             let bounds = (path_below(dir, &first.name).into(), Some(Key::after(&path_below(dir, &last.name)).into()));
             let base = path_below(dir, b"").len();
-            let (mut next, mut strangers) = (0, 0);
-            history::scan_history(&self.read, &bounds, revision, true, |kv| {
+            let (mut next, mut others) = (0, 0);
+            scan::scan(&self.read, &bounds, revision, Wanted::VALUES, |kv| {
                 match children.get_mut(next).filter(|child| child.name == kv.key.as_bytes()[base..]) {
                     Some(child) => {
                         child.kv = Some(kv);
                         next += 1;
                     }
-                    // Below a directory of an earlier page, or no path at all.
-                    None => strangers += 1,
+                    // Below a directory of an earlier page, or not a path.
+                    None => others += 1,
                 }
-                Ok(strangers <= STRANGERS_MAX)
+                Ok(others <= OTHERS_MAX)
             })?;
         }
         for child in children.iter_mut().filter(|child| child.is_key && child.kv.is_none()) {
@@ -68,7 +69,8 @@ impl<R: Read> View<R> {
     }
 
     fn child_value(&self, dir: &[u8], name: &[u8], revision: Revision) -> Result<KeyValue, Fault> {
-        let missing = |path: &dyn std::fmt::Debug| Fault::Corrupt(format!("{path:?} is listed but is no key"));
+        let missing =
+            |path: &dyn std::fmt::Debug| Fault::Corrupt(format!("{path:?} is listed as a key but does not exist"));
         let bytes = path_below(dir, name);
         let key = Key::new(bytes.clone()).map_err(|_| missing(&bytes))?;
         let kv = match revision {
@@ -79,8 +81,8 @@ impl<R: Read> View<R> {
     }
 }
 
-/// A scan for values that meets more keys of other places gives up: single reads are cheaper then.
-const STRANGERS_MAX: usize = 100;
+/// After this many other keys, a scan for values stops, because single reads are faster.
+const OTHERS_MAX: usize = 100;
 
 fn path_below(dir: &[u8], name: &[u8]) -> Vec<u8> {
     let dir = dir.strip_suffix(b"/").unwrap_or(dir);
@@ -89,21 +91,15 @@ fn path_below(dir: &[u8], name: &[u8]) -> Vec<u8> {
 
 type Children = Vec<(Bytes, records::ChildBits)>;
 
-/// Up to one more than the limit, from the index.
+/// Up to one more than the limit, from `e`.
 fn newest_children<R: Read>(read: &R, query: &ListQuery) -> Result<Children, Fault> {
     let prefix = keys::child(&query.dir, b"");
-    let mut cursor = read.cursor(true);
-    match &query.after {
-        Some(after) => cursor.seek(&Key::after(&keys::child(&query.dir, after))),
-        None => cursor.seek(&prefix),
-    }
+    let start = query.after.as_ref().map(|after| Key::after(&keys::child(&query.dir, after)));
     let mut children = Vec::new();
-    while let Some((stored, bits)) = cursor.entry() {
-        let Some(name) = stored.strip_prefix(&prefix[..]).filter(|_| children.len() <= query.limit) else { break };
-        children.push((Bytes::copy_from_slice(name), records::ChildBits::decode(bits)?));
-        cursor.next();
-    }
-    cursor.status()?;
+    visit_prefix(read, start.as_ref().unwrap_or(&prefix), &prefix, |stored, bits| {
+        children.push((Bytes::copy_from_slice(&stored[prefix.len()..]), records::ChildBits::decode(bits)?));
+        Ok(children.len() <= query.limit)
+    })?;
     Ok(children)
 }
 
@@ -116,7 +112,7 @@ fn past_children<R: Read>(read: &R, query: &ListQuery, revision: Revision) -> Re
     let mut from: Bytes = [&base[..], &after[..], if after.is_empty() { b"" } else { b"\0" }].concat().into();
     while found.len() < wanted {
         let mut next = None;
-        history::scan_history(read, &(from.clone(), end.clone()), revision, false, |kv| {
+        scan::scan(read, &(from.clone(), end.clone()), revision, Wanted::METADATA, |kv| {
             next = Some(kv.key);
             Ok(false)
         })?;
@@ -124,14 +120,14 @@ fn past_children<R: Read>(read: &R, query: &ListQuery, revision: Revision) -> Re
         let rest = &key.as_bytes()[base.len()..];
         let slash = rest.iter().position(|byte| *byte == b'/');
         let name = &rest[..slash.unwrap_or(rest.len())];
-        // Keys that are no paths may stand between: names are checked by rebuilding the path.
+        // Keys that are not paths may lie between.
         let is_path = quorate_proto::Path::of(&key).is_some();
         if is_path && name > &after[..] {
             let bits = found.entry(Bytes::copy_from_slice(name)).or_default();
             if slash.is_some() { bits.is_directory = true } else { bits.is_key = true }
         }
         from = match slash {
-            // One live path below makes the directory: the rest of it is skipped.
+            // One path below is enough for a directory. The others are skipped.
             Some(_) if is_path => [&base[..], name, b"0"].concat().into(),
             _ => Key::after(key.as_bytes()).into(),
         };
@@ -139,14 +135,14 @@ fn past_children<R: Read>(read: &R, query: &ListQuery, revision: Revision) -> Re
     add_prefix_directories(read, &base, &after, revision, wanted, &mut found)?;
     let mut children = Vec::with_capacity(found.len());
     for (name, mut bits) in found.into_iter().take(wanted) {
-        // The scan may have ended between a key and what stands below it.
+        // The scan may have ended between a key and the keys below it.
         bits.is_directory = bits.is_directory || lives_below(read, &path_below(&base, &name), revision)?;
         children.push((name, bits));
     }
     Ok(children)
 }
 
-/// Directories that sort before the last found name but stand behind it in the order of keys.
+/// Adds directories whose names are before the last found name, but whose keys come after it.
 fn add_prefix_directories<R: Read>(
     read: &R,
     base: &[u8],
@@ -169,10 +165,10 @@ fn add_prefix_directories<R: Read>(
     Ok(())
 }
 
-/// Whether a path has live paths below it as of a revision.
+/// Whether paths exist below this one at a revision.
 fn lives_below<R: Read>(read: &R, path: &[u8], revision: Revision) -> Result<bool, Fault> {
     let mut lives = false;
-    history::scan_history(read, &history::below(path), revision, false, |kv| {
+    scan::scan(read, &history::below(path), revision, Wanted::METADATA, |kv| {
         lives = quorate_proto::Path::of(&kv.key).is_some();
         Ok(!lives)
     })?;

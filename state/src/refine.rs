@@ -1,9 +1,8 @@
-//! Reads that the etcd wire refines: bounds on revisions, other orders, and only then the limit.
+//! Range queries of the etcd API with bounds on revisions, or sorted other than by key.
 //!
 //! Invariants:
-//! - The steps are those of the wire: all keys of the span, the bounds, the order, the limit; values go last, so that
-//!   they can be sorted by where only keys were asked for.
-//! - `count` is the number of keys in the span, whatever bounds and limit left over.
+//! - As in etcd, all keys of the span are read, then filtered, then sorted, then cut to the limit.
+//! - `count` is the number of keys in the span, before the filter and the limit.
 
 use std::cmp::Ordering;
 
@@ -12,7 +11,7 @@ use crate::history;
 use crate::outcome::{Fault, KeyValue, Meta, RangeDone};
 use crate::store::Read;
 
-/// Answers a refined query as of `revision`.
+/// Answers such a query at `revision`.
 pub(crate) fn range<R: Read>(
     read: &R,
     query: &RangeQuery,
@@ -32,7 +31,7 @@ pub(crate) fn range<R: Read>(
     let mut done = history::range(read, &all, revision)?;
     done.kvs.retain(|kv| holds(refine, &kv.meta));
     match refine.sort {
-        // The sort is stable: keys that are equal in it stay in order of the key, in both directions.
+        // The sort is stable, so equal entries stay in order of their keys in both directions.
         Some(by) if query.descending => done.kvs.sort_by(|left, right| compare(by, right, left)),
         Some(by) => done.kvs.sort_by(|left, right| compare(by, left, right)),
         None if query.descending => done.kvs.reverse(),

@@ -1,9 +1,10 @@
-//! A store becomes the beginning of a new cluster: after the restore of a snapshot, or after the loss of a majority.
+//! Prepares a store for a new cluster, after the restore of a snapshot or the loss of a majority.
 //!
 //! Invariants:
-//! - The revision only rises, by so much that no token or revision that a client holds comes back.
-//! - History before is compacted: what a client remembers of it is refused, not misread.
-//! - Leases have their full time again. One atomic write; the applied position stays.
+//! - The revision rises far enough that no fencing token or revision of a client is used again.
+//! - All history is compacted, so a read at an old revision of a client is refused and not answered wrongly.
+//! - Leases have their full time again. The applied position stays. All changes are in one atomic write.
+//! - Users, roles and API tokens stay. The sessions of the old cluster are void, because their public keys are deleted.
 
 use bytes::Bytes;
 use quorate_proto::Revision;
@@ -12,47 +13,48 @@ use crate::apply::{LogPosition, check_format};
 use crate::codec::{keys, records};
 use crate::digest::{self, Digest};
 use crate::outcome::Fault;
-use crate::scrub;
-use crate::store::{Cursor, Store, WriteBatch};
+use crate::store::{Store, WriteBatch, visit_prefix};
 use crate::view::LeaseRecord;
 
-/// By how much the revision rises unless told otherwise.
+/// By default, the revision rises by this much.
 pub const REVISION_STEP: i64 = 1_000_000_000;
 
-/// What the store is to become.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RebaseOptions {
-    /// How much the revision rises; at least 1.
+    /// The revision rises by this much, and at least by 1.
     pub revision_step: i64,
-    /// The members of the new cluster, in bytes that only consensus reads.
+    /// The members of the new cluster, encoded by consensus.
     pub membership: Bytes,
 }
 
-/// What the store has become.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rebased {
-    /// Its revision, which is also its compaction mark.
+    /// The new revision, which is also the compaction mark.
     pub revision: Revision,
-    /// The last applied position, as before.
+    /// The last applied position, which has not changed.
     pub applied: LogPosition,
-    /// Leases that have their full time again.
+    /// The number of leases.
     pub leases: u64,
 }
 
-/// Rewrites a store that nobody else has open.
+/// Rewrites a store, which must not be open elsewhere.
 pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, Fault> {
     let mut head = check_format(store)?;
-    let applied = head.applied.ok_or_else(|| Fault::Corrupt("an empty store cannot be restored from".into()))?;
+    let applied = head.applied.ok_or_else(|| Fault::Corrupt("an empty store cannot be restored".into()))?;
     let revision = head.revision.0.checked_add(options.revision_step.max(1)).map(Revision);
     head.revision = revision.ok_or_else(|| Fault::Corrupt("no revision is left".into()))?;
     let mut batch = WriteBatch::default();
     let leases = refresh_leases(store, &mut batch)?;
-    for mark in digest::marks(store)? {
-        batch.delete(keys::digest(mark.index));
+    for prefix in [keys::DIGEST_PREFIX, keys::SCRUB_PREFIX] {
+        for mark in digest::marks(store, prefix)? {
+            batch.delete(keys::mark(prefix, mark.index));
+        }
     }
-    for mark in scrub::marks(store)? {
-        batch.delete(keys::scrub(mark.index));
-    }
+    let session_keys = [keys::table::SESSION_KEY];
+    visit_prefix(store, &session_keys, &session_keys, |key, _| {
+        batch.delete(key);
+        Ok(true)
+    })?;
     let mut digest = Digest::new(head.digest, applied.index);
     digest.compacted(head.revision);
     head.digest = digest.finish();
@@ -63,22 +65,16 @@ pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, F
     Ok(Rebased { revision: head.revision, applied, leases })
 }
 
-/// Clears the notes of remaining time. Counts all leases.
+/// Gives all leases their full time. Returns how many there are.
 fn refresh_leases<S: Store>(store: &S, batch: &mut WriteBatch) -> Result<u64, Fault> {
-    let mut cursor = store.cursor(false);
-    cursor.seek(&[keys::table::LEASE]);
-    let mut leases = 0;
-    while let Some((key, value)) = cursor.entry() {
-        if key.first() != Some(&keys::table::LEASE) {
-            break;
-        }
+    let (table, mut leases) = ([keys::table::LEASE], 0);
+    visit_prefix(store, &table, &table, |key, value| {
         let record = records::read_lease(value)?;
         if record.remaining_ms.is_some() {
             batch.put(key, records::lease(&LeaseRecord { remaining_ms: None, ..record }));
         }
         leases += 1;
-        cursor.next();
-    }
-    cursor.status()?;
+        Ok(true)
+    })?;
     Ok(leases)
 }

@@ -1,35 +1,43 @@
-//! The scrub: one hash of the whole content at one log index, which members compare. It finds what the running digest
-//! cannot: a store that rotted, or was changed, behind the machine's back.
+//! The scrub hashes the whole content of the store at one log index, and members compare the hashes. Unlike the running
+//! digest, it finds data that was damaged or changed on disk.
 //!
 //! Invariants:
-//! - Equal histories give equal hashes, however far a member has purged: what a purge may remove is passed over.
-//! - It covers what is stored, not how: values are decoded, and their meaning is hashed.
-//! - Not in it: the members (consensus compares those), the stored pairs of digests and scrubs, how far the purge came.
-//! - The hash is xxh3-64 of the tables in the order `h c d e l a r`, then the head; after each table its letter and
-//!   the number of entries. Numbers are 8 bytes, little-endian; bytes have their length before them. Whoever changes what
-//!   is hashed raises [`DEFINITION`]: hashes of different definitions are not compared.
+//! - Equal histories give equal hashes, however far a member has purged. The scrub skips everything that a purge may
+//!   remove.
+//! - Values are decoded first, so their encoding does not matter.
+//! - The hash does not cover the members, which consensus compares, nor stored digests and scrubs, nor the progress of
+//!   the purge.
+//! - The hash is the xxh3-64 of the tables in the order `h c d e l a r`, then the head. From state version 3 on, the
+//!   tables `u g t k` follow `r`, as they are stored. After each table come its letter and its number of entries.
+//!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
+//! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
 use quorate_proto::{LeaseId, Revision};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::codec::keys::table;
 use crate::codec::{keys, records};
+use crate::compaction::needed_records;
 use crate::content_hash::visit_readable;
-use crate::digest::DigestMark;
+use crate::digest::{DigestMark, Hash, marks};
 use crate::outcome::{Fault, Meta};
 use crate::store::{Cursor, Read, Store, WriteBatch};
+use crate::versions;
 use crate::view::{LeaseRecord, View};
 
-/// What is hashed, and how.
+/// The version of the hash.
 pub const DEFINITION: u32 = 1;
 
-/// Pairs kept.
-pub const MARKS_KEPT: usize = 4;
+/// The store keeps this many hashes.
+const MARKS_KEPT: usize = 4;
 
 impl<R: Read> View<R> {
-    /// Hashes the whole content. `go_on` is asked at each stored entry, with its bytes, and may take its time; once it
-    /// says no, there is no hash.
+    /// Hashes the whole content. Calls `go_on` with the size of each stored entry, which may sleep to limit the load.
+    /// Returns `None` once `go_on` returns false.
     pub fn scrub(&self, mut go_on: impl FnMut(usize) -> bool) -> Result<Option<DigestMark>, Fault> {
+        // Members may have purged the change records before this one.
+        let first_record = needed_records(&self.read, &self.head, self.head.compacted)?;
+        let first_record = first_record.map_or(vec![table::RECORD], |(revision, index)| keys::record(revision, index));
         let mut walk = Walk { read: &self.read, hash: Hash(Xxh3::new()), go_on: &mut go_on };
         let all = walk.history(&self.head)?
             && walk.table(&[table::CURRENT], current)?
@@ -37,52 +45,28 @@ impl<R: Read> View<R> {
             && walk.table(&[table::CHILD], child)?
             && walk.table(&[table::LEASE], lease)?
             && walk.table(&[table::ATTACHED], attached)?
-            && walk.table(&records_from(&self.read, &self.head)?, record)?;
+            && walk.table(&first_record, record)?
+            && (self.head.state_version < versions::ACCOUNTS || walk.accounts()?);
         walk.hash.head(&self.head);
         Ok(all.then(|| DigestMark { index: self.digest().index, digest: walk.hash.0.digest() }))
     }
 
-    /// The stored pairs of scrubs, oldest first.
+    /// The stored hashes, oldest first.
     pub fn scrubs(&self) -> Result<Vec<DigestMark>, Fault> {
-        marks(&self.read)
+        marks(&self.read, keys::SCRUB_PREFIX)
     }
 }
 
-/// Stores a pair for later comparison, and drops those that are too old.
+/// Stores a hash for later comparison, and deletes the oldest ones.
 pub fn keep<S: Store>(store: &S, mark: DigestMark) -> Result<(), Fault> {
     let mut batch = WriteBatch::default();
-    let others: Vec<_> = marks(store)?.into_iter().filter(|other| other.index != mark.index).collect();
+    let others: Vec<_> =
+        marks(store, keys::SCRUB_PREFIX)?.into_iter().filter(|other| other.index != mark.index).collect();
     for old in others.iter().rev().skip(MARKS_KEPT - 1) {
-        batch.delete(keys::scrub(old.index));
+        batch.delete(keys::mark(keys::SCRUB_PREFIX, old.index));
     }
-    batch.put(keys::scrub(mark.index), records::number(mark.digest));
+    batch.put(keys::mark(keys::SCRUB_PREFIX, mark.index), records::number(mark.digest));
     Ok(store.write(batch)?)
-}
-
-pub(crate) fn marks<R: Read>(read: &R) -> Result<Vec<DigestMark>, Fault> {
-    let mut cursor = read.cursor(true);
-    cursor.seek(keys::SCRUB_PREFIX);
-    let mut marks = Vec::new();
-    while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(keys::SCRUB_PREFIX)) {
-        marks.push(DigestMark { index: keys::split_scrub(key)?, digest: records::read_number(value)? });
-        cursor.next();
-    }
-    cursor.status()?;
-    Ok(marks)
-}
-
-/// The first record of changes that no member may have dropped: the one that holds the mark, or the oldest with
-/// requests that are remembered.
-fn records_from<R: Read>(read: &R, head: &records::Head) -> Result<Vec<u8>, Fault> {
-    let mut cursor = read.cursor(false);
-    cursor.seek_for_prev(&keys::record(head.compacted, u64::MAX));
-    let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() == Some(&table::RECORD)) else {
-        cursor.status()?;
-        return Ok(vec![table::RECORD]);
-    };
-    let window = (head.window_revision, head.forgotten_index.saturating_add(1));
-    let (revision, index) = keys::split_record(key)?.min(window);
-    Ok(keys::record(revision, index))
 }
 
 struct Walk<'r, R, F> {
@@ -92,7 +76,7 @@ struct Walk<'r, R, F> {
 }
 
 impl<R: Read, F: FnMut(usize) -> bool> Walk<'_, R, F> {
-    /// What may be read of `h`. False: told to stop.
+    /// Hashes the readable versions of `h`. Returns false if it was stopped.
     fn history(&mut self, head: &records::Head) -> Result<bool, Fault> {
         let mut entries = 0;
         let Self { read, hash, go_on } = self;
@@ -109,7 +93,22 @@ impl<R: Read, F: FnMut(usize) -> bool> Walk<'_, R, F> {
         Ok(all)
     }
 
-    /// The rest of a table from a key on. False: told to stop.
+    /// Hashes users, roles, API tokens and session keys. Returns false if it was stopped.
+    fn accounts(&mut self) -> Result<bool, Fault> {
+        for letter in [table::USER, table::ROLE, table::API_TOKEN, table::SESSION_KEY] {
+            let all = self.table(&[letter], |hash, key, value| {
+                hash.bytes(&key[1..]);
+                hash.bytes(value);
+                Ok(())
+            })?;
+            if !all {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Hashes a table from a key on. Returns false if it was stopped.
     fn table(
         &mut self,
         from: &[u8],
@@ -172,36 +171,25 @@ fn attached(hash: &mut Hash, key: &[u8], _: &[u8]) -> Result<(), Fault> {
 fn record(hash: &mut Hash, key: &[u8], value: &[u8]) -> Result<(), Fault> {
     let (first, index) = keys::split_record(key)?;
     hash.numbers([first.0, index.cast_signed()]);
+    let record = records::ChangeRecord::decode(value)?;
     let mut changes = 0;
-    records::visit_changes(value, first, |revision, _, change| {
-        changes += 1;
-        hash.numbers([revision.0, change.kind as i64, change.previous.0]);
-        hash.bytes(change.key);
-        true
-    })?;
+    for (entries, revision) in record.revisions.iter().zip(first.0..) {
+        for change in entries {
+            changes += 1;
+            hash.numbers([revision, change.kind as i64, change.previous.0]);
+            hash.bytes(change.key.as_bytes());
+        }
+    }
     hash.numbers([changes]);
-    records::visit_requests(value, |request| {
+    for request in &record.requests {
         let client = request.client.get().cast_signed();
         hash.numbers([client, request.sequence.cast_signed(), request.lowest.cast_signed()]);
-        hash.bytes(request.memory);
-    })?;
+        hash.bytes(&request.answer);
+    }
     Ok(())
 }
 
-struct Hash(Xxh3);
-
 impl Hash {
-    fn numbers<const N: usize>(&mut self, numbers: [i64; N]) {
-        for number in numbers {
-            self.0.update(&number.to_le_bytes());
-        }
-    }
-
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.0.update(&u64::try_from(bytes.len()).unwrap_or(u64::MAX).to_le_bytes());
-        self.0.update(bytes);
-    }
-
     fn meta(&mut self, meta: &Meta) {
         let Meta { create_revision, mod_revision, version, lease, created_ms, modified_ms } = *meta;
         self.numbers([create_revision.0, mod_revision.0, version, LeaseId::wire(lease), created_ms, modified_ms]);
@@ -224,12 +212,16 @@ impl Hash {
             window_revision: Revision(window),
             compacted: Revision(compacted),
             state_version,
+            auth,
         } = *head;
         let (term, index) = applied.map_or((0, 0), |at| (at.term.cast_signed(), at.index.cast_signed()));
         let counts =
             [keys.cast_signed(), leases.cast_signed(), forgotten_index.cast_signed(), i64::from(state_version)];
         self.numbers([revision, term, index, digest.cast_signed(), stamp_ms, window, compacted]);
         self.numbers(counts);
+        if state_version >= versions::ACCOUNTS {
+            self.numbers([i64::from(auth.enabled), auth.revision.cast_signed()]);
+        }
     }
 }
 
@@ -239,12 +231,12 @@ mod tests {
     use crate::store::MemoryStore;
 
     #[test]
-    fn the_last_pairs_are_kept() {
+    fn the_last_hashes_are_kept() {
         let store = MemoryStore::new();
         let mark = |index| DigestMark { index, digest: index ^ 1 << 63 };
         for index in [5, 7, 300, 301, 302, 70_000, 70_000] {
             keep(&store, mark(index)).unwrap();
         }
-        assert_eq!(marks(&store).unwrap(), [300, 301, 302, 70_000].map(mark));
+        assert_eq!(marks(&store, keys::SCRUB_PREFIX).unwrap(), [300, 301, 302, 70_000].map(mark));
     }
 }

@@ -1,9 +1,10 @@
-//! Directories: which names stand directly below a path, how many, and the next sequence.
+//! Directories: the names directly below a path, their number, and the next sequence number.
 //!
 //! Invariants:
-//! - `e dir name` exists exactly when `dir/name` is a key or has keys below it, and says which.
-//! - `d dir` counts the `e` entries of `dir`; it exists when there are any, or when a sequence was handed out.
-//! - A key that is no path has no entry. Overwriting a key touches neither table.
+//! - `e dir name` exists exactly when `dir/name` is a key or has keys below it. Its value says which.
+//! - `d dir` counts the `e` entries of `dir`. It exists while there are any, and forever after the first sequential
+//!   put.
+//! - A key that is not a path has no entries. An overwrite changes neither table.
 //!
 //! Example: after puts of `/a/b/c` and `/a`: `e / a` = key and directory, `e /a b` = directory, `e /a/b c` = key;
 //! `d /`, `d /a`, `d /a/b` have one child each.
@@ -19,10 +20,9 @@ use crate::history;
 use crate::outcome::{Fault, Rejection};
 use crate::store::{Overlay, Read};
 
-/// Digits of a sequence in a name: enough for any 64-bit number.
+/// Enough for any 64-bit number.
 const SEQUENCE_DIGITS: usize = 20;
 
-/// The record of a directory.
 pub(crate) fn directory<R: Read>(read: &R, path: &[u8]) -> Result<Option<DirectoryRecord>, Fault> {
     Ok(read.get(&keys::directory(path))?.map(|bytes| DirectoryRecord::decode(&bytes)).transpose()?)
 }
@@ -31,12 +31,11 @@ fn child<R: Read>(read: &R, directory: &[u8], name: &[u8]) -> Result<Option<Chil
     Ok(read.get(&keys::child(directory, name))?.map(|bytes| ChildBits::decode(&bytes)).transpose()?)
 }
 
-/// Whether there are keys below a path.
 pub(crate) fn has_children<R: Read>(read: &R, path: &[u8]) -> Result<bool, Fault> {
     Ok(directory(read, path)?.is_some_and(|record| record.children > 0))
 }
 
-/// A key has come into being.
+/// Adds a new key to its directory, and creates parent directories as needed.
 pub(crate) fn enter<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Revision) -> Result<(), Fault> {
     let Some(mut path) = Path::of(key) else { return Ok(()) };
     let mut as_directory = false;
@@ -46,7 +45,7 @@ pub(crate) fn enter<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Re
         let mut bits = before.unwrap_or_default();
         let had = if as_directory { &mut bits.is_directory } else { &mut bits.is_key };
         if std::mem::replace(had, true) {
-            return Err(Fault::Corrupt(format!("{path} is entered twice")));
+            return Err(Fault::Corrupt(format!("{path} is already in its directory")));
         }
         store.put(keys::child(parent, name), bits.encode());
         if before.is_some() {
@@ -68,7 +67,7 @@ pub(crate) fn enter<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Re
     }
 }
 
-/// A key is gone.
+/// Removes a deleted key from its directory, and deletes parent directories that are empty then.
 pub(crate) fn leave<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Revision) -> Result<(), Fault> {
     let Some(mut path) = Path::of(key) else { return Ok(()) };
     let mut as_directory = false;
@@ -78,7 +77,7 @@ pub(crate) fn leave<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Re
         let mut bits = child(store, parent, name)?.unwrap_or_default();
         let had = if as_directory { &mut bits.is_directory } else { &mut bits.is_key };
         if !std::mem::replace(had, false) {
-            return Err(Fault::Corrupt(format!("{path} leaves where it never entered")));
+            return Err(Fault::Corrupt(format!("{path} is missing in its directory")));
         }
         if bits != ChildBits::default() {
             cov_mark::hit!(tree_child_stays);
@@ -90,7 +89,7 @@ pub(crate) fn leave<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Re
         record.children = record
             .children
             .checked_sub(1)
-            .ok_or_else(|| Fault::Corrupt(format!("{path} leaves an empty directory")))?;
+            .ok_or_else(|| Fault::Corrupt(format!("{path} was the child of an empty directory")))?;
         record.children_revision = revision;
         if record.children == 0 && record.next_sequence == 0 {
             store.delete(keys::directory(parent));
@@ -108,7 +107,7 @@ pub(crate) fn leave<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Re
     }
 }
 
-/// The directory that holds a path, if it is a path too and not the root.
+/// The parent of a path. `None` if it is the root.
 fn parent_path(path: &Path) -> Result<Option<Path>, Fault> {
     let parent = path.parent();
     if parent == b"/" {
@@ -118,14 +117,15 @@ fn parent_path(path: &Path) -> Result<Option<Path>, Fault> {
     Path::new(shared).map(Some).map_err(|error| Fault::Corrupt(format!("the parent of {path}: {error}")))
 }
 
-/// The key that a sequential put writes, and the sequence in it.
+/// The key that a sequential put writes, and its sequence number.
 pub(crate) fn sequence_key<R: Read>(read: &R, put: &Put) -> Result<(Key, u64), Stop> {
     let path = path_of(&put.key)?;
     if matches!(put.expect, Expect::Present | Expect::ModRevision(_)) || put.value.is_none() || put.owner == Owner::Keep
     {
-        return Err(
-            Rejection::Invalid("a sequential put makes a new key: it needs a value and expects none".into()).into()
-        );
+        return Err(Rejection::Invalid(
+            "a sequential put creates a key, so it needs a value and must not expect an existing key".into(),
+        )
+        .into());
     }
     let mut sequence = directory(read, path.as_bytes())?.map_or(0, |record| record.next_sequence);
     loop {
@@ -135,13 +135,14 @@ pub(crate) fn sequence_key<R: Read>(read: &R, put: &Put) -> Result<(Key, u64), S
         if history::current(read, key.as_bytes())?.is_none() {
             return Ok((key, sequence));
         }
-        // Somebody has put a key of this name by hand.
+        // A client has put a key with this name itself.
         cov_mark::hit!(sequence_name_taken);
-        sequence = sequence.checked_add(1).ok_or_else(|| Rejection::Invalid("no sequence is left".into()))?;
+        sequence = sequence
+            .checked_add(1)
+            .ok_or_else(|| Rejection::Invalid("the directory has no sequence numbers left".into()))?;
     }
 }
 
-/// Notes that a sequence was handed out.
 pub(crate) fn take_sequence<R: Read>(store: &mut Overlay<'_, R>, path: &[u8], taken: u64) -> Result<(), Fault> {
     let mut record = directory(store, path)?.unwrap_or_default();
     record.next_sequence = taken.saturating_add(1);
@@ -149,7 +150,7 @@ pub(crate) fn take_sequence<R: Read>(store: &mut Overlay<'_, R>, path: &[u8], ta
     Ok(())
 }
 
-/// Refuses when the parent of a path is neither key nor directory.
+/// Rejects a put if the parent is neither a key nor a directory.
 pub(crate) fn check_parent<R: Read>(read: &R, key: &Key) -> Result<(), Stop> {
     let path = path_of(key)?;
     let Some(parent) = parent_path(&path)? else { return Ok(()) };
@@ -161,7 +162,7 @@ pub(crate) fn check_parent<R: Read>(read: &R, key: &Key) -> Result<(), Stop> {
     Err(Rejection::Precondition { key: parent.into_key(), reason, current: Revision::ZERO }.into())
 }
 
-/// Refuses when something stands below the path of a span.
+/// Rejects a delete if the path has children.
 pub(crate) fn check_empty<R: Read>(read: &R, span: &Span) -> Result<(), Stop> {
     let path = match span {
         Span::Key(key) => path_of(key)?,

@@ -1,10 +1,10 @@
-//! Transactions: compares, then one of two lists of operations, nested; one revision, all or nothing.
+//! Transactions: compares, then one of two lists of operations. Transactions may be nested.
 //!
 //! Invariants:
-//! - All compares, those of nested transactions too, are decided on the state before the first operation.
-//! - Operations see the effects of those before them.
-//! - A key is put at most once, and is not both put and within a deleted span.
-//! - A rejection anywhere leaves nothing behind.
+//! - All compares see the state before the first operation, also those of nested transactions.
+//! - An operation sees the effects of earlier ones. All changes have one revision.
+//! - A transaction puts a key at most once, and does not both put and delete it.
+//! - If one operation is rejected, the transaction changes nothing.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -18,9 +18,10 @@ use crate::draft::{Draft, Stop};
 use crate::flaw::Flaw;
 use crate::history::{self, NEWEST};
 use crate::outcome::{Meta, RangeDone, Rejection, TxnDone, TxnResult};
+use crate::scan::{self, Wanted};
 use crate::store::Read;
 
-/// What the operations so far have put and deleted.
+/// The keys that a transaction has put and deleted so far.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
     puts: BTreeSet<Key>,
@@ -48,12 +49,12 @@ impl Touched {
 
 impl<S: Read> Draft<'_, S> {
     pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnDone, Stop> {
-        let mut verdicts = Vec::new();
-        judge(&self.store, txn, &mut verdicts)?;
+        let mut succeeded = Vec::new();
+        choose_branches(&self.store, txn, &mut succeeded)?;
         let head = self.head;
         self.store.begin();
         self.touched = Some(Touched::default());
-        let done = self.run(txn, &mut verdicts.into_iter());
+        let done = self.run(txn, &mut succeeded.into_iter());
         self.touched = None;
         if matches!(done, Err(Stop::Rejected(_))) {
             cov_mark::hit!(txn_rolled_back);
@@ -67,8 +68,9 @@ impl<S: Read> Draft<'_, S> {
         done
     }
 
-    fn run(&mut self, txn: &Txn, verdicts: &mut impl Iterator<Item = bool>) -> Result<TxnDone, Stop> {
-        let succeeded = verdicts.next().unwrap_or(false);
+    /// `successes` says which branch to run, here and in nested transactions.
+    fn run(&mut self, txn: &Txn, successes: &mut impl Iterator<Item = bool>) -> Result<TxnDone, Stop> {
+        let succeeded = successes.next().unwrap_or(false);
         let branch = if succeeded { &txn.then } else { &txn.otherwise };
         let mut results = Vec::with_capacity(branch.len());
         for op in branch {
@@ -76,21 +78,17 @@ impl<S: Read> Draft<'_, S> {
                 TxnOp::Range(query) => TxnResult::Range(range(&self.store, &self.head, query)?),
                 TxnOp::Put(put) => TxnResult::Put(self.put(put)?),
                 TxnOp::Delete(delete) => TxnResult::Delete(self.delete(delete)?),
-                TxnOp::Txn(nested) => TxnResult::Txn(self.run(nested, verdicts)?),
+                TxnOp::Txn(nested) => TxnResult::Txn(self.run(nested, successes)?),
             });
         }
         Ok(TxnDone { succeeded, results })
     }
 }
 
-/// Decides a transaction that only reads, on what `read` shows; one that would write is rejected.
+/// Runs a transaction that only reads. One that would write is rejected.
 pub(crate) fn read_only<R: Read>(read: &R, head: &Head, txn: &Txn) -> Result<TxnDone, Stop> {
-    let mut holds = true;
-    for compare in &txn.compares {
-        check_compare(compare)?;
-        holds = holds && (self::compare(read, compare)? || Flaw::IgnoresCompares.is_put_in());
-    }
-    let branch = if holds { &txn.then } else { &txn.otherwise };
+    let succeeded = compare_all(read, txn)?;
+    let branch = if succeeded { &txn.then } else { &txn.otherwise };
     let mut results = Vec::with_capacity(branch.len());
     for op in branch {
         results.push(match op {
@@ -101,23 +99,29 @@ pub(crate) fn read_only<R: Read>(read: &R, head: &Head, txn: &Txn) -> Result<Txn
             }
         });
     }
-    Ok(TxnDone { succeeded: holds, results })
+    Ok(TxnDone { succeeded, results })
 }
 
-/// Decides the compares of a transaction, then those of the nested ones that will run, in order.
-fn judge<R: Read>(read: &R, txn: &Txn, verdicts: &mut Vec<bool>) -> Result<(), Stop> {
+/// Finds out whether a transaction succeeds, then the same for the nested ones that will run, in order.
+fn choose_branches<R: Read>(read: &R, txn: &Txn, succeeded: &mut Vec<bool>) -> Result<(), Stop> {
+    let succeeds = compare_all(read, txn)?;
+    succeeded.push(succeeds);
+    for op in if succeeds { &txn.then } else { &txn.otherwise } {
+        if let TxnOp::Txn(nested) = op {
+            choose_branches(read, nested, succeeded)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether all compares of a transaction hold. Invalid ones are rejected, also behind one that does not hold.
+fn compare_all<R: Read>(read: &R, txn: &Txn) -> Result<bool, Stop> {
     let mut holds = true;
     for compare in &txn.compares {
         check_compare(compare)?;
         holds = holds && (self::compare(read, compare)? || Flaw::IgnoresCompares.is_put_in());
     }
-    verdicts.push(holds);
-    for op in if holds { &txn.then } else { &txn.otherwise } {
-        if let TxnOp::Txn(nested) = op {
-            judge(read, nested, verdicts)?;
-        }
-    }
-    Ok(())
+    Ok(holds)
 }
 
 fn range<R: Read>(read: &R, head: &Head, query: &RangeQuery) -> Result<RangeDone, Stop> {
@@ -149,12 +153,12 @@ fn compare<R: Read>(read: &R, compare: &Compare) -> Result<bool, Stop> {
     let (mut all, mut none) = (true, true);
     for bounds in history::bounds_of(&compare.span) {
         if wants_value {
-            history::scan_history(read, &bounds, NEWEST, true, |kv| {
+            scan::scan(read, &bounds, NEWEST, Wanted::VALUES, |kv| {
                 (all, none) = (relates(compare, Some(&kv.meta), &kv.value), false);
                 Ok(all)
             })?;
         } else {
-            history::scan_current(read, &bounds, false, |_, meta| {
+            scan::scan_current(read, &bounds, false, |_, meta| {
                 (all, none) = (relates(compare, Some(&meta), b""), false);
                 Ok(all)
             })?;
@@ -174,13 +178,13 @@ fn check_compare(compare: &Compare) -> Result<(), Rejection> {
     match (&compare.target, compare.relation) {
         (Target::Exists(_), Relation::Greater | Relation::Less) => {
             cov_mark::hit!(existence_has_no_order);
-            Err(Rejection::Invalid("existence is equal or not equal, never greater or less".into()))
+            Err(Rejection::Invalid("the existence of a key can only be compared as equal or not equal".into()))
         }
         _ => Ok(()),
     }
 }
 
-/// `key.property <relation> target`, for one key.
+/// Whether `key.property <relation> target` holds for one key.
 fn relates(compare: &Compare, meta: Option<&Meta>, value: &[u8]) -> bool {
     let number = |of: fn(&Meta) -> i64, target: i64| Some(meta.map_or(0, of).cmp(&target));
     let revision = |of: fn(&Meta) -> Revision, target: &Revision| Some(meta.map_or(Revision::ZERO, of).cmp(target));

@@ -1,25 +1,30 @@
-//! State versions: from which one on each part of the command language may stand in the log.
+//! State versions. They keep new commands out of the log until all members know them.
 //!
 //! Invariants:
-//! - A command is proposed, and applied, only when the version in force has all of its parts; so a member that knows
-//!   the version in force can read everything in the log.
-//! - The version in force rises by a command, after all members said that they know it, and never falls.
-//! - The table is complete: a new command, or a new field of one, does not compile before it has its line here.
+//! - A command is proposed and applied only if the version in force has all of its parts. So each member can read the
+//!   whole log.
+//! - A command raises the version in force, after all members have reported that they know it. It never falls.
+//! - A new command, or a new field of one, does not compile until this file gives it a version.
 //!
 //! | version | adds |
 //! |---|---|
 //! | 1 | everything else |
 //! | 2 | [`Command::Scrub`] |
+//! | 3 | [`Command::Accounts`], and with it [`Principal::ApiToken`](crate::command::Principal::ApiToken) |
 
+use crate::accounts::{AccountChange, ApiToken};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 2;
+pub const STATE_VERSION: u32 = 3;
 
-/// What a new store begins with.
+/// The version of a new store.
 pub const FIRST: u32 = 1;
 
-/// The version from which on a command may be proposed: that of its youngest part.
+/// The first version with users, roles and API tokens.
+pub(crate) const ACCOUNTS: u32 = 3;
+
+/// The lowest version that has all parts of a command.
 pub fn since(command: &Command) -> u32 {
     match command {
         Command::Put(put) => of_put(put),
@@ -32,6 +37,26 @@ pub fn since(command: &Command) -> u32 {
         | Command::Compact { revision: _, only_forward: _ }
         | Command::SetStateVersion(_) => FIRST,
         Command::Scrub => 2,
+        Command::Accounts(change) => of_change(change),
+    }
+}
+
+fn of_change(change: &AccountChange) -> u32 {
+    match change {
+        AccountChange::Enable
+        | AccountChange::Disable
+        | AccountChange::UserAdd { name: _, password: _ }
+        | AccountChange::UserDelete { name: _ }
+        | AccountChange::UserPassword { name: _, password: _ }
+        | AccountChange::UserGrantRole { name: _, role: _ }
+        | AccountChange::UserRevokeRole { name: _, role: _ }
+        | AccountChange::RoleAdd { name: _ }
+        | AccountChange::RoleDelete { name: _ }
+        | AccountChange::RoleGrant { name: _, right: _ }
+        | AccountChange::RoleRevoke { name: _, right: _ }
+        | AccountChange::TokenAdd { id: _, token: ApiToken { hash: _, role: _, expires_ms: _, note: _ } }
+        | AccountChange::TokenDelete { id: _ }
+        | AccountChange::SessionKey { member: _, public_key: _ } => ACCOUNTS,
     }
 }
 

@@ -1,16 +1,17 @@
-//! Reads on a snapshot of the store: what the doors and the watch room see.
+//! All reads by clients, watches and the member itself. A view reads one snapshot of the store.
 //!
 //! Invariants:
-//! - A view pins revision and compaction mark from the very snapshot that it reads, so a purge under way is
-//!   never seen: what it removes is no answer to a read at or above the mark.
-//! - A read below the mark is refused as compacted, one above the revision as future.
-//! - A transaction's changes are given whole: a chunk of history ends between revisions.
+//! - Revision and compaction mark come from the snapshot itself. So a running purge is never visible: it deletes only
+//!   what no read at or above the mark needs.
+//! - A read below the mark is refused as compacted, and one above the revision as in the future.
+//! - A chunk of history ends between two revisions, so it has all changes of a transaction or none.
 
 use std::cell::RefCell;
 
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Path, Revision};
 
+use crate::accounts::{Accounts, AuthStatus};
 use crate::apply::LogPosition;
 use crate::codec::{keys, records};
 use crate::command::{RangeQuery, Txn};
@@ -19,37 +20,23 @@ use crate::draft::Stop;
 use crate::flaw::Flaw;
 use crate::history::{self, NEWEST};
 use crate::outcome::{Change, ChangeKind, Fault, KeyValue, Meta, RangeDone, Rejection, RevisionChanges, TxnDone};
-use crate::picture::{Found, Picture};
-use crate::store::{Cursor, Read, StoreError};
+use crate::read_cache::{ReadCache, StoreAnswer};
+use crate::store::{Cursor, Read, StoreError, visit_prefix};
 
-/// Why a read gives no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
-    /// What was asked for is gone.
     #[error("revision {asked} is compacted; the oldest readable revision is {compacted}")]
-    Compacted {
-        /// Asked for.
-        asked: Revision,
-        /// The mark.
-        compacted: Revision,
-    },
-    /// What was asked for is not there yet.
+    Compacted { asked: Revision, compacted: Revision },
     #[error("revision {asked} is in the future; the store is at {current}")]
-    Future {
-        /// Asked for.
-        asked: Revision,
-        /// Where the store is.
-        current: Revision,
-    },
-    /// The store cannot be read.
+    Future { asked: Revision, current: Revision },
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
 impl ReadError {
-    /// Only what is at hand was wanted, and not all of it was.
-    pub fn is_not_at_hand(&self) -> bool {
-        matches!(self, Self::Fault(Fault::Store(error)) if matches!(**error, StoreError::NotAtHand))
+    /// The read cache did not have the whole answer, and the store has changed since. The read must be repeated.
+    pub fn is_not_cached(&self) -> bool {
+        matches!(self, Self::Fault(Fault::Store(error)) if matches!(**error, StoreError::NotCached))
     }
 }
 
@@ -65,143 +52,140 @@ impl From<crate::codec::DecodeError> for ReadError {
     }
 }
 
-/// An unchanging state to read from.
+/// The state at one revision.
 #[derive(Debug)]
 pub struct View<R> {
     pub(crate) read: R,
     pub(crate) head: records::Head,
-    /// Has a part of it in memory.
-    picture: Option<Picture>,
-    /// What was read of the store, for another picture, if that is wanted.
-    found: Option<RefCell<Vec<Found>>>,
+    read_cache: Option<ReadCache>,
+    /// Answers from the store, collected for a read cache. `None`: they are not collected.
+    found: Option<RefCell<Vec<StoreAnswer>>>,
 }
 
-/// How much there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Keys that exist.
     pub keys: u64,
-    /// Leases that exist.
     pub leases: u64,
 }
 
-/// A lease as stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseRecord {
-    /// Its time to live.
     pub ttl_ms: u64,
-    /// Noted by the last leader that did; a new leader starts with this instead of the TTL.
+    /// The remaining time at the last checkpoint. A new leader starts with it instead of the TTL.
     pub remaining_ms: Option<u64>,
-    /// Revision of the store when it was granted.
+    /// The revision of the store at the grant.
     pub granted_revision: Revision,
-    /// Made for one key by a put with a TTL; ends when that key gets another owner.
+    /// The lease was made for one key by a put with a TTL. It ends when that key gets another owner.
     pub own_key: bool,
 }
 
-/// Which children to list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListQuery {
-    /// Bytes of a path, or `/`.
+    /// A path, or `/`.
     pub dir: Bytes,
     /// Only names after this one.
     pub after: Option<Bytes>,
-    /// At most so many children.
     pub limit: usize,
-    /// Fill [`Child::kv`] with value; without it `kv` is `None`.
+    /// Fill in [`Child::kv`].
     pub with_values: bool,
-    /// As of when; `None`: the newest. A past revision costs a scan of what lies below the directory.
+    /// `None` is the newest. A past revision costs a scan of all keys below the directory.
     pub revision: Option<Revision>,
 }
 
-/// Some children of a directory, in order of their names.
+/// Children of a directory, in order of their names.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListDone {
-    /// The children.
     pub children: Vec<Child>,
-    /// There are more after the last one.
+    /// The directory has more children after these.
     pub more: bool,
-    /// The revision that this shows.
+    /// The revision of this list.
     pub revision: Revision,
 }
 
 /// A direct child of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Child {
-    /// Last segment of the path.
+    /// The last segment of the path.
     pub name: Bytes,
-    /// There is a key of this path.
+    /// A key has this path.
     pub is_key: bool,
-    /// There are keys below this path.
+    /// Keys exist below this path.
     pub is_directory: bool,
-    /// The key, when asked for and when it is one.
+    /// The key, if the query asked for it.
     pub kv: Option<KeyValue>,
 }
 
-/// What is known of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stat {
-    /// The key at the path and the length of its value.
+    /// Metadata of the key at the path, and the length of its value.
     pub meta: Option<(Meta, u64)>,
-    /// The directory at the path: it has children, or handed out a sequence once.
+    /// The directory at the path. It exists while it has children, and forever once it has given out a sequence number.
     pub directory: Option<Directory>,
 }
 
-/// What is known of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Directory {
-    /// Direct children.
     pub children: u64,
-    /// Revision at which a direct child last came or went; never goes back.
+    /// The revision at which a direct child was last created or deleted. It never decreases.
     pub children_revision: Revision,
-    /// The next sequence that it hands out.
+    /// The next sequence number for sequential puts.
     pub next_sequence: u64,
 }
 
-/// A stretch of history.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HistoryChunk {
-    /// Revisions with wanted changes, whole as far as wanted, values filled.
+    /// Revisions with wanted changes, and all wanted changes of each with their values.
     pub revisions: Vec<RevisionChanges>,
-    /// First revision that is not covered.
+    /// The first revision after this chunk.
     pub next: Revision,
 }
 
 impl<R: Read> View<R> {
-    /// Pins what `read` shows. `read` must not change: a snapshot, or a store that nobody writes meanwhile.
+    /// Views the current state of `read`, which must not change: a snapshot, or a store without writers.
     pub fn new(read: R) -> Result<Self, Fault> {
         let head = head(&read)?;
-        Ok(Self { read, head, picture: None, found: None })
+        Ok(Self { read, head, read_cache: None, found: None })
     }
 
-    /// What a picture shows; it answers what it can. `read` shows the same, or refuses what it is asked.
-    pub fn of_picture(picture: Picture, read: R) -> Self {
-        Self { read, head: picture.head, picture: Some(picture), found: None }
+    /// Views the state of a read cache. It answers what it can, and `read` answers the rest from the same state, or
+    /// refuses.
+    pub fn of_read_cache(read_cache: ReadCache, read: R) -> Self {
+        Self { read, head: read_cache.head, read_cache: Some(read_cache), found: None }
     }
 
-    /// Remembers what is read of the store.
+    /// Collects answers from the store for a read cache.
     #[must_use]
     pub fn remembering(self) -> Self {
         Self { found: Some(RefCell::default()), ..self }
     }
 
-    /// What it remembers, for a picture.
-    pub fn found(self) -> Vec<Found> {
+    /// The collected answers.
+    pub fn found(self) -> Vec<StoreAnswer> {
         self.found.map(RefCell::into_inner).unwrap_or_default()
     }
 
-    /// Revision of the store.
     pub fn revision(&self) -> Revision {
         self.head.revision
     }
 
-    /// The oldest readable revision; zero when nothing was ever compacted.
+    /// The oldest readable revision, or zero if history was never compacted.
     pub fn compact_revision(&self) -> Revision {
         self.head.compacted
     }
 
-    /// Version of apply's behaviour in force.
+    /// The state version in force.
     pub fn state_version(&self) -> u32 {
         self.head.state_version
+    }
+
+    /// The state of access control.
+    pub fn auth(&self) -> AuthStatus {
+        self.head.auth
+    }
+
+    /// Users, roles and tokens, if they are in memory.
+    pub(crate) fn accounts(&self) -> Option<&Accounts> {
+        self.read_cache.as_ref()?.accounts.as_deref()
     }
 
     /// The last applied log entry.
@@ -209,7 +193,7 @@ impl<R: Read> View<R> {
         self.head.applied
     }
 
-    /// Position and bytes of the last applied membership.
+    /// The last applied membership and its position.
     pub fn membership(&self) -> Result<Option<(LogPosition, Bytes)>, Fault> {
         membership(&self.read)
     }
@@ -219,17 +203,16 @@ impl<R: Read> View<R> {
         DigestMark { index: self.head.applied.map_or(0, |position| position.index), digest: self.head.digest }
     }
 
-    /// The stored pairs, oldest first.
+    /// The stored digests, oldest first.
     pub fn digests(&self) -> Result<Vec<DigestMark>, Fault> {
-        digest::marks(&self.read)
+        digest::marks(&self.read, keys::DIGEST_PREFIX)
     }
 
-    /// How much there is.
     pub fn counts(&self) -> Counts {
         Counts { keys: self.head.keys, leases: self.head.leases }
     }
 
-    /// A revision that may be read, as the scans want it.
+    /// Checks a revision. Returns it as scans need it, which is [`NEWEST`] for the newest.
     pub(crate) fn readable(&self, at: Option<Revision>) -> Result<Revision, ReadError> {
         match at {
             None => Ok(NEWEST),
@@ -237,64 +220,58 @@ impl<R: Read> View<R> {
             Some(asked) if asked < self.head.compacted && !Flaw::ServesCompacted.is_put_in() => {
                 Err(ReadError::Compacted { asked, compacted: self.head.compacted })
             }
-            // The newest revision reads the dense tables.
             Some(asked) if asked == self.head.revision => Ok(NEWEST),
             Some(asked) => Ok(asked),
         }
     }
 
-    /// A key as of a revision, or now.
+    /// A key at a revision. `None` is the newest.
     pub fn get(&self, key: &Key, at: Option<Revision>) -> Result<Option<KeyValue>, ReadError> {
         let revision = self.readable(at)?;
         if revision != NEWEST {
             return Ok(history::at(&self.read, key, revision)?);
         }
-        if let Some(Ok(known)) = self.picture.as_ref().map(|picture| picture.get(key.as_bytes())) {
+        if let Some(Ok(known)) = self.read_cache.as_ref().map(|read_cache| read_cache.get(key.as_bytes())) {
             return Ok(known.cloned());
         }
         let kv = history::newest(&self.read, key)?;
-        self.remember(|| [Found::of_key(self.head, key, kv.as_ref())]);
+        self.remember(|| [StoreAnswer::of_key(self.head, key, kv.as_ref())]);
         Ok(kv)
     }
 
-    /// Keys in order.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeDone, ReadError> {
         let revision = self.readable(query.revision)?;
         if revision != NEWEST {
             return Ok(history::range(&self.read, query, revision)?);
         }
-        if let Some(Ok(done)) = self.picture.as_ref().map(|picture| picture.range(query)) {
+        if let Some(Ok(done)) = self.read_cache.as_ref().map(|read_cache| read_cache.range(query)) {
             return Ok(done);
         }
         let done = history::range(&self.read, query, revision)?;
-        self.remember(|| Found::in_answer(self.head, query, &done));
+        self.remember(|| StoreAnswer::in_answer(self.head, query, &done));
         Ok(done)
     }
 
-    fn remember<I: IntoIterator<Item = Found>>(&self, found: impl FnOnce() -> I) {
+    fn remember<I: IntoIterator<Item = StoreAnswer>>(&self, found: impl FnOnce() -> I) {
         if let Some(remembered) = &self.found {
             remembered.borrow_mut().extend(found());
         }
     }
 
-    /// Decides a transaction that only reads; [`Rejection::Invalid`] when it would write.
+    /// Runs a transaction that only reads. One that would write is rejected as [`Rejection::Invalid`].
     pub fn txn(&self, txn: &Txn) -> Result<Result<TxnDone, Rejection>, Fault> {
-        match crate::txn::read_only(&self.read, &self.head, txn) {
-            Ok(done) => Ok(Ok(done)),
-            Err(Stop::Rejected(rejection)) => Ok(Err(rejection)),
-            Err(Stop::Fault(fault)) => Err(fault),
-        }
+        Stop::split(crate::txn::read_only(&self.read, &self.head, txn))
     }
 
-    /// A hash of all that may be read up to a revision (`None`: the newest), equal on all members with the same
-    /// compaction mark.
+    /// A hash of all readable versions up to a revision. `None` is the newest. Members with the same compaction mark
+    /// have equal hashes.
     pub fn content_hash(&self, at: Option<Revision>) -> Result<u64, ReadError> {
         let at = at.unwrap_or(self.head.revision);
         self.readable(Some(at))?;
         Ok(crate::content_hash::of(&self.read, at, self.head.compacted)?)
     }
 
-    /// What is known of a path, or of the root `/`.
+    /// Describes a path, or the root `/`.
     pub fn stat(&self, path: &[u8]) -> Result<Stat, ReadError> {
         let mut stat = Stat::default();
         if let Ok(path) = Path::new(Bytes::copy_from_slice(path)) {
@@ -309,35 +286,31 @@ impl<R: Read> View<R> {
         Ok(stat)
     }
 
-    /// A lease.
     pub fn lease(&self, lease: LeaseId) -> Result<Option<LeaseRecord>, Fault> {
         crate::leases::lease(&self.read, lease)
     }
 
-    /// Leases in order of their ids, after one of them.
+    /// At most `limit` leases after this one, in order of their ids.
     pub fn leases(&self, after: Option<LeaseId>, limit: usize) -> Result<Vec<(LeaseId, LeaseRecord)>, Fault> {
-        let mut cursor = self.read.cursor(true);
         let start = after.map_or_else(|| vec![keys::table::LEASE], |lease| Key::after(&keys::lease(lease)));
-        cursor.seek(&start);
         let mut leases = Vec::new();
-        while let Some((key, value)) = cursor.entry() {
-            if key.first() != Some(&keys::table::LEASE) || leases.len() >= limit {
-                return Ok(leases);
+        visit_prefix(&self.read, &start, &[keys::table::LEASE], |key, value| {
+            if leases.len() < limit {
+                leases.push((keys::split_lease(key)?, records::read_lease(value)?));
             }
-            leases.push((keys::split_lease(key)?, records::read_lease(value)?));
-            cursor.next();
-        }
-        cursor.status()?;
+            Ok(leases.len() < limit)
+        })?;
         Ok(leases)
     }
 
-    /// Keys of a lease, in order, after one of them, at most `limit`.
+    /// At most `limit` keys of a lease after this one, in order.
     pub fn lease_keys(&self, lease: LeaseId, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, Fault> {
         crate::leases::keys_of(&self.read, lease, after, limit)
     }
 
-    /// The version that a change at `changed` replaced, by [`Change::previous`]; `None` when it created the key, or when
-    /// the revision before it is compacted: then nothing is told, whether a purge has come by or not.
+    /// The version that a change replaced: `previous` is its [`Change::previous`], and `changed` its revision. `None`
+    /// if the change created the key. Also `None` if the revision before is compacted, whether the version is purged
+    /// yet or not.
     pub fn previous(&self, key: &Key, previous: Revision, changed: Revision) -> Result<Option<KeyValue>, ReadError> {
         if previous == Revision::ZERO || changed <= self.head.compacted {
             return Ok(None);
@@ -345,8 +318,7 @@ impl<R: Read> View<R> {
         Ok(history::version(&self.read, key, previous)?)
     }
 
-    /// Changes from a revision on that `wanted` says yes to, until about `bytes_max` are gathered.
-    /// Starting at the compaction mark is legal.
+    /// The wanted changes from a revision on, up to about `bytes_max`. The revision may be the compaction mark.
     pub fn changes(
         &self,
         from: Revision,
@@ -390,7 +362,7 @@ impl<R: Read> View<R> {
         Ok(chunk)
     }
 
-    /// The wanted ones among the changes of one revision, with their values.
+    /// The wanted changes of one revision, with their values.
     fn fill(
         &self,
         revision: Revision,
@@ -425,10 +397,10 @@ impl<R: Read> View<R> {
     }
 }
 
-/// A chunk of history that finds little still ends, so that its view is not held for long.
+/// A chunk ends after this many changes, wanted or not, so that its snapshot does not live long.
 const SCANNED_CHANGES_MAX: usize = 100_000;
 
-/// What a change costs besides key and value, roughly.
+/// The approximate size of a change without key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 32;
 
 struct Budget {
@@ -442,7 +414,7 @@ impl Budget {
     }
 }
 
-/// The head, the default one for an empty store.
+/// The head of the store, or the default for an empty store.
 pub(crate) fn head<R: Read>(read: &R) -> Result<records::Head, Fault> {
     Ok(read.get(keys::HEAD)?.map(|bytes| records::Head::decode(&bytes)).transpose()?.unwrap_or_default())
 }

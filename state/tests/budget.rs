@@ -1,17 +1,18 @@
-//! What a command costs the store: counted, because every member pays it for every write.
+//! Counts how often commands read and write the store, because every member does so for every write.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use quorate_proto::{Key, LeaseId};
+use quorate_proto::{Key, LeaseId, Path, Revision};
+use quorate_state::accounts::{Access, AccountChange, ROOT, Right};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::command::*;
-use quorate_state::store::{MemoryCursor, MemorySnapshot, MemoryStore, Read, Store, StoreError, WriteBatch};
+use quorate_state::range_counts::RangeCounts;
+use quorate_state::store::{Cursor, MemoryCursor, MemoryStore, Read, Store, StoreError, WriteBatch};
 use quorate_state::view::View;
 
-/// Counts what it is asked.
 #[derive(Default)]
 struct Counting {
     store: MemoryStore,
@@ -36,9 +37,9 @@ impl Read for Counting {
 }
 
 impl Store for Counting {
-    type Snapshot<'a> = MemorySnapshot;
+    type Snapshot<'a> = MemoryStore;
 
-    fn snapshot(&self) -> MemorySnapshot {
+    fn snapshot(&self) -> MemoryStore {
         self.store.snapshot()
     }
 
@@ -50,7 +51,7 @@ impl Store for Counting {
 }
 
 impl Counting {
-    /// Gets, cursors, batches and writes since the last call.
+    /// The number of gets, cursors, batches and writes since the last call.
     fn counted(&self) -> [usize; 4] {
         [&self.gets, &self.cursors, &self.batches, &self.writes].map(|count| count.swap(0, Ordering::Relaxed))
     }
@@ -78,7 +79,7 @@ fn puts(index: u64, keys: &[&str], request: Option<RequestId>) -> Entry {
     entry(index, request, keys.iter().map(|key| Command::Put(put(key))))
 }
 
-/// A machine that has not seen yet what the store has, and no counts.
+/// A machine with an empty cache. Resets the counters.
 fn opened(store: &Counting) -> Machine<&Counting> {
     let machine = Machine::open(store).unwrap();
     store.counted();
@@ -93,10 +94,10 @@ fn an_overwrite_is_one_read_at_most_and_two_small_writes_and_touches_no_director
     machine.apply(&[puts(2, &["/a/b/c"], None)]).unwrap();
     // One read; two writes for the key, one record for the batch, one head.
     assert_eq!(store.counted(), [1, 0, 1, 4]);
-    // What was written lately is not read again.
+    // The cache has the record of the first key.
     machine.apply(&[puts(3, &["/a/b/c", "/a/b/d", "plain"], None)]).unwrap();
     assert_eq!(store.counted(), [2, 0, 1, 3 * 2 + 2]);
-    // Two entries in one write: each has its record, the head is shared.
+    // Two entries in one write have a change record each, and one head.
     machine.apply(&[puts(4, &["/a/b/c"], None), puts(5, &["/a/b/d"], None)]).unwrap();
     assert_eq!(store.counted(), [0, 0, 1, 2 * 2 + 2 + 1]);
 }
@@ -120,23 +121,50 @@ fn a_new_child_of_a_directory_touches_that_directory_alone() {
     // Reads: metadata, child entry, directory. Writes: those of an overwrite, child entry, directory.
     assert_eq!(store.counted(), [3, 0, 1, 4 + 2]);
     machine.apply(&[puts(3, &["/a/b/e"], None)]).unwrap();
-    assert_eq!(store.counted(), [2, 0, 1, 4 + 2], "the directory is known");
+    assert_eq!(store.counted(), [2, 0, 1, 4 + 2], "the cache has the directory");
 }
 
-/// Takes a place below `lock/` if nobody is there, as a lock does.
-fn comes(key: &str) -> Command {
+#[test]
+fn rights_are_checked_in_memory() {
+    let store = Counting::default();
+    let (user, role) = (|| "a".to_owned(), || "r".to_owned());
+    let right = Right::Keys { span: Span::Subtree(Path::new("/a").unwrap()), access: Access::ReadWrite };
+    let root = || ROOT.to_owned();
+    let changes = [
+        AccountChange::RoleAdd { name: role() },
+        AccountChange::RoleGrant { name: role(), right },
+        AccountChange::UserAdd { name: user(), password: None },
+        AccountChange::UserGrantRole { name: user(), role: role() },
+        AccountChange::UserAdd { name: root(), password: None },
+        AccountChange::UserGrantRole { name: root(), role: root() },
+        AccountChange::Enable,
+    ];
+    let commands = std::iter::once(Command::SetStateVersion(3)).chain(changes.map(Command::Accounts));
+    let mut machine = Machine::open(&store).unwrap();
+    machine.apply(&[puts(1, &["/a/b"], None), entry(2, None, commands)]).unwrap();
+    let mut machine = opened(&store);
+    let mut sent_by_user = puts(3, &["/a/b"], None);
+    let Payload::Batch(batch) = &mut sent_by_user.payload else { unreachable!() };
+    batch.commands[0].principal = Principal::User { name: user(), auth_revision: u64::MAX };
+    let applied = machine.apply(&[sent_by_user]).unwrap();
+    assert!(applied[0].outcomes[0].result.is_ok(), "{applied:?}");
+    assert_eq!(store.counted(), [1, 0, 1, 4], "as without access control");
+}
+
+/// Puts a contender key below `lock/` if there is none, like a lock.
+fn acquire(key: &str) -> Command {
     let span = Span::Range { start: Bytes::from("lock/"), end: Some(Bytes::from("lock0")) };
     let target = Target::Exists(true);
     let nobody = Compare { span, empty_as_missing: false, relation: Relation::NotEqual, target };
     Command::Txn(Txn { compares: vec![nobody], then: vec![TxnOp::Put(put(key))], otherwise: Vec::new() })
 }
 
-fn goes(key: &str) -> Command {
+fn release(key: &str) -> Command {
     Command::Delete(Delete { expect: Expect::Present, ..Delete::new(Span::Key(Key::new(key.to_owned()).unwrap())) })
 }
 
 #[test]
-fn that_nobody_is_left_where_keys_come_and_go_is_known_without_a_look() {
+fn an_empty_queue_of_a_lock_is_found_in_the_cache() {
     let store = Counting::default();
     let mut machine = Machine::open(&store).unwrap();
     machine.apply(&[puts(1, &["a", "z"], None)]).unwrap();
@@ -144,7 +172,7 @@ fn that_nobody_is_left_where_keys_come_and_go_is_known_without_a_look() {
     let mut cursors = Vec::new();
     for index in 2..12 {
         let key = format!("lock/{}", index / 2);
-        let command = if index % 2 == 0 { comes(&key) } else { goes(&key) };
+        let command = if index % 2 == 0 { acquire(&key) } else { release(&key) };
         let applied = machine.apply(&[entry(index, None, std::iter::once(command))]).unwrap();
         assert!(applied[0].outcomes[0].result.is_ok() && applied[0].changes.revisions.len() == 1, "{applied:?}");
         cursors.push(store.counted()[1]);
@@ -153,7 +181,7 @@ fn that_nobody_is_left_where_keys_come_and_go_is_known_without_a_look() {
 }
 
 #[test]
-fn that_there_is_no_lease_of_an_id_is_known_without_a_look() {
+fn a_missing_lease_id_is_found_in_the_cache() {
     let store = Counting::default();
     let grant = |lease| Command::LeaseGrant { lease: LeaseId::new(lease).unwrap(), ttl_ms: 5000 };
     let grants = |index, leases: std::ops::Range<i64>| entry(index, None, leases.map(grant));
@@ -162,7 +190,7 @@ fn that_there_is_no_lease_of_an_id_is_known_without_a_look() {
     let applied = machine.apply(&[grants(2, 2..5)]).unwrap();
     let granted: Vec<_> = applied[0].outcomes.iter().map(|outcome| outcome.result.is_ok()).collect();
     assert_eq!(granted, [false, true, true]);
-    // A read for the one that is there. Two leases, and the head.
+    // One read for the lease that exists. Writes: two leases and the head.
     assert_eq!(store.counted(), [1, 0, 1, 2 + 1]);
 }
 
@@ -175,4 +203,100 @@ fn a_get_is_two_reads_and_a_view_one() {
     assert_eq!(store.counted(), [1, 0, 0, 0]);
     view.get(&Key::new("/a").unwrap(), None).unwrap().unwrap();
     assert_eq!(store.counted(), [2, 0, 0, 0]);
+}
+
+/// A store whose cursors count their steps.
+#[derive(Default)]
+struct Stepping {
+    store: MemoryStore,
+    steps: AtomicUsize,
+    counts: RangeCounts,
+}
+
+struct SteppingCursor<'s>(MemoryCursor, &'s AtomicUsize);
+
+impl Read for Stepping {
+    type Cursor<'a> = SteppingCursor<'a>;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.store.get(key)
+    }
+
+    fn cursor(&self, fill_cache: bool) -> SteppingCursor<'_> {
+        SteppingCursor(self.store.cursor(fill_cache), &self.steps)
+    }
+
+    fn counts(&self) -> Option<&RangeCounts> {
+        Some(&self.counts)
+    }
+}
+
+impl Cursor for SteppingCursor<'_> {
+    fn seek(&mut self, key: &[u8]) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.seek(key);
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8]) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.seek_for_prev(key);
+    }
+
+    fn next(&mut self) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.next();
+    }
+
+    fn prev(&mut self) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.prev();
+    }
+
+    fn entry(&self) -> Option<(&[u8], &[u8])> {
+        self.0.entry()
+    }
+
+    fn status(&self) -> Result<(), StoreError> {
+        self.0.status()
+    }
+}
+
+impl Stepping {
+    /// Reads a page of 100 keys. Returns the number of keys from its start on, and whether the cursor made few steps.
+    fn page(&self, from: u64, revision: Option<Revision>, descending: bool) -> (u64, bool) {
+        let span = Span::Range { start: Bytes::from(format!("k{from:05}")), end: None };
+        let query = RangeQuery { limit: Some(100), count_all: true, revision, descending, ..RangeQuery::all(span) };
+        self.steps.store(0, Ordering::Relaxed);
+        let page = View::new(self).unwrap().range(&query).unwrap();
+        assert_eq!(page.kvs.len(), 100);
+        (page.count, self.steps.load(Ordering::Relaxed) < 500)
+    }
+}
+
+/// The etcd API reports with each page how many keys the range has. When each page counted them all, the first 100 of
+/// 10 000 overwritten keys took 12 ms, and the first 100 of 5 million keys took a second.
+#[test]
+fn a_page_costs_what_it_holds_whatever_the_size_and_history_of_its_range() {
+    let store = Stepping::default();
+    let mut machine = Machine::open(&store.store).unwrap();
+    let mut index = 0;
+    let mut apply = |commands: Vec<Command>| {
+        index += 1;
+        machine.apply(&[entry(index, None, commands.into_iter())]).unwrap();
+        machine.revision()
+    };
+    let mut listed = Revision::ZERO;
+    for _ in 0..=20 {
+        listed = apply((0..2_000).map(|n| Command::Put(put(&format!("k{n:05}")))).collect());
+    }
+    assert_eq!(store.page(0, None, false), (2_000, false), "they are counted once");
+    assert_eq!(store.page(0, None, false), (2_000, true));
+    assert_eq!(store.page(100, Some(listed), false), (1_900, true), "the next page");
+    for n in 0..10 {
+        apply(vec![Command::Put(put(&format!("l{n}"))), release(&format!("k{:05}", 250 + n))]);
+    }
+    assert_eq!(store.page(200, Some(listed), false), (1_800, true), "a list stays at its revision");
+    assert_eq!(store.page(300, None, false), (1_710, true), "a list that does not");
+    assert_eq!(store.page(0, None, false), (2_000, true));
+    assert_eq!(store.page(0, None, true), (2_000, true), "from the last key on");
 }

@@ -1,4 +1,4 @@
-//! Random histories: the machine against the model, in groups and alone, with purges, crashes and failing disks.
+//! Compares the machine with the model on random logs, with purges, crashes and failing disks.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
 
@@ -6,10 +6,12 @@ use proptest::prelude::*;
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::outcome::Fault;
 use quorate_state::store::MemoryStore;
-use quorate_state::testing::{CrashStore, History, check_history, dump, histories, open_with_window};
+use quorate_state::testing::{
+    CrashStore, History, check_history, dump, guarded_histories, histories, open_with_window,
+};
 
 fn config(cases: u32) -> ProptestConfig {
-    // PROPTEST_CASES in the environment asks for more; nothing is written to files.
+    // PROPTEST_CASES sets another number.
     let asked = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig { cases: asked.unwrap_or(cases), failure_persistence: None, ..ProptestConfig::default() }
 }
@@ -18,7 +20,7 @@ const WINDOW: u64 = 7;
 
 type Content = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Runs the whole history; gives the store's content and the writes.
+/// Runs the whole log. Returns the content of the store and the number of writes.
 fn run(history: &History) -> (Content, CrashStore) {
     let store = CrashStore::new();
     let mut machine = open_with_window(&store, WINDOW, usize::MAX).unwrap();
@@ -29,7 +31,7 @@ fn run(history: &History) -> (Content, CrashStore) {
     (dump(&store), store)
 }
 
-/// Opens what a crash left, replays the rest of the log, and gives the content.
+/// Opens a store after a crash, and replays the rest of the log. Returns the content of the store.
 fn replay(history: &History, survivor: MemoryStore) -> Content {
     let mut machine = open_with_window(survivor, WINDOW, usize::MAX).unwrap();
     let applied = machine.applied().0.map(|position| position.index);
@@ -43,6 +45,11 @@ proptest! {
 
     #[test]
     fn the_machine_does_what_the_model_does(history in histories(24)) {
+        check_history(&history, WINDOW, MemoryStore::new());
+    }
+
+    #[test]
+    fn the_machine_allows_what_the_model_allows(history in guarded_histories(24)) {
         check_history(&history, WINDOW, MemoryStore::new());
     }
 }

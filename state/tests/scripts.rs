@@ -1,8 +1,8 @@
-//! Runs the scripts in `state/scripts`: the rules of the machine as commands and what they answer, one rule a file.
+//! Runs the scripts in `state/scripts`. Each shows one rule of the machine by commands and their output.
 //!
-//! A script is text: `#` comments, `mark: name` (a coverage mark that the script must hit), `> command`, and below
-//! each command its expected output. With `QUORATE_REWRITE_SCRIPTS=1` the expectations are rewritten instead of
-//! compared. `> wrote <command>` shows every key that the command wrote. The commands are in `parse.rs`.
+//! A script has comments (`#`), coverage marks that it must hit (`mark: name`), and commands (`> command`) with the
+//! expected output below. `> wrote <command>` shows every key that the command wrote. `parse.rs` lists the commands.
+//! With `QUORATE_REWRITE_SCRIPTS=1` the expected output is replaced by the current one.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
 
@@ -18,7 +18,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 fn folder(name: &str) -> PathBuf {
-    // Not what it was when this was compiled: a target directory may serve several checkouts.
+    // Read at run time, because several checkouts may share a target directory.
     Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo")).join(name)
 }
 
@@ -36,7 +36,7 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The script again, with the output that its commands have now.
+/// The script with the current output of its commands.
 fn replayed(script: &str) -> String {
     let mut session = run::Session::new();
     let mut out = String::new();
@@ -56,7 +56,7 @@ fn replayed(script: &str) -> String {
     out
 }
 
-/// Runs `action` and sees that it hits each mark.
+/// Runs `action`, and checks that it hits each mark.
 macro_rules! marks {
     ($($mark:ident),* $(,)?) => {
         fn with_marks<T>(marks: &[&str], action: &mut dyn FnMut() -> T) -> T {
@@ -73,12 +73,13 @@ macro_rules! marks {
 }
 
 marks! {
+    access_denied, api_token_has_ended, lease_with_foreign_keys, principal_is_old,
     checkpoint_passes_over_missing_lease, command_above_version, compact_below_mark, compact_in_future, copy_destination_exists,
-    copy_of_nothing, copy_overlap, dedup_acknowledged, dedup_expired, dedup_forgets, dedup_replayed, dedup_reused,
+    copy_of_nothing, copy_overlap, count_by_an_earlier_start, change_records_are_purged, dedup_acknowledged, dedup_expired, dedup_forgets, dedup_replayed, dedup_reused,
     delete_of_a_put_key, digest_mark_stored, duplicate_put, empty_range_as_missing_key, existence_has_no_order, expect_failed, key_created,
-    gap_leapt_over, lease_exists, not_a_path, not_empty, own_lease_becomes_shared, own_lease_ends_with_its_key, parent_missing,
+    lease_exists, not_a_path, not_empty, own_lease_becomes_shared, own_lease_ends_with_its_key, parent_missing,
     past_list_prefix_directory, purge_drops_records, purge_step_is_full, put_keep_value_of_missing_key,
-    range_over_long_history,
+    range_over_long_history, range_with_keys_deleted_since,
     put_with_lease_of_another_key, put_with_missing_lease, revoke_missing_lease, revoke_passes_over_missing_lease,
     scanned_without_a_cursor, sequence_name_taken,
     too_many_changes, tree_child_stays, tree_child_was_there, tree_directory_appears,

@@ -1,22 +1,32 @@
-//! The house rules that a program can check, over the whole workspace: headers, sizes, words that must not be left
-//! behind, files that no module names, and paths that the documents name.
-//!
-//! The rules are docs/architecture.md's; each test names its own.
+//! Checks rules of docs/architecture.md in the whole workspace: file headers, file sizes, forgotten notes, files
+//! without a module, and paths in documents.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
-/// No source file is longer.
 const LINES_MAX: usize = 500;
 
-/// Crates and folders that hold code of the workspace.
+/// The folders with code.
 const CODE: [&str; 10] =
     ["proto", "state", "server", "client", "checkers", "chaos", "cli", "tests", "bench", "examples"];
 
+/// Phrases that replace a noun. Write the noun instead: the key, the member, the lock holder, the caller.
+const PHRASES: [&str; 9] = [
+    "of so many",
+    "only so many",
+    "below so much",
+    "whoever",
+    "who comes",
+    "stands there",
+    "stood there",
+    "is told as",
+    "taken back",
+];
+
 fn root() -> PathBuf {
-    // Not what it was when this was compiled: a target directory may serve several checkouts.
+    // Read at run time, because several checkouts may share a target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     Path::new(&package).parent().unwrap().to_path_buf()
 }
@@ -48,8 +58,8 @@ fn shown(path: &Path) -> String {
     path.strip_prefix(root()).unwrap_or(path).display().to_string()
 }
 
-/// Tests, by where they stand: a folder of a crate named `tests`, or a file that a module keeps its tests in.
-/// The harness, in `tests/src`, is code like any other.
+/// Whether a path is a test: a file in the folder `tests` of a crate, or the `tests.rs` of a module. The test harness
+/// in `tests/src` is ordinary code.
 fn is_test(path: &Path) -> bool {
     let shown = shown(path);
     shown.ends_with("tests.rs")
@@ -62,7 +72,7 @@ fn report(rule: &str, wrong: &[String]) {
 }
 
 #[test]
-fn every_file_begins_by_saying_what_lives_in_it() {
+fn every_file_has_a_header() {
     let mut wrong = Vec::new();
     for path in rust_files() {
         let text = std::fs::read_to_string(&path).unwrap();
@@ -88,7 +98,7 @@ fn no_file_is_too_long() {
 
 #[test]
 fn nothing_is_left_for_later() {
-    // Put together, so that this file does not find itself.
+    // In two parts, so that the test does not find this file.
     let words = [["to", "do!("], ["unimple", "mented!("], ["d", "bg!("], ["FIX", "ME"], ["TO", "DO:"], ["XX", "X:"]]
         .map(|p| p.concat());
     let mut wrong = Vec::new();
@@ -103,7 +113,7 @@ fn nothing_is_left_for_later() {
     report("left for later", &wrong);
 }
 
-/// Module names that a file declares: `mod a;` and `pub(crate) mod b;`, with the `#[path = "…"]` before it.
+/// The files of the modules that a file declares, such as `mod a;`, also with `#[path = "…"]` before it.
 fn declared(path: &Path, text: &str) -> Vec<PathBuf> {
     let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
     let parent = path.parent().unwrap();
@@ -131,7 +141,7 @@ fn declared(path: &Path, text: &str) -> Vec<PathBuf> {
     found
 }
 
-/// What cargo itself compiles as a root: lib, main, build script, tests, benches, examples, binaries.
+/// Whether cargo compiles a file as the root of a crate: lib, main, build script, tests, benches, examples, binaries.
 fn is_crate_root(path: &Path) -> bool {
     let shown = shown(path);
     let parts: Vec<_> = shown.split('/').collect();
@@ -142,7 +152,7 @@ fn is_crate_root(path: &Path) -> bool {
         | [_, "tests" | "benches" | "examples", _]
         | ["examples", _]
         | [_, "tests" | "benches" | "examples", _, "main.rs"] => true,
-        // Targets with a path of their own, as Cargo.toml names them.
+        // Targets whose path is in Cargo.toml.
         [krate, rest @ ..] => {
             let manifest = std::fs::read_to_string(root().join(krate).join("Cargo.toml")).unwrap_or_default();
             manifest.contains(&format!("path = \"{}\"", rest.join("/")))
@@ -162,7 +172,7 @@ fn every_file_is_in_the_module_tree() {
     report("files that no module names", &outside.map(|path| shown(path)).collect::<Vec<_>>());
 }
 
-/// Words in backticks that look like a path of the repository.
+/// The words in backticks that look like a path of the repository.
 fn paths_named(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut in_block = false;
@@ -200,6 +210,58 @@ fn every_path_that_the_documents_name_exists() {
         }
     }
     report("paths that do not exist", &wrong);
+}
+
+fn documents() -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    walk(&root(), &mut found);
+    found.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    found
+}
+
+#[test]
+fn comments_and_documents_name_the_things_they_are_about() {
+    let mut wrong = Vec::new();
+    for path in rust_files().into_iter().chain(documents()) {
+        let is_document = path.extension().is_some_and(|extension| extension == "md");
+        for (number, line) in std::fs::read_to_string(&path).unwrap().lines().enumerate() {
+            let text = if is_document { line } else { line.split_once("//").map_or("", |(_, comment)| comment) };
+            let text = text.to_lowercase();
+            let found = PHRASES.iter().filter(|phrase| text.contains(**phrase));
+            wrong.extend(found.map(|phrase| format!("{}:{}: {phrase}", shown(&path), number + 1)));
+        }
+    }
+    report("write the noun instead of these phrases", &wrong);
+}
+
+/// The last column of docs/bugs.md names tests.
+#[test]
+fn the_tests_that_guard_against_old_bugs_exist() {
+    let code: String = rust_files().iter().map(|path| std::fs::read_to_string(path).unwrap()).collect();
+    let text = std::fs::read_to_string(root().join("docs/bugs.md")).unwrap();
+    let rows = text.lines().filter(|line| line.starts_with("| ") && !line.ends_with("| test |"));
+    let (mut count, mut wrong) = (0, Vec::new());
+    for test in rows.filter_map(|row| row.rsplit('|').nth(1)).flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
+        count += 1;
+        let name = test.rsplit("::").next().unwrap();
+        if !code.contains(&format!("fn {name}(")) && !code.contains(&format!("mod {name};")) {
+            wrong.push(test.to_owned());
+        }
+    }
+    assert!(count > 80, "only {count} tests were found");
+    report("tests that do not exist", &wrong);
+}
+
+/// docs/architecture.md leads a new reader along one put. The way must stay short.
+#[test]
+fn the_walk_of_a_put_is_short() {
+    let text = std::fs::read_to_string(root().join("docs/architecture.md")).unwrap();
+    let steps =
+        text.lines().filter(|line| line.split('|').nth(1).is_some_and(|cell| cell.trim().parse::<u32>().is_ok()));
+    let files: Vec<String> = steps.flat_map(paths_named).collect();
+    let lines: usize =
+        files.iter().map(|file| std::fs::read_to_string(root().join(file)).unwrap().lines().count()).sum();
+    assert!((10..=18).contains(&files.len()) && lines <= 4500, "{} files with {lines} lines", files.len());
 }
 
 #[test]

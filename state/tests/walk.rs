@@ -1,4 +1,4 @@
-//! A walk through the machine from outside: put, overwrite, transaction, lease, history, directories.
+//! Shows how to use the machine: put, overwrite, transaction, lease, history, directories.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test")]
 

@@ -1,6 +1,6 @@
 // Node's etcd3 against a cluster of Quorate: keys, transactions, leases, watches, and its lock.
 //
-// ENDPOINTS holds the client addresses of all members, with commas; MODULES the directory that npm installed into.
+// ENDPOINTS has the client addresses of all members, with commas. MODULES is the directory of the npm packages.
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 
@@ -39,7 +39,7 @@ const kept = await one.if("/new", "Create", "==", 0).and("/a", "Value", "==", "9
 assert.equal(kept.succeeded, false);
 assert.equal(kept.responses[0].response_range.kvs[0].value.toString(), "3");
 
-// Software transactional memory is compares of mod revisions: two that collide both count.
+// Software transactional memory compares mod revisions. Two transactions that collide must both succeed.
 await one.put("/n").value(0);
 const add = (client) => client.stm().transact(async (tx) => tx.put("/n").value((await tx.get("/n").number()) + 1));
 await Promise.all([add(one), add(other), add(one)]);

@@ -101,7 +101,7 @@ one.compact(one.get("/a")[1].mod_revision)
 iterator, cancel = other.watch("/a", start_revision=at)
 refused(etcd3.exceptions.RevisionCompactedError, next, iterator)
 
-# Its lock is a key with a lease. (Its way of waiting misses a release that comes before it watches, so nobody waits here.)
+# Its lock is a key with a lease. A waiter would miss a release before its watch starts, so no client waits here.
 with one.lock("job", ttl=60):
     assert other.lock("job", ttl=60).acquire(timeout=1) is False
 taken = other.lock("job", ttl=60)

@@ -1,39 +1,16 @@
 #!/usr/bin/env bash
-# Debian's etcdctl against a cluster of Quorate: what an operator types, and what must come out.
+# Debian's etcdctl and a cluster of Quorate: commands of an operator, and their expected output.
 #
-# ENDPOINTS holds the client addresses of all members, with commas. Ends with 0 only if all is as it should be.
+# ENDPOINTS has the client addresses of all members, with commas. Any unexpected output makes the script fail.
 set -euo pipefail
 export ETCDCTL_API=3
 export ETCDCTL_ENDPOINTS="$ENDPOINTS"
 work="$(mktemp -d)"
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 
-# equal WHAT EXPECTED SEEN
-equal() {
-    if [ "$2" != "$3" ]; then
-        printf 'FAILED: %s\nexpected:\n%s\nseen:\n%s\n' "$1" "$2" "$3" >&2
-        exit 1
-    fi
-    echo "ok: $1"
-}
+source "$(dirname "${BASH_SOURCE[0]}")/expect.sh"
 
-# refused WHAT TEXT COMMAND...
-refused() {
-    local what="$1" text="$2" out
-    shift 2
-    if out="$("$@" 2>&1)"; then
-        echo "FAILED: $what: it succeeded: $out" >&2
-        exit 1
-    fi
-    case "$out" in
-        *"$text"*) echo "ok: $what" ;;
-        *) echo "FAILED: $what: it said: $out" >&2 && exit 1 ;;
-    esac
-}
-
-lines() { printf '%s\n' "$@"; }
-
-# Waits until a file holds so many lines, with a deadline.
+# Waits until a file has this many lines, with a deadline.
 until_lines() {
     touch "$1"
     for _ in $(seq 600); do
@@ -164,7 +141,7 @@ equal "the list has what clients connect to" "$members" \
 listed = {url for one in json.load(sys.stdin)["members"] for url in one["clientURLs"]}
 print(len(listed & {"http://" + one for one in os.environ["ENDPOINTS"].split(",")}))')"
 equal "versions are three numbers" "$members" "$(etcdctl endpoint status | grep -cE ', [0-9]+\.[0-9]+\.[0-9]+, ')"
-# Endpoints with a scheme, as etcd's own pages write them, and as the list of members has them.
+# Endpoints with a scheme, as in etcd's documentation and in the list of members.
 urls="http://${ENDPOINTS//,/,http://}"
 equal "a put to a URL" OK "$(ETCDCTL_ENDPOINTS="$urls" etcdctl put /by/url 1)"
 equal "a get from a URL with a path" "$(lines /by/url 1)" "$(ETCDCTL_ENDPOINTS="${urls%%,*}/" etcdctl get /by/url)"

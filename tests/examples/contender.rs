@@ -1,10 +1,11 @@
-//! A contender of the tests of locks: takes one lock again and again, adds to a number while it holds, by fenced writes,
-//! and writes down what it sees. Run with the endpoints and the file to write to; ends when `<file>.stop` is there.
+//! A contender for the tests of locks. It acquires one lock repeatedly, adds to a counter with fenced writes while it
+//! holds the lock, and records what it sees. Its arguments are the endpoints and the file to write. It ends when
+//! `<file>.stop` exists.
 //!
 //! Invariants:
-//! - What was granted is written down after it was granted, and what was sure before it is relied on.
+//! - A grant is recorded after the response, and a check is recorded with a moment before it.
 
-#![expect(clippy::unwrap_used, reason = "it is a part of a test, which fails when it ends by a panic")]
+#![expect(clippy::unwrap_used, reason = "a part of a test, which fails by panicking")]
 
 use std::fs::File;
 use std::io::Write as _;
@@ -15,9 +16,9 @@ use quorate::{Client, Error, ErrorKind, Happened, LockGuard, Op};
 use rustix::time::{ClockId, clock_gettime};
 
 const LOCK: &str = "chaos";
-const NUMBER: &str = "/chaos-number";
+const COUNTER: &str = "/chaos-number";
 const TTL: Duration = Duration::from_secs(2);
-/// How often a contender looks and writes while it holds.
+/// The number of checks and writes of one hold.
 const LOOKS: u32 = 3;
 
 fn now() -> u64 {
@@ -36,7 +37,7 @@ async fn main() {
         let asked = now();
         let guard = match client.lock(LOCK).ttl(TTL).acquire().await {
             Ok(guard) => guard,
-            // Stopped while it waited, or no quorum for a while.
+            // The client was paused while it waited, or there was no majority for a while.
             Err(error) => {
                 writeln!(record, "failed {error}").unwrap();
                 continue;
@@ -45,13 +46,13 @@ async fn main() {
         let granted = now();
         writeln!(record, "granted {} {asked} {granted}", guard.token()).unwrap();
         hold(&client, &guard, &mut record).await;
-        // It says whether it was lost, which the history knows better.
+        // The result says whether the lock was lost, but the records of all contenders are more exact.
         let _ = guard.release().await;
     }
     writeln!(record, "done").unwrap();
 }
 
-/// Adds to the number while it holds.
+/// Adds to the counter while the client holds the lock.
 async fn hold(client: &Client, guard: &LockGuard, record: &mut File) {
     for _ in 0..LOOKS {
         let sure = now();
@@ -71,14 +72,14 @@ async fn hold(client: &Client, guard: &LockGuard, record: &mut File) {
     }
 }
 
-/// One more, if the lock is held still: its revision.
+/// Adds one if the client still holds the lock. Returns the revision.
 async fn add(client: &Client, guard: &LockGuard) -> Result<Option<i64>, Error> {
-    let number = number(client).await?;
-    let written = client.txn(guard.txn().then(Op::put(NUMBER, (number + 1).to_string()))).await?;
+    let counter = counter(client).await?;
+    let written = client.txn(guard.txn().then(Op::put(COUNTER, (counter + 1).to_string()))).await?;
     Ok(written.succeeded.then_some(written.header.revision.get()))
 }
 
-async fn number(client: &Client) -> Result<u64, Error> {
-    let value = client.get(NUMBER).await?.into_value().unwrap_or_else(|| "0".into());
+async fn counter(client: &Client) -> Result<u64, Error> {
+    let value = client.get(COUNTER).await?.into_value().unwrap_or_else(|| "0".into());
     Ok(std::str::from_utf8(&value).unwrap().parse().unwrap())
 }

@@ -1,10 +1,11 @@
-//! Measures restarts with many keys: how long until each member answers a linearizable read, and what memory it takes,
-//! after a clean stop and after kill -9 in the middle of a load.
+//! Measures restarts with many keys, after a clean stop and after a kill under load: the memory, and the time until
+//! each member answers a linearizable read.
 //!
-//! `make restart`, or `target/debug/examples/restart [members] [keys] [bytes of a value]` once the workspace is built.
+//! `make restart`, or `target/debug/examples/restart [members] [keys] [bytes of a value]` after a build of the
+//! workspace.
 //!
 //! Invariants:
-//! - Numbers are printed, only correctness is asserted.
+//! - Numbers are printed. Only correctness is asserted.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "it measures, and ends when something is wrong")]
 
@@ -31,7 +32,7 @@ async fn main() {
         }
         restart(&mut cluster, "stopped", keys).await;
         if round < 2 {
-            // So that there is something to apply again after the next kill.
+            // After the next kill, a member must have entries to apply again.
             fill(&cluster.client().await, keys / 10, value_bytes).await;
         }
     }

@@ -1,7 +1,7 @@
-//! A cluster of processes.
+//! A cluster of member processes.
 //!
 //! Invariants:
-//! - Member `i` keeps its addresses and directory over all its restarts.
+//! - Member `i` keeps its addresses and its directory across restarts.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -15,51 +15,49 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::address::{at, loopback};
 use crate::netns::Network;
-use crate::process::Process;
+use crate::process::{Process, binary};
 use crate::wait::until;
 
-/// A member's place: addresses and directory, whether it runs or not.
+/// The addresses and the directory of a member, which may run or not.
 pub struct Place {
-    /// Name.
     pub name: String,
-    /// Client address.
     pub client: String,
-    /// Peer address.
     pub peer: String,
-    /// Data directory.
     pub data: PathBuf,
-    /// Network namespace, if not this process's own.
+    /// The program of the member.
+    pub program: PathBuf,
+    /// The network namespace; `None`: that of this process.
     pub namespace: Option<String>,
 }
 
-/// Members, running or not.
 pub struct Cluster {
-    /// Their places, by index.
     pub places: Vec<Place>,
-    /// Their processes, by index; `None` while one does not run.
+    /// The process of each member; `None`: it does not run.
     pub processes: Vec<Option<Process>>,
     extra: Vec<String>,
     dir: TempDir,
     _turn: SemaphorePermit<'static>,
 }
 
-/// One cluster at a time: three members and a load fill two cores, and a starved cluster tests the machine instead.
+/// One cluster runs at a time. Three members and their load fill two cores, and a starved cluster would only test the
+/// machine.
 static TURN: Semaphore = Semaphore::const_new(1);
 
 impl Cluster {
-    /// Starts `size` members of a new cluster and waits until all know the leader. One member is a plain single.
+    /// Starts `size` members of a new cluster and waits until all know the leader. One member starts without
+    /// `--cluster`.
     pub async fn start(size: usize) -> Self {
         Self::start_with(size, &[]).await
     }
 
-    /// The same with more flags for each member.
+    /// The same with additional flags for each member.
     pub async fn start_with(size: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::prepare(size, extra).await;
         cluster.run_all().await;
         cluster
     }
 
-    /// The places of `size` members, of which none runs yet: for a test that changes them first.
+    /// Prepares `size` members without starting them, so that a test can change them first.
     pub async fn prepare(size: usize, extra: &[&str]) -> Self {
         let turn = TURN.acquire().await.expect("the semaphore is never closed");
         let dir = tempfile::tempdir().expect("make a directory");
@@ -72,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Moves all members, of which none runs yet, into a network of their own.
+    /// Moves all members into a separate network. None may run yet.
     pub fn move_into(&mut self, network: &Network) {
         for (i, place) in self.places.iter_mut().enumerate() {
             let address = network.address(i);
@@ -82,33 +80,45 @@ impl Cluster {
         }
     }
 
-    /// Starts all members that do not run and waits until all know the leader.
+    /// Starts all members that do not run. Waits until all of them vote and know the leader.
+    ///
+    /// A majority forms a new cluster, so the last member may become a voter a moment later.
     pub async fn run_all(&mut self) {
         for i in 0..self.places.len() {
             if self.processes[i].is_none() {
                 self.run(i);
             }
         }
+        until("a vote of every member", || async {
+            for i in self.running() {
+                match self.status(i).await?.member {
+                    Some(member) if member.id != 0 && !member.learner => {}
+                    other => return Err(format!("member {i} is {other:?}")),
+                }
+            }
+            Ok(())
+        })
+        .await;
         self.wait_for_leader().await;
     }
 
-    /// The directory that holds everything of this cluster.
+    /// The directory of this cluster.
     pub fn dir(&self) -> &std::path::Path {
         self.dir.path()
     }
 
-    /// Client addresses of all members.
+    /// The client addresses of all members.
     pub fn endpoints(&self) -> Vec<String> {
         self.places.iter().map(|place| format!("http://{}", place.client)).collect()
     }
 
-    /// A client of all members, whose calls wait out an election.
+    /// A client of all members. Its deadline is longer than an election.
     pub async fn client(&self) -> Client {
         let builder = ClientBuilder::default().endpoints(self.endpoints()).deadline(Duration::from_secs(30));
         builder.connect().await.expect("connect to the cluster")
     }
 
-    /// The flags with which member `i` is started.
+    /// The flags of member `i`.
     pub fn arguments(&self, i: usize) -> Vec<String> {
         let place = &self.places[i];
         let mut arguments = place.arguments();
@@ -128,15 +138,16 @@ impl Cluster {
 
     /// Starts member `i` with exactly these arguments.
     pub fn run_with(&mut self, i: usize, arguments: &[String]) {
-        assert!(self.processes[i].is_none(), "member {i} runs already");
+        assert!(self.processes[i].is_none(), "member {i} is already running");
         let output = self.dir.path().join(format!("{}.log", self.places[i].name));
-        self.processes[i] = Some(match &self.places[i].namespace {
-            Some(namespace) => Process::start_in(namespace, arguments, &output),
-            None => Process::start(arguments, &output),
+        let Place { program, namespace, .. } = &self.places[i];
+        self.processes[i] = Some(match namespace {
+            Some(namespace) => Process::start_in(namespace, program, arguments, &output),
+            None => Process::start(program, arguments, &output),
         });
     }
 
-    /// A new member that joins through member `through`.
+    /// Starts a new member that joins through member `through`, and returns its index.
     pub fn join(&mut self, through: usize) -> usize {
         let i = self.places.len();
         let place = Place::new(i, &self.dir);
@@ -149,38 +160,60 @@ impl Cluster {
         i
     }
 
-    /// kill -9 of member `i`.
+    /// Starts member `i` with an empty directory as a new member that joins through member `through`. Its old entry
+    /// must be removed. Waits until all members vote.
+    pub async fn rejoin(&mut self, i: usize, through: usize) {
+        // The directory may not exist.
+        let _ = std::fs::remove_dir_all(&self.places[i].data);
+        let mut arguments = self.places[i].arguments();
+        arguments.extend(["--join".to_owned(), self.places[through].client.clone()]);
+        self.run_with(i, &arguments);
+        self.wait_for_voters(self.places.len()).await;
+    }
+
+    /// Waits until the cluster has exactly this many members, all of them voters.
+    pub async fn wait_for_voters(&self, count: usize) {
+        let client = self.client().await;
+        until("the number of voters", || async {
+            let members = client.members().await.map_err(|error| error.to_string())?.members;
+            let is_done = members.len() == count && members.iter().all(|member| !member.learner);
+            if is_done { Ok(()) } else { Err(format!("{members:?}")) }
+        })
+        .await;
+    }
+
+    /// Kills member `i` with SIGKILL.
     pub fn kill(&mut self, i: usize) {
         self.process(i).kill();
         self.processes[i] = None;
     }
 
-    /// Asks member `i` to stop, waits, and asserts that it ended well.
+    /// Stops member `i`. Its exit code must be 0.
     pub fn stop(&mut self, i: usize) {
         let status = self.process(i).stop();
         assert!(status.success(), "member {i} ended with {status}:\n{}", self.process(i).output());
         self.processes[i] = None;
     }
 
-    /// Waits until member `i` has ended by itself, asserts that it says it failed, and gives what it printed.
+    /// Waits until member `i` ends by itself, which must be a failure. Returns its output.
     pub async fn ended(&mut self, i: usize) -> String {
         let status = until("the member to end by itself", || {
-            let ended = self.process(i).ended().ok_or("it runs");
+            let ended = self.process(i).ended().ok_or("it is running");
             async move { ended }
         })
         .await;
         let output = self.process(i).output();
-        assert!(!status.success(), "member {i} ended as if all were well:\n{output}");
+        assert!(!status.success(), "member {i} ended without an error:\n{output}");
         self.processes[i] = None;
         output
     }
 
     /// The process of member `i`, which must run.
     pub fn process(&mut self, i: usize) -> &mut Process {
-        self.processes[i].as_mut().expect("the member runs")
+        self.processes[i].as_mut().expect("the member is running")
     }
 
-    /// Member `i`'s own view of itself.
+    /// The status that member `i` reports.
     pub async fn status(&self, i: usize) -> Result<StatusResponse, String> {
         let endpoint = format!("http://{}", self.places[i].client);
         let mut admin = AdminClient::connect(endpoint).await.map_err(|error| error.to_string())?;
@@ -188,7 +221,7 @@ impl Cluster {
         Ok(answer.into_inner())
     }
 
-    /// Waits until all running members agree on a leader that runs; its index.
+    /// Waits until all running members agree on a running leader, and returns its index.
     pub async fn wait_for_leader(&self) -> usize {
         until("a leader known to all", || async {
             let mut leaders = Vec::new();
@@ -208,12 +241,12 @@ impl Cluster {
         .await
     }
 
-    /// Indexes of the members that run.
+    /// The indexes of the running members.
     pub fn running(&self) -> Vec<usize> {
         (0..self.places.len()).filter(|i| self.processes[*i].is_some()).collect()
     }
 
-    /// Waits until all running members have the same applied index, and asserts that their digests are equal there.
+    /// Waits until all running members have the same applied index. Their digests must be equal.
     pub async fn assert_same_digests(&self) {
         let digests = until("one applied index on all members", || async {
             let mut seen = Vec::new();
@@ -233,10 +266,10 @@ impl Place {
         let address: Ipv4Addr = loopback();
         let name = format!("n{}", i + 1);
         let data = dir.path().join(&name);
-        Self { client: at(address, 2379), peer: at(address, 2380), name, data, namespace: None }
+        Self { client: at(address, 2379), peer: at(address, 2380), name, data, program: binary(), namespace: None }
     }
 
-    /// The flags that every start of this member needs.
+    /// The flags of this member that never change.
     pub fn arguments(&self) -> Vec<String> {
         let data = self.data.display().to_string();
         ["--name", &self.name, "--data-dir", &data, "--listen", &self.client, "--peer-listen", &self.peer]

@@ -1,7 +1,7 @@
-//! Debian's etcd as a process: the one that Quorate's etcd door is compared with.
+//! Debian's etcd as a process, for comparison with Quorate's etcd API.
 //!
 //! Invariants:
-//! - Each has a directory and loopback addresses of its own; both are gone when the value is dropped.
+//! - Each instance has its own directory and loopback addresses. Both are released on drop.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use tonic::transport::{Channel, Endpoint};
 use crate::address::{at, loopback};
 use crate::wait::until;
 
-/// What the directory must have free to lie in memory: etcd reserves 64 MiB a file of its log.
+/// The free memory that etcd needs in `/dev/shm`: it reserves 64 MiB for each file of its log.
 const MEMORY_FREE_BYTES: u64 = 1 << 30;
 
-/// A running etcd, a single member.
+/// A running etcd with a single member.
 pub struct Etcd {
     child: Child,
     endpoint: String,
@@ -29,7 +29,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts one with etcd's own defaults and waits until it serves.
+    /// Starts etcd with its default settings and waits until it serves.
     pub async fn start() -> Self {
         let dir = quick_dir();
         let address = loopback();
@@ -66,12 +66,12 @@ impl Etcd {
         .await
     }
 
-    /// `http://address:port`, for clients.
+    /// `http://address:port` for clients.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// Its version, such as `3.4.23`.
+    /// The version, such as `3.4.23`.
     pub fn version(&self) -> &str {
         &self.version
     }
@@ -79,7 +79,7 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing to kill.
+        // An error means that the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
@@ -92,13 +92,13 @@ impl Drop for Etcd {
     }
 }
 
-/// A connection to a server of etcd's wire.
+/// Connects to a server of etcd's API.
 pub async fn channel(endpoint: &str) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(endpoint.to_owned()).map_err(|error| error.to_string())?;
     endpoint.connect_timeout(Duration::from_secs(5)).connect().await.map_err(|error| error.to_string())
 }
 
-/// A directory in memory where there is room: what is compared are answers, not disks.
+/// A directory in memory if there is enough space. The tests compare responses, not disks.
 fn quick_dir() -> TempDir {
     let memory = Path::new("/dev/shm");
     let free = rustix::fs::statvfs(memory).map_or(0, |stat| stat.f_bavail * stat.f_frsize);

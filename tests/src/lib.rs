@@ -1,9 +1,8 @@
-//! The one harness of the whole-system tests: clusters of real processes on loopback addresses of their own.
+//! The harness of the whole-system tests: clusters of real processes on separate loopback addresses.
 //!
 //! Invariants:
-//! - Nothing outlives the value that started it: processes are killed and directories removed on drop, also when a
-//!   test fails.
-//! - No test waits for time to pass; each waits for a state, with a deadline after which it fails and says what it saw.
+//! - Dropping a value kills its processes and removes its directories, also when a test fails.
+//! - Tests wait for a state, not for time to pass. If the state does not come, the test fails and reports the last one.
 
 #![expect(clippy::expect_used, clippy::missing_panics_doc, reason = "a harness of tests: it fails them by panicking")]
 
@@ -11,10 +10,16 @@ pub use quorate_chaos as chaos;
 pub use quorate_checkers as checkers;
 
 pub mod address;
+pub mod certificates;
 pub mod cluster;
+pub mod copy;
+pub mod deposed;
 pub mod etcd;
+pub mod findings;
+pub mod foreign;
 pub mod load;
 pub mod netns;
+pub mod pauses;
 pub mod process;
 pub mod restart;
 pub mod tmpfs;

@@ -1,7 +1,7 @@
-//! Writers that note what was acknowledged, and the check that all of it is there, once.
+//! Writers that note their acknowledged writes, and the check that each of them exists exactly once.
 //!
 //! Invariants:
-//! - Each write is a child that the cluster names in sequence, so a write that is applied twice shows as a child too many.
+//! - Each write creates a sequential child, so a write that is applied twice creates one child too many.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,38 +12,38 @@ use quorate::{Client, Happened};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::cluster::Cluster;
 use crate::wait::until;
 
-/// Writers at work.
 pub struct Load {
     stop: watch::Sender<bool>,
     writers: Vec<JoinHandle<Report>>,
 }
 
-/// What a load came to.
+/// The result of a load.
 #[derive(Debug, Default)]
 pub struct Report {
     /// Keys and values of acknowledged writes.
     pub acknowledged: BTreeMap<Bytes, Bytes>,
-    /// Writes that may have happened.
+    /// The number of writes with an unknown outcome.
     pub unknown: usize,
-    /// What was said of writes that did not happen.
+    /// The errors of writes that did not happen.
     pub refused: Vec<String>,
-    /// Longest time between two acknowledged writes of one writer.
+    /// The longest time between two acknowledged writes of one writer.
     pub longest_gap: Duration,
-    /// When each writer's writes were acknowledged.
+    /// For each writer, when its writes were acknowledged.
     times: Vec<Vec<Instant>>,
 }
 
 impl Load {
-    /// Starts `writers` tasks that put below `/load`, each one write after the other.
+    /// Starts `writers` tasks. Each puts one value after the other below `/load`.
     pub fn start(client: &Client, writers: usize) -> Self {
         let (stop, stopping) = watch::channel(false);
         let writers = (0..writers).map(|i| tokio::spawn(write(client.clone(), i, stopping.clone()))).collect();
         Self { stop, writers }
     }
 
-    /// Ends it and adds up.
+    /// Stops the writers and combines their results.
     pub async fn finish(self) -> Report {
         self.stop.send_replace(true);
         let mut sum = Report::default();
@@ -59,20 +59,47 @@ impl Load {
         }
         sum
     }
+
+    /// Stops the writers. Each acknowledged write must exist exactly once, and the members must have equal digests.
+    pub async fn verify(self, cluster: &Cluster, client: &Client) -> Report {
+        let report = self.finish().await;
+        let Report { acknowledged, unknown, longest_gap, .. } = &report;
+        println!("{} acknowledged, {unknown} unknown, longest gap of a writer {longest_gap:?}", acknowledged.len());
+        report.assert_exactly_once(client).await;
+        cluster.assert_same_digests().await;
+        report
+    }
 }
 
-/// Waits until the load has had another `writes` acknowledged, by the directory's own count.
+/// Waits until the load has had `writes` more writes acknowledged. The record of the directory counts them.
 pub async fn progress(client: &Client, writes: u64) {
     let children = || async {
         let stat = client.stat("/load").await.map_err(|error| error.to_string())?;
         Ok::<_, String>(stat.directory.map_or(0, |directory| directory.children))
     };
     let before = until("the load's directory", children).await;
-    until("the load to go on", || async {
+    until("the load to continue", || async {
         let now = children().await?;
         if now >= before + writes { Ok(()) } else { Err(format!("{now} children, {before} before")) }
     })
     .await;
+}
+
+/// Deletes all keys with this prefix, and their history.
+pub async fn clear(client: &Client, prefix: &str) {
+    // A delete changes at most 10 000 keys.
+    const PAGE: u32 = 1_000;
+    loop {
+        let page =
+            client.prefix(prefix.to_owned()).keys_only().page_size(PAGE).page().await.expect("read what is left");
+        let Some(last) = page.kvs.last() else {
+            client.compact(page.header.revision).await.expect("compact");
+            return;
+        };
+        let mut after = last.key.to_vec();
+        after.push(0);
+        client.delete_range(prefix.to_owned(), after).await.expect("delete what is left");
+    }
 }
 
 async fn write(client: Client, writer: usize, stopping: watch::Receiver<bool>) -> Report {
@@ -89,7 +116,7 @@ async fn write(client: Client, writer: usize, stopping: watch::Receiver<bool>) -
                 last = Instant::now();
                 times.push(last);
                 let twice = report.acknowledged.insert(put.key, value);
-                assert!(twice.is_none(), "one key was handed out twice");
+                assert!(twice.is_none(), "two writes got one key");
             }
             Err(error) if error.happened() == Happened::No => report.refused.push(error.to_string()),
             Err(_) => report.unknown += 1,
@@ -100,15 +127,15 @@ async fn write(client: Client, writer: usize, stopping: watch::Receiver<bool>) -
 }
 
 impl Report {
-    /// Longest time between two acknowledged writes of one writer, of those that overlap these moments.
+    /// The longest time between two acknowledged writes of one writer that overlaps this period.
     pub fn longest_gap_within(&self, from: Instant, to: Instant) -> Duration {
         let gaps = self.times.iter().flat_map(|times| times.windows(2));
         let gaps = gaps.filter(|gap| gap[1] > from && gap[0] < to);
         gaps.map(|gap| gap[1] - gap[0]).max().unwrap_or_default()
     }
 
-    /// Asserts that all that was acknowledged is there, and nothing more than what may have happened.
-    pub async fn assert_all_there_once(&self, client: &Client) {
+    /// Asserts that all acknowledged writes exist. At most the unknown ones may exist besides.
+    pub async fn assert_exactly_once(&self, client: &Client) {
         let mut children = client.list("/load").with_values().stream();
         let mut found = BTreeMap::new();
         while let Some(child) = children.next().await {
@@ -119,7 +146,7 @@ impl Report {
             assert_eq!(found.get(key), Some(value), "an acknowledged write is lost: {}", key.escape_ascii());
         }
         let extra = found.len() - self.acknowledged.len();
-        assert!(extra <= self.unknown, "{extra} writes more than acknowledged, {} may have happened", self.unknown);
+        assert!(extra <= self.unknown, "{extra} more writes than acknowledged, but only {} are unknown", self.unknown);
         let mut values: Vec<_> = found.values().collect();
         values.sort();
         values.dedup();

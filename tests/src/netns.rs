@@ -1,15 +1,16 @@
-//! Network namespaces: members that have a network of their own, which loses their packets when told to.
+//! Network namespaces: members in a separate network that can lose their packets.
 //!
 //! Invariants:
-//! - A namespace and its cable end with their value, also when the test fails; declare it before the cluster in it.
-//! - Who is cut off is told nothing: packets are lost in the switch, and no link goes down.
+//! - A namespace and its link are removed on drop, also when the test fails. Declare the network before the cluster in
+//!   it.
+//! - A cut member gets no error: the switch drops the packets, and no interface goes down.
 
 use std::io;
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-/// A switch with a namespace for each member. This process is connected, too.
+/// A switch with a namespace for each member. This process is connected to it, too.
 pub struct Network {
     switch: String,
     namespaces: Vec<String>,
@@ -17,19 +18,19 @@ pub struct Network {
 }
 
 impl Network {
-    /// One with so many namespaces; `None`, having said why, when that is not allowed here.
+    /// Creates a namespace for each member. Prints the reason and returns `None` if that is not allowed here.
     pub fn new(members: usize) -> Option<Self> {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         let (pid, n) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let [_, _, high, low] = pid.to_be_bytes();
         let name = format!("q{:x}.{n}", pid & 0xff_ffff);
-        // In 10.64.0.0/10, a network for each process and each of its switches.
+        // Each process uses its own networks in 10.64.0.0/10.
         let prefix = format!("10.{}.{}", 64 + ((high.wrapping_add(n)) & 0x3f), low);
         let mut network = Self { switch: name, namespaces: Vec::new(), prefix };
         match network.build(members) {
             Ok(()) => Some(network),
             Err(why) => {
-                println!("PASSED OVER: this test needs to make network namespaces, which takes root: {why}");
+                println!("SKIPPED: this test needs to make network namespaces, which takes root: {why}");
                 None
             }
         }
@@ -67,7 +68,7 @@ impl Network {
         self.namespaces[i].clone()
     }
 
-    /// From now on all packets from and to member `i` are lost.
+    /// Drops all packets from and to member `i` from now on.
     pub fn cut(&self, i: usize) {
         ip(&format!("link set {} nomaster", self.port(i))).expect("pull a cable");
     }
@@ -77,21 +78,22 @@ impl Network {
         ip(&format!("link set {} master {}", self.port(i), self.switch)).expect("put a cable back");
     }
 
-    /// From now on what member `i` sends to member `j` is lost, and nothing else.
+    /// Drops the packets from member `i` to member `j` from now on.
     pub fn sever(&self, i: usize, j: usize) {
-        // It is sent to a card that nobody has.
+        // The packets go to a hardware address that does not exist.
         let (namespace, to) = (&self.namespaces[i], self.address(j));
         ip(&format!("-n {namespace} neigh replace {to} lladdr 02:00:00:00:00:01 nud permanent dev eth0"))
             .expect("send packets nowhere");
     }
 
-    /// What member `i` sends reaches member `j` again.
+    /// Delivers the packets from member `i` to member `j` again.
     pub fn rejoin(&self, i: usize, j: usize) {
         let (namespace, to) = (&self.namespaces[i], self.address(j));
         ip(&format!("-n {namespace} neigh del {to} dev eth0")).expect("send packets where they belong");
     }
 
-    /// Delays every packet to member `i`, or does not any more. `false`, having said why, where the kernel cannot.
+    /// Delays every packet to member `i`, or with `None` no longer. Prints the reason and returns false if the kernel
+    /// cannot.
     pub fn delay(&self, i: usize, time: Option<Duration>) -> bool {
         let port = self.port(i);
         let asked = match time {
@@ -101,7 +103,7 @@ impl Network {
         match run("tc", &asked) {
             Ok(()) => true,
             Err(why) => {
-                println!("PASSED OVER: packets cannot be delayed here: {why}");
+                println!("SKIPPED: packets cannot be delayed here: {why}");
                 false
             }
         }
@@ -110,7 +112,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // The cables go with their namespaces, once the last process there has ended; so they are taken first.
+        // A link disappears with its namespace, but only after the last process there. So the links are removed first.
         for i in 0..self.namespaces.len() {
             let _ = ip(&format!("link del {}", self.port(i)));
         }
@@ -127,7 +129,7 @@ fn ip(arguments: &str) -> io::Result<()> {
 
 fn run(program: &str, arguments: &str) -> io::Result<()> {
     let output = Command::new(program).args(arguments.split_whitespace()).output()?;
-    let said =
+    let failed =
         || io::Error::other(format!("{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim()));
-    if output.status.success() { Ok(()) } else { Err(said()) }
+    if output.status.success() { Ok(()) } else { Err(failed()) }
 }

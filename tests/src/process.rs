@@ -1,16 +1,17 @@
-//! One member as a process: start, kill -9, pause, stop, and where its output went.
+//! A member process: start, kill, pause, stop, and its output.
 //!
 //! Invariants:
-//! - The process is killed when its handle is dropped.
+//! - Dropping the handle kills the process.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Linux counts CPU time in these, on every architecture.
+/// Linux counts CPU time in ticks of this length on every architecture.
 const USER_TICK_MS: u64 = 10;
 
 /// A running `quorate serve`.
@@ -20,26 +21,30 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `quorate serve` with `arguments`; its output is appended to `output`.
-    pub fn start(arguments: &[String], output: &Path) -> Self {
-        Self::start_by(Command::new(binary()), arguments, output)
+    /// Starts `program serve` with `arguments`, and appends its output to `output`.
+    pub fn start(program: &Path, arguments: &[String], output: &Path) -> Self {
+        Self::start_by(Command::new(program), arguments, output)
     }
 
-    /// The same in a network namespace.
-    pub fn start_in(namespace: &str, arguments: &[String], output: &Path) -> Self {
-        let mut command = Command::new("ip");
-        // It becomes quorate, so the process that is killed or paused is the right one.
-        command.args(["netns", "exec", namespace]).arg(binary());
+    /// The same with a limit of open files that the process cannot raise.
+    pub fn start_with_files(limit: u64, arguments: &[String], output: &Path) -> Self {
+        let mut command = Command::new("sh");
+        // `exec` replaces the shell.
+        command.args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")]).arg(binary());
         Self::start_by(command, arguments, output)
     }
 
-    fn start_by(mut command: Command, arguments: &[String], output: &Path) -> Self {
+    /// The same in a network namespace.
+    pub fn start_in(namespace: &str, program: &Path, arguments: &[String], output: &Path) -> Self {
+        let mut command = Command::new("ip");
+        // `ip` replaces itself with the program, so signals reach the right process.
+        command.args(["netns", "exec", namespace]).arg(program);
+        Self::start_by(command, arguments, output)
+    }
+
+    fn start_by(command: Command, arguments: &[String], output: &Path) -> Self {
         let file = File::options().create(true).append(true).open(output).expect("open the output file");
-        // Whoever runs the tests may have settings of their own; and the tests' own variables are no settings.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
-            command.env_remove(name);
-        }
-        let child = command
+        let child = without_settings(command)
             .arg("serve")
             .args(arguments)
             .stdin(Stdio::null())
@@ -54,69 +59,67 @@ impl Process {
         Pid::from_child(&self.child)
     }
 
-    /// Its process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// kill -9, and the process is gone when this returns.
+    /// Kills the process with SIGKILL and waits for its end.
     pub fn kill(&mut self) {
-        // It may have ended by itself; then there is nothing to kill.
+        // An error means that the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Asks it to stop (SIGTERM) and waits for its end.
+    /// Stops the process with SIGTERM and waits for its end.
     pub fn stop(&mut self) -> ExitStatus {
         kill_process(self.pid(), Signal::TERM).expect("signal the process");
         self.child.wait().expect("wait for the process")
     }
 
-    /// Stops it in its tracks (SIGSTOP).
+    /// Pauses the process with SIGSTOP.
     pub fn pause(&self) {
         kill_process(self.pid(), Signal::STOP).expect("pause the process");
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Continues the process with SIGCONT.
     pub fn resume(&self) {
         kill_process(self.pid(), Signal::CONT).expect("resume the process");
     }
 
-    /// Its exit status, if it has ended.
+    /// The exit status, if the process has ended.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("look at the process")
     }
 
-    /// Waits for its end.
     pub fn wait(&mut self) -> ExitStatus {
         self.child.wait().expect("wait for the process")
     }
 
-    /// All that it has printed so far.
+    /// All output so far.
     pub fn output(&self) -> String {
         std::fs::read_to_string(&self.output).unwrap_or_default()
     }
 
-    /// Resident memory in bytes, now.
+    /// Resident memory in bytes.
     pub fn resident_bytes(&self) -> u64 {
         self.proc_status("VmRSS:")
     }
 
-    /// Most resident memory in bytes that it ever had.
+    /// The highest resident memory so far, in bytes.
     pub fn resident_bytes_max(&self) -> u64 {
         self.proc_status("VmHWM:")
     }
 
-    /// Files and sockets that it has open now.
+    /// The number of open files and sockets.
     pub fn open_files(&self) -> u64 {
         let open = std::fs::read_dir(format!("/proc/{}/fd", self.id()));
         open.map_or(0, |entries| entries.count() as u64)
     }
 
-    /// CPU that it has used so far, of all its threads.
+    /// The CPU time of all threads so far.
     pub fn cpu(&self) -> Duration {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.id())).unwrap_or_default();
-        // The name, in parentheses, may have blanks; user and system time are the 12th and 13th field after it.
+        // The name in parentheses may contain blanks. User and system time are the 12th and 13th field after it.
         let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
         let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
         Duration::from_millis(ticks * USER_TICK_MS)
@@ -131,7 +134,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // SIGKILL ends a paused process too.
+        // SIGKILL ends a paused process, too.
         self.kill();
         if std::thread::panicking() {
             eprintln!("--- {} ---\n{}", self.output.display(), tail(&self.output(), 40));
@@ -144,7 +147,7 @@ fn tail(text: &str, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// kill -9 of all processes that this one has started, for whoever ends without dropping their handles.
+/// Kills all children of this process with SIGKILL, for a process that ends without dropping its handles.
 pub fn kill_children() {
     let parent = |pid: i32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -153,22 +156,51 @@ pub fn kill_children() {
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok());
         if let Some(pid) = pid.filter(|pid| parent(*pid) == Some(std::process::id())).and_then(Pid::from_raw) {
-            // It may have ended meanwhile.
+            // The process may have ended meanwhile.
             let _ = kill_process(pid, Signal::KILL);
         }
     }
 }
 
-/// The `quorate` binary that was built beside this test.
-pub fn binary() -> PathBuf {
-    let test = std::env::current_exe().expect("know one's own path");
-    let found = test.ancestors().map(|dir| dir.join("quorate")).find(|path| path.is_file());
-    found.expect("the quorate binary stands beside the tests: build the whole workspace (`make test`)")
+/// Removes all `QUORATE_*` variables from a command. Settings of the user must not change the tests, and variables of
+/// the tests are not settings of members.
+pub fn without_settings(mut command: Command) -> Command {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
+        command.env_remove(name);
+    }
+    command
 }
 
-/// An example of the workspace, built beside the test that runs.
+/// The program of the members: `QUORATE_BINARY` if it is set, else the one that was built with this test.
+pub fn binary() -> PathBuf {
+    if let Some(path) = std::env::var_os("QUORATE_BINARY") {
+        return path.into();
+    }
+    let test = std::env::current_exe().expect("the path of this program");
+    let found = test.ancestors().map(|dir| dir.join("quorate")).find(|path| path.is_file());
+    found.expect("the quorate binary is missing: build the whole workspace (`make test`)")
+}
+
+/// The programs of released versions, from `../shared/released`. They are unpacked into `directory`.
+pub fn released(directory: &Path) -> Vec<PathBuf> {
+    let releases = std::fs::read_dir(crate::foreign::root().join("../shared/released")).into_iter().flatten().flatten();
+    let mut packed: Vec<_> = releases.map(|release| release.path().join("quorate.xz")).collect();
+    packed.retain(|packed| packed.is_file());
+    packed.sort();
+    let unpack = |(number, packed): (usize, PathBuf)| {
+        let program = directory.join(format!("released-{number}"));
+        let file = File::create(&program).expect("make a file");
+        let status = Command::new("xz").arg("-dc").arg(packed).stdout(file).status().expect("xz is installed");
+        assert!(status.success(), "xz ended with {status}");
+        std::fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("make it a program");
+        program
+    };
+    packed.into_iter().enumerate().map(unpack).collect()
+}
+
+/// The path of an example that was built with this test.
 pub fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("know one's own path");
+    let test = std::env::current_exe().expect("the path of this program");
     let found = test.ancestors().map(|dir| dir.join("examples").join(name)).find(|path| path.is_file());
-    found.expect("the examples stand beside the tests: build the whole workspace (`make test`)")
+    found.expect("the example is missing: build the whole workspace (`make test`)")
 }

@@ -1,7 +1,7 @@
-//! Many keys, and how long a member takes until it answers again.
+//! Restarts with many keys: how long a member needs until it serves.
 //!
 //! Invariants:
-//! - A member answers when it has answered a linearizable get itself.
+//! - A member serves once it has answered a linearizable get itself.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::wait::until;
 
 const OUTSTANDING: usize = 4_096;
 
-/// Puts so many keys, a thousand in a directory, with values of so many bytes.
+/// Puts this many keys with values of this size. Each directory gets a thousand of them.
 pub async fn fill(client: &Client, keys: u64, value_bytes: usize) {
     let started = Instant::now();
     let puts = (0..keys).map(|i| {
@@ -29,7 +29,7 @@ pub async fn fill(client: &Client, keys: u64, value_bytes: usize) {
     println!("{keys} keys put in {:?}", started.elapsed());
 }
 
-/// Different for each key, and as compressible as text in hexadecimal is.
+/// A different value for each key. It compresses like hexadecimal text.
 fn value(i: u64, bytes: usize) -> Vec<u8> {
     let mut state = i.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut value = Vec::with_capacity(bytes + 16);
@@ -43,7 +43,7 @@ fn value(i: u64, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// Waits until member `i` answers a linearizable get itself; how long since `started`.
+/// Waits until member `i` answers a linearizable get itself. Returns the time since `started`.
 pub async fn answers(cluster: &Cluster, i: usize, started: Instant) -> Duration {
     let endpoint = format!("http://{}", cluster.places[i].client);
     until("a linearizable get", || async {
@@ -56,7 +56,7 @@ pub async fn answers(cluster: &Cluster, i: usize, started: Instant) -> Duration 
     started.elapsed()
 }
 
-/// Starts all members, which are down, and tells how long each takes and what memory.
+/// Starts all members, which must be down. Prints the time and the memory that each of them needs.
 pub async fn restart(cluster: &mut Cluster, how: &str, keys: u64) {
     let started = Instant::now();
     for i in 0..cluster.places.len() {

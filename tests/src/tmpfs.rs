@@ -1,7 +1,7 @@
-//! Small file systems in memory, which fill up as disks do.
+//! Small file systems in memory, to test full disks.
 //!
 //! Invariants:
-//! - A mount ends with its value, also when the test fails; declare it before the cluster whose members live on it.
+//! - Dropping the value unmounts it, also when the test fails. Declare it before the cluster whose members use it.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -10,42 +10,41 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// One of them, mounted.
 pub struct Tmpfs {
     dir: TempDir,
 }
 
 impl Tmpfs {
-    /// Mounts one of so many MiB; the reason when this is not allowed here.
+    /// Mounts a file system of this size. An error means that this is not allowed here.
     pub fn mount(mib: u32) -> Result<Self, String> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         mount(&format!("size={mib}m"), dir.path())?;
         Ok(Self { dir })
     }
 
-    /// Mounts `count` of them, or says that the test is passed over and why.
+    /// Mounts `count` file systems. Prints the reason and returns `None` if that is not allowed here.
     pub fn mount_many(count: usize, mib: u32) -> Option<Vec<Self>> {
         let mounts: Result<Vec<_>, String> = (0..count).map(|_| Self::mount(mib)).collect();
         match mounts {
             Ok(mounts) => Some(mounts),
             Err(why) => {
-                println!("PASSED OVER: this test needs to mount a small tmpfs, which takes root: {why}");
+                println!("SKIPPED: this test needs to mount a small tmpfs, which takes root: {why}");
                 None
             }
         }
     }
 
-    /// A directory on it that does not exist yet.
+    /// The path of a directory on it that does not exist yet.
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// Makes it so many MiB large while it is in use.
+    /// Changes the size while the file system is in use.
     pub fn resize(&self, mib: u32) {
         mount(&format!("remount,size={mib}m"), self.dir.path()).expect("a mounted tmpfs can be resized");
     }
 
-    /// Puts a foreign file there that takes all that is left.
+    /// Fills the free space with a file.
     pub fn fill(&self) {
         let mut file = File::create(self.foreign()).expect("make a file");
         let zeros = vec![0; 64 << 10];
@@ -54,7 +53,6 @@ impl Tmpfs {
         }
     }
 
-    /// Removes that file.
     pub fn unfill(&self) {
         std::fs::remove_file(self.foreign()).expect("remove the file");
     }
@@ -81,6 +79,6 @@ fn mount(options: &str, path: &Path) -> Result<(), String> {
 
 fn run(command: &mut Command) -> io::Result<()> {
     let output = command.output()?;
-    let said = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned());
-    if output.status.success() { Ok(()) } else { Err(said()) }
+    let failed = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+    if output.status.success() { Ok(()) } else { Err(failed()) }
 }

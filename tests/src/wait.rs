@@ -1,7 +1,7 @@
-//! Waiting for a state, with a deadline.
+//! Waits for a state, with a deadline.
 //!
 //! Invariants:
-//! - The pause between two looks bounds the cost of looking; no result depends on its length.
+//! - No result depends on the pause between two looks.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a test waits for something that must happen: long, because machines are shared and slow runs are no failures.
+/// How long a test waits for a state. It is long because machines are shared, and a slow run is not a failure.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Looks until `look` gives `Ok`; after [`PATIENCE`] panics with what it last saw instead.
+/// Calls `look` until it returns `Ok`. After [`PATIENCE`] it panics with the last error.
 pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(what: &str, mut look: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match look().await {
             Ok(found) => return found,
             Err(seen) => {
-                assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain for {what}; last saw {seen:?}");
+                assert!(Instant::now() < deadline, "{what}: not after {PATIENCE:?}; last state {seen:?}");
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,28 +1,28 @@
-//! Ends the process when something does not come to its end: where something spins, no deadline within it can end it.
+//! Ends the process if a part of it does not end in time. A task that spins blocks all other deadlines.
 //!
 //! Invariants:
-//! - It looks at real time only, far beyond what is watched takes on any machine, so nothing depends on it.
-//! - It leaves no process behind that this one has started.
+//! - The limit is in real time and far above the normal duration on any machine.
+//! - The watchdog kills the child processes, too.
 
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use crate::process;
 
-/// While it is held, what it watches has time.
+/// The watched part has time while this value exists.
 pub struct Watchdog {
     _done: Sender<()>,
 }
 
 impl Watchdog {
-    /// Begins with what it watches, which takes much less than `longest`.
+    /// Starts to watch a part of the program, which must take much less than `longest`.
     pub fn begin(watched: String, longest: Duration) -> Self {
         let (done, ended) = mpsc::channel();
         std::thread::spawn(move || {
             if ended.recv_timeout(longest) == Err(RecvTimeoutError::Timeout) {
                 eprintln!("{watched} has not come to its end in {longest:?}: something in it goes round and round");
                 process::kill_children();
-                // Without what runs at an ordinary end, which could wait for what spins.
+                // An ordinary exit could wait for the task that spins.
                 std::process::abort();
             }
         });

@@ -1,4 +1,4 @@
-//! Clusters of real processes: killed, paused, stopped and restarted under load, without loss of what was acknowledged.
+//! Clusters of real processes that are killed, paused, stopped and restarted under load. No acknowledged write is lost.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -11,7 +11,7 @@ use quorate_tests::load::{Load, progress};
 use quorate_tests::wait::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_killed_in_a_loop_lose_no_acknowledged_write_and_apply_none_twice() {
+async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 8);
@@ -23,20 +23,12 @@ async fn leaders_killed_in_a_loop_lose_no_acknowledged_write_and_apply_none_twic
         cluster.run(leader);
         cluster.wait_for_leader().await;
     }
-    let report = load.finish().await;
-    println!(
-        "{} acknowledged, {} unknown, longest gap of a writer {:?}",
-        report.acknowledged.len(),
-        report.unknown,
-        report.longest_gap
-    );
-    assert!(report.refused.is_empty(), "refused although a quorum was there: {:?}", report.refused);
-    report.assert_all_there_once(&client).await;
-    cluster.assert_same_digests().await;
+    let report = load.verify(&cluster, &client).await;
+    assert!(report.refused.is_empty(), "refused in spite of a majority: {:?}", report.refused);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_under_load_fails_no_retryable_request() {
+async fn a_rolling_restart_fails_no_retryable_request() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 8);
@@ -47,15 +39,13 @@ async fn a_rolling_restart_under_load_fails_no_retryable_request() {
         cluster.run(i);
         cluster.wait_for_leader().await;
     }
-    let report = load.finish().await;
+    let report = load.verify(&cluster, &client).await;
     assert!(report.refused.is_empty(), "{:?}", report.refused);
-    assert_eq!(report.unknown, 0, "a graceful stop leaves no request in doubt");
-    report.assert_all_there_once(&client).await;
-    cluster.assert_same_digests().await;
+    assert_eq!(report.unknown, 0, "a stop in good order leaves no outcome unknown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_whole_cluster_killed_at_once_has_everything_after_its_restart() {
+async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {
     let mut cluster = Cluster::start(3).await;
     let before = cluster.client().await;
     let load = Load::start(&before, 8);
@@ -68,12 +58,12 @@ async fn a_whole_cluster_killed_at_once_has_everything_after_its_restart() {
         cluster.run(i);
     }
     cluster.wait_for_leader().await;
-    report.assert_all_there_once(&cluster.client().await).await;
+    report.assert_exactly_once(&cluster.client().await).await;
     cluster.assert_same_digests().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_member_killed_under_load_has_everything_after_its_restart() {
+async fn a_single_member_keeps_all_acknowledged_writes_when_it_is_killed() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -83,12 +73,11 @@ async fn a_single_member_killed_under_load_has_everything_after_its_restart() {
         cluster.run(0);
         cluster.wait_for_leader().await;
     }
-    let report = load.finish().await;
-    report.assert_all_there_once(&client).await;
+    load.verify(&cluster, &client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_a_quorum_says_so_within_the_deadline_and_whether_the_write_may_have_happened() {
+async fn a_write_without_a_majority_fails_in_time_and_reports_whether_it_may_have_happened() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(1);
     cluster.kill(2);
@@ -102,18 +91,51 @@ async fn a_member_without_a_quorum_says_so_within_the_deadline_and_whether_the_w
     let error = alone.put("/a", "1").await.unwrap_err();
     assert!(started.elapsed() < Duration::from_secs(20), "the deadline was 3 s: {:?}", started.elapsed());
     println!("{error}; {:?}, {:?}", error.kind(), error.happened());
-    // Whatever it was: once the quorum is back, what the error said must be true.
     let happened = error.happened();
     cluster.run(1);
     cluster.wait_for_leader().await;
     let client = cluster.client().await;
-    let there = client.get("/a").await.unwrap().kv.is_some();
-    assert!(!(there && happened == quorate::Happened::No), "the error said No, but the write happened");
+    let exists = client.get("/a").await.unwrap().kv.is_some();
+    assert!(!(exists && happened == quorate::Happened::No), "the error says that the write did not happen");
     assert!(client.get("/a").serializable().await.is_ok());
 }
 
+/// The log used to lack both facts. Without a leader, a follower wrote five lines a second, with decimal ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_survives_the_kill_of_its_member_without_gap_or_duplicate() {
+async fn a_member_logs_each_new_leader_and_the_loss_of_the_majority_once() {
+    let mut cluster = Cluster::start(3).await;
+    let first = cluster.wait_for_leader().await;
+    let (left, other) = ((first + 1) % 3, (first + 2) % 3);
+    let first_id = cluster.status(first).await.unwrap().leader_id;
+    let log = |cluster: &mut Cluster, i: usize| cluster.process(i).output();
+    let has = async |cluster: &mut Cluster, i: usize, words: &str| {
+        until(words, || {
+            std::future::ready(Some(()).filter(|()| log(cluster, i).contains(words)).ok_or("no such line"))
+        })
+        .await;
+    };
+    has(&mut cluster, first, &format!("this member leads leader={first_id:016x}")).await;
+    has(&mut cluster, left, &format!("another member leads leader={first_id:016x}")).await;
+    cluster.kill(first);
+    cluster.kill(other);
+    has(&mut cluster, left, "no quorum").await;
+    cluster.run(other);
+    has(&mut cluster, left, "a quorum answers again").await;
+    let second = cluster.wait_for_leader().await;
+    let second_id = cluster.status(second).await.unwrap().leader_id;
+    has(&mut cluster, left, &format!("leads leader={second_id:016x}")).await;
+    has(&mut cluster, other, &format!("leads leader={second_id:016x}")).await;
+
+    let log = log(&mut cluster, left);
+    for words in ["no quorum", "a quorum answers again", &format!("leads leader={first_id:016x}"), "openraft"] {
+        let expected = usize::from(words != "openraft");
+        assert_eq!(log.matches(words).count(), expected, "{words:?} in\n{log}");
+    }
+    assert!(!log.contains(&first_id.to_string()) && !log.contains(&second_id.to_string()), "ids in decimal:\n{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_misses_and_repeats_no_event_when_its_member_is_killed() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let mut watch = client.watch("/load").subtree().start().await.unwrap();
@@ -124,7 +146,7 @@ async fn a_watch_survives_the_kill_of_its_member_without_gap_or_duplicate() {
     while seen.len() < 400 {
         let events = tokio::time::timeout(Duration::from_mins(1), watch.next()).await.unwrap().unwrap().unwrap();
         for event in &events.events {
-            assert!(event.kv.mod_revision > last, "revisions only grow");
+            assert!(event.kv.mod_revision > last, "the revision fell");
             last = event.kv.mod_revision;
             assert!(seen.insert(event.kv.key.clone()), "an event came twice");
         }
@@ -135,15 +157,15 @@ async fn a_watch_survives_the_kill_of_its_member_without_gap_or_duplicate() {
         }
     }
     let report = load.finish().await;
-    // Every acknowledged write up to the last event was seen.
+    // The watch must have every write up to its last event.
     for kv in client.prefix("/load/").await.unwrap().kvs {
         assert!(kv.mod_revision > last || seen.contains(&kv.key), "the watch missed {}", kv.key_text());
     }
-    report.assert_all_there_once(&client).await;
+    report.assert_exactly_once(&client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_leader_is_replaced_and_comes_back_as_a_follower() {
+async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -153,13 +175,11 @@ async fn a_paused_leader_is_replaced_and_comes_back_as_a_follower() {
     progress(&client, 50).await;
     cluster.process(leader).resume();
     cluster.wait_for_leader().await;
-    let report = load.finish().await;
-    report.assert_all_there_once(&client).await;
-    cluster.assert_same_digests().await;
+    load.verify(&cluster, &client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_member_causes_no_election() {
+async fn load_causes_no_election() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let leader = cluster.wait_for_leader().await;
@@ -174,15 +194,15 @@ async fn a_busy_member_causes_no_election() {
     }
 }
 
-/// The leader compacts by age without being asked, and the next leader goes on with it.
+/// The leader compacts by age, and so does the next one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_history_is_compacted_without_being_asked_under_each_leader() {
+async fn each_leader_compacts_old_history_by_age() {
     let mut cluster = Cluster::start_with(3, &["--compact-age-s", "1"]).await;
     let client = cluster.client().await;
     for round in 0..2 {
         let old = client.put("/a", "old").await.unwrap().header.revision;
         let new = client.put("/a", "new").await.unwrap().header.revision;
-        assert_eq!(client.get("/a").at(old).await.unwrap().kv.unwrap().value, "old", "not at once");
+        assert_eq!(client.get("/a").at(old).await.unwrap().kv.unwrap().value, "old", "compacted too early");
         until("the old value to be compacted", || async {
             match client.get("/a").at(old).await {
                 Err(error) if error.reason() == Some(Reason::Compacted) => Ok(()),
@@ -190,7 +210,7 @@ async fn old_history_is_compacted_without_being_asked_under_each_leader() {
             }
         })
         .await;
-        assert_eq!(client.get("/a").at(new).await.unwrap().kv.unwrap().value, "new", "what is in force stays readable");
+        assert_eq!(client.get("/a").at(new).await.unwrap().kv.unwrap().value, "new", "the current value is lost");
         if round == 0 {
             let leader = cluster.wait_for_leader().await;
             cluster.kill(leader);

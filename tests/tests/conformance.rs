@@ -1,10 +1,10 @@
-//! Clients that others wrote, unmodified, against a cluster of three real members: etcdctl, the `etcd-client` crate,
-//! Python's etcd3, Node's etcd3. What each does and expects is a program of its own in tests/conformance.
+//! Unmodified third-party clients and a cluster of three members: etcdctl, the `etcd-client` crate, Python's etcd3 and
+//! Node's etcd3. The programs in tests/conformance say what each client does and expects.
 //!
-//! `scripts/foreign-clients` installs what is not there; the tests call it.
+//! The tests call `scripts/foreign-clients`, which installs missing programs.
 //!
 //! Invariants:
-//! - Each client has a cluster of its own, to which nobody else writes.
+//! - Each client has its own cluster, to which no other client writes. Only clients with a user name share one.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -13,53 +13,29 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use etcd_client::{
-    Client, Compare, CompareOp, DeleteOptions, EventType, GetOptions, LeaseGrantOptions, LockOptions, ProclaimOptions,
-    PutOptions, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
+    Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType, GetOptions, LeaseGrantOptions, LockOptions,
+    ProclaimOptions, PutOptions, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
 use futures::StreamExt as _;
 use quorate_proto::v1;
 use quorate_proto::v1::lock_client::LockClient;
+use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::foreign;
 use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// A program that takes longer hangs.
+/// The deadline of a response.
 const PATIENCE: Duration = Duration::from_mins(3);
 
-fn root() -> PathBuf {
-    // Not what it was when this was compiled: a target directory may serve several checkouts.
-    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
-    Path::new(&package).parent().expect("the workspace").to_path_buf()
-}
-
-/// Where the libraries of foreign clients are: beside what was built.
-fn installed() -> PathBuf {
-    let test = std::env::current_exe().expect("know one's own path");
-    let target = test.ancestors().find(|dir| dir.join("debug").is_dir() || dir.join("release").is_dir());
-    target.expect("tests are built into a target directory").join("foreign-clients")
-}
-
-async fn run(command: &mut Command) {
-    let shown = format!("{:?}", command.as_std());
-    let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output =
-        tokio::time::timeout(PATIENCE, running).await.unwrap_or_else(|_| panic!("{shown} hangs")).expect("run it");
-    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success(), "{shown} ended with {}:\n{text}", output.status);
-    println!("{text}");
-}
-
-/// A cluster, and a program of tests/conformance run against it.
+/// Runs a program of tests/conformance against a new cluster.
 async fn program(interpreter: &Path, name: &str) {
-    run(Command::new(root().join("scripts/foreign-clients")).arg(installed())).await;
+    foreign::install().await;
     let cluster = Cluster::start(3).await;
-    let addresses: Vec<_> = cluster.places.iter().map(|place| place.client.as_str()).collect();
-    let mut command = Command::new(interpreter);
-    command.arg(root().join("tests/conformance").join(name));
-    command.env("ENDPOINTS", addresses.join(",")).env("MODULES", installed().join("node"));
-    run(&mut command).await;
+    let members: Vec<_> = cluster.places.iter().map(|place| place.client.clone()).collect();
+    foreign::succeeds(interpreter, name, &members, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,12 +45,47 @@ async fn etcdctl_works() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_etcd3_works() {
-    program(&installed().join("python/bin/python"), "client.py").await;
+    program(&foreign::installed().join("python/bin/python"), "client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_etcd3_works() {
     program(Path::new("node"), "client.mjs").await;
+}
+
+/// etcdctl makes the users, roles and permissions. Then the other clients log in.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_log_in_over_tls_with_the_users_of_etcdctl() {
+    foreign::install().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (member, carol) = (dir.path().join("member"), dir.path().join("carol"));
+    let flags = ["--client-tls-dir", member.to_str().unwrap(), "--tls", "optional"];
+    let mut cluster = Cluster::prepare(3, &flags).await;
+    let members: Vec<_> = cluster.places.iter().map(|place| place.client.clone()).collect();
+    let hosts: Vec<_> = members.iter().filter_map(|address| Some(address.split_once(':')?.0)).collect();
+    let authority = Authority::new("CA");
+    authority.write_member(&member, &hosts);
+    authority.sign_client("carol").write(&carol, &authority.certificate());
+    cluster.run_all().await;
+
+    let installed = foreign::installed();
+    for (interpreter, name) in [
+        (PathBuf::from("bash"), "auth.sh"),
+        (installed.join("python/bin/python"), "auth.py"),
+        (PathBuf::from("node"), "auth.mjs"),
+        (installed.join("go/client"), "go"),
+    ] {
+        foreign::succeeds(&interpreter, name, &members, Some(&carol)).await;
+    }
+
+    let log_in =
+        |password: &str| Client::connect(cluster.endpoints(), Some(ConnectOptions::new().with_user("ann", password)));
+    let mut ann = log_in("a2").await.unwrap();
+    ann.put("/ann/rust", "1", None).await.unwrap();
+    let denied = ann.get("/other", None).await.unwrap_err().to_string();
+    assert!(denied.contains("etcdserver: permission denied"), "{denied}");
+    let refused = log_in("wrong").await.err().unwrap().to_string();
+    assert!(refused.contains("etcdserver: authentication failed, invalid user ID or password"), "{refused}");
 }
 
 async fn clients(cluster: &Cluster) -> (Client, Client) {
@@ -173,7 +184,7 @@ async fn the_etcd_client_crate_watches_and_keeps_leases_alive() {
     ];
     assert_eq!(seen, expected);
 
-    // The same again for who comes late, on the same stream; then it is told that there is no more.
+    // A second watch on the same stream receives the old events. Then progress says that there are no more.
     let mut late = other.watch("/w/1", Some(WatchOptions::new().with_start_revision(first))).await.unwrap();
     assert!(late.next().await.unwrap().unwrap().created());
     let mut events = 0;
@@ -181,14 +192,14 @@ async fn the_etcd_client_crate_watches_and_keeps_leases_alive() {
         events += late.next().await.unwrap().unwrap().events().len();
     }
     late.request_progress().await.unwrap();
-    let mark = late.next().await.unwrap().unwrap();
-    assert!(mark.events().is_empty() && mark.header().unwrap().revision() >= first + 2, "{mark:?}");
+    let progress = late.next().await.unwrap().unwrap();
+    assert!(progress.events().is_empty() && progress.header().unwrap().revision() >= first + 2, "{progress:?}");
     late.cancel(0).await.unwrap();
     assert!(late.next().await.unwrap().unwrap().canceled());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_etcd_client_crate_locks_and_elects_and_a_native_lock_of_the_same_name_waits() {
+async fn the_etcd_client_crate_and_the_native_api_share_locks_and_elections() {
     let cluster = Cluster::start(3).await;
     let (mut one, mut other) = clients(&cluster).await;
     let lease = one.lease_grant(60, None).await.unwrap().id();
@@ -196,10 +207,10 @@ async fn the_etcd_client_crate_locks_and_elects_and_a_native_lock_of_the_same_na
     assert_eq!(held.key(), format!("jobs/{lease:x}").as_bytes());
 
     let mut native = LockClient::connect(cluster.endpoints()[2].clone()).await.unwrap();
-    let wish = v1::AcquireRequest { name: "jobs".into(), acquire_id: 7, ..Default::default() };
+    let acquire = v1::AcquireRequest { name: "jobs".into(), acquire_id: 7, ..Default::default() };
     let waiting = tokio::spawn({
-        let (mut native, wish) = (native.clone(), wish.clone());
-        async move { native.acquire(wish).await }
+        let (mut native, acquire) = (native.clone(), acquire.clone());
+        async move { native.acquire(acquire).await }
     });
     let describe = v1::DescribeLockRequest { name: "jobs".into(), ..Default::default() };
     while native.describe(describe.clone()).await.unwrap().into_inner().waiting == 0 {
@@ -225,11 +236,11 @@ async fn the_etcd_client_crate_locks_and_elects_and_a_native_lock_of_the_same_na
     assert_eq!(observed.next().await.unwrap().unwrap().kv().unwrap().value(), b"b");
     assert_eq!(other.leader("e").await.unwrap().kv().unwrap().value(), b"b");
     one.resign(Some(ResignOptions::new().with_leader(leader))).await.unwrap();
-    let nobody = other.leader("e").await.unwrap_err();
-    assert!(nobody.to_string().contains("election: no leader"), "{nobody}");
+    let error = other.leader("e").await.unwrap_err();
+    assert!(error.to_string().contains("election: no leader"), "{error}");
 }
 
-/// A command of etcdctl that goes on until it is told to end, and what it prints.
+/// An etcdctl command that runs until it is interrupted, and its output.
 struct Etcdctl {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -246,19 +257,19 @@ impl Etcdctl {
 
     async fn line(&mut self) -> String {
         let line = tokio::time::timeout(PATIENCE, self.lines.next_line()).await.expect("etcdctl prints a line");
-        line.expect("read what etcdctl prints").expect("etcdctl goes on")
+        line.expect("read what etcdctl prints").expect("etcdctl continues")
     }
 
-    /// As by Ctrl-C, upon which it gives back what it has.
+    /// Interrupts the command like Ctrl-C. Then it releases its lock or leadership.
     async fn interrupt(mut self) {
-        let id = self.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
+        let id = self.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("etcdctl is running");
         kill_process(id, Signal::INT).expect("interrupt etcdctl");
         tokio::time::timeout(PATIENCE, self.process.wait()).await.expect("etcdctl ends").expect("wait for it");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_and_the_own_client_keep_each_other_out() {
+async fn etcdctl_and_the_native_client_share_locks_and_elections() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let lock = || client.lock("/locks/shared");
@@ -266,7 +277,7 @@ async fn etcdctl_and_the_own_client_keep_each_other_out() {
     assert!(first.line().await.starts_with("/locks/shared/"));
     assert!(lock().try_acquire().await.unwrap().is_none(), "etcdctl holds it");
     let waiting = tokio::spawn(lock().acquire());
-    until("one that waits", || async {
+    until("one waiter", || async {
         let info = client.lock_info("/locks/shared").await.map_err(|error| error.to_string())?;
         if info.waiting == 1 { Ok(()) } else { Err(format!("{} wait", info.waiting)) }
     })
@@ -274,13 +285,13 @@ async fn etcdctl_and_the_own_client_keep_each_other_out() {
     let mut third = Etcdctl::start(&cluster, &["lock", "/locks/shared"]);
     first.interrupt().await;
     let guard = waiting.await.unwrap().unwrap();
-    until("two in the line", || async {
+    until("a holder and a waiter", || async {
         let info = client.lock_info("/locks/shared").await.map_err(|error| error.to_string())?;
         if info.waiting == 1 && info.holders.len() == 1 { Ok(()) } else { Err(format!("{info:?}")) }
     })
     .await;
     guard.release().await.unwrap();
-    assert!(third.line().await.starts_with("/locks/shared/"), "it was behind the other");
+    assert!(third.line().await.starts_with("/locks/shared/"), "the waiter did not get the lock");
     third.interrupt().await;
 
     let election = client.election("/elections/shared");
@@ -292,7 +303,7 @@ async fn etcdctl_and_the_own_client_keep_each_other_out() {
     let campaign = tokio::spawn(async move { candidate.campaign("ours").await });
     theirs.interrupt().await;
     let ours = campaign.await.unwrap().unwrap();
-    assert!(ours.term() > leader.term, "terms grow over both doors");
+    assert!(ours.term() > leader.term, "terms increase across both APIs");
     let mut listening = Etcdctl::start(&cluster, &["elect", "-l", "/elections/shared"]);
     assert!(listening.line().await.starts_with("/elections/shared/"));
     assert_eq!(listening.line().await, "ours");

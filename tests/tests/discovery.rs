@@ -1,5 +1,5 @@
-//! Discovery with the client library against real members: what callers and watchers see when the leader is killed, when
-//! the whole cluster is away, and when a registration ends.
+//! Discovery with the client library and real members: what clients and watches see when the leader is killed, when the
+//! whole cluster is down, and when a registration ends.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -26,7 +26,7 @@ async fn known(client: &Client, ids: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_is_killed_and_no_watcher_sees_a_registration_go() {
+async fn registrations_survive_killed_leaders() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let mut changes = client.service("orders").watch();
@@ -36,7 +36,7 @@ async fn the_leader_is_killed_and_no_watcher_sees_a_registration_go() {
         let leader = cluster.wait_for_leader().await;
         cluster.kill(leader);
         let other = client.register(instance(&format!("mark-{leader}"))).await.unwrap();
-        // Confirmed again by the member that it went to.
+        // The member to which the client moved has confirmed the registration.
         let mut status = registration.subscribe();
         status.wait_for(|status| status.state == RegistrationState::Registered).await.unwrap();
         other.deregister().await.unwrap();
@@ -61,7 +61,7 @@ async fn the_leader_is_killed_and_no_watcher_sees_a_registration_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_whole_cluster_goes_and_comes_back_and_the_known_instances_stay() {
+async fn clients_keep_known_instances_while_the_cluster_is_down() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let _registration = client.register(instance("a")).ttl(Duration::from_mins(1)).await.unwrap();
@@ -79,7 +79,7 @@ async fn the_whole_cluster_goes_and_comes_back_and_the_known_instances_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_registers_is_found_changed_taken_out_and_removed() {
+async fn an_instance_can_be_found_updated_drained_and_removed() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let registration = client.register(instance("a").tag("v1").zone("here")).await.unwrap();
@@ -89,7 +89,7 @@ async fn what_registers_is_found_changed_taken_out_and_removed() {
     assert_eq!(
         client.service("orders").zone("elsewhere").resolve().await.unwrap().instances.len(),
         1,
-        "preferred only"
+        "a preferred zone does not exclude others"
     );
     assert_eq!(client.service("orders").only_zone("elsewhere").resolve().await.unwrap().instances.len(), 0);
 

@@ -1,9 +1,9 @@
-//! The examples, each run against a cluster of three: what they claim holds, or they fail.
+//! Runs the examples against a cluster of three members. Each checks what it claims.
 //!
 //! Invariants:
-//! - An example ends by itself.
+//! - Each example ends by itself.
 
-#![expect(clippy::expect_used, reason = "the functions that tests share are tests too")]
+#![expect(clippy::expect_used, reason = "helpers of tests fail by panicking, too")]
 
 use std::process::Stdio;
 
@@ -12,31 +12,31 @@ use quorate_tests::process::example;
 use quorate_tests::wait::PATIENCE;
 use tokio::process::Command;
 
-/// Runs an example against a cluster, and gives what it printed.
+/// Runs an example against a cluster, and returns its output.
 async fn run(name: &str, cluster: &Cluster) -> String {
     let endpoints: Vec<String> = cluster.places.iter().map(|place| place.client.clone()).collect();
     let mut command = Command::new(example(name));
     command.env("QUORATE_ENDPOINTS", endpoints.join(",")).stdin(Stdio::null()).kill_on_drop(true);
     let ended = tokio::time::timeout(PATIENCE, command.output()).await.expect("the example ends by itself");
     let output = ended.expect("start the example");
-    let (printed, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    println!("--- {name} ---\n{printed}{said}");
+    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    println!("--- {name} ---\n{printed}{errors}");
     assert!(output.status.success(), "{name} ended with {}", output.status);
     printed.into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_example_holds_what_it_claims() {
+async fn every_example_does_what_it_claims() {
     let cluster = Cluster::start(3).await;
     assert!(run("tour", &cluster).await.contains("pool = 20"));
     assert!(run("config_watch", &cluster).await.contains("in force: Settings"));
     assert!(run("leader_election", &cluster).await.contains("bob's late write is refused"));
-    let told = run("distributed_lock", &cluster).await;
-    assert!(told.contains("fenced by LockGuard::txn"));
+    let output = run("distributed_lock", &cluster).await;
+    assert!(output.contains("fenced by LockGuard::txn"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_call_fails_when_an_instance_dies() {
+async fn the_discovery_example_has_no_failed_call() {
     let cluster = Cluster::start(3).await;
     assert!(run("service_discovery", &cluster).await.contains(", 0 failed;"));
 }

@@ -1,4 +1,4 @@
-//! Members as processes: a leader that is killed is noticed by its end, one that is paused or cut off by timeouts only.
+//! A killed leader is detected by the end of its process. A paused or cut leader is detected only by timeouts.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -9,23 +9,23 @@ use quorate_tests::load::{Load, progress};
 use quorate_tests::netns::Network;
 use quorate_tests::wait::until;
 
-/// What a member logs when it lets go of its leader by evidence.
-const LET_GO: &str = "the leader's process has ended";
+/// The log message of a member that has detected the end of the leader's process.
+const DETECTED: &str = "the leader's process has ended";
 
-/// Leaders that are killed; more of them with `QUORATE_TEST_KILLS`.
+/// The number of kills. `QUORATE_TEST_KILLS` sets it.
 fn kills() -> usize {
     std::env::var("QUORATE_TEST_KILLS").map_or(5, |kills| kills.parse().expect("QUORATE_TEST_KILLS is a number"))
 }
 
-fn let_go(cluster: &mut Cluster) -> Vec<usize> {
-    cluster.running().into_iter().map(|i| cluster.process(i).output().matches(LET_GO).count()).collect()
+fn detections(cluster: &mut Cluster) -> Vec<usize> {
+    cluster.running().into_iter().map(|i| cluster.process(i).output().matches(DETECTED).count()).collect()
 }
 
 async fn term(cluster: &Cluster, i: usize) -> u64 {
     cluster.status(i).await.unwrap().header.unwrap().raft_term
 }
 
-/// Waits until a member of these names another leader than `old`, with the term.
+/// Waits until a member has another leader than `old`, and returns the term.
 async fn another_leader(cluster: &Cluster, among: &[usize], old: u64) -> u64 {
     until("another leader", || async {
         let status = cluster.status(among[0]).await?;
@@ -35,9 +35,9 @@ async fn another_leader(cluster: &Cluster, among: &[usize], old: u64) -> u64 {
     .await
 }
 
-/// Prints what a kill costs the clients; asserts only what does not depend on the machine.
+/// Prints how long clients have to wait after a kill. Only guarantees that do not depend on the machine are asserted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_leaders_cost_their_clients_little_and_no_acknowledged_write() {
+async fn killed_leaders_lose_no_acknowledged_write() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -52,19 +52,16 @@ async fn killed_leaders_cost_their_clients_little_and_no_acknowledged_write() {
         cluster.run(leader);
         cluster.wait_for_leader().await;
     }
-    let report = load.finish().await;
+    let report = load.verify(&cluster, &client).await;
     let mut gaps: Vec<Duration> = moments.iter().map(|(from, to)| report.longest_gap_within(*from, *to)).collect();
     println!("gaps of a writer over {} kills, in order: {gaps:?}", gaps.len());
     gaps.sort();
     println!("median {:?}, worst {:?}", gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
-    println!("{} acknowledged, {} unknown", report.acknowledged.len(), report.unknown);
-    assert!(report.refused.is_empty(), "refused although a quorum was there: {:?}", report.refused);
-    report.assert_all_there_once(&client).await;
-    cluster.assert_same_digests().await;
+    assert!(report.refused.is_empty(), "refused in spite of a majority: {:?}", report.refused);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_leaves_evidence_and_a_paused_one_does_not() {
+async fn only_the_end_of_a_killed_leader_is_detected() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let id = cluster.status(leader).await.unwrap().leader_id;
@@ -73,18 +70,18 @@ async fn a_killed_leader_leaves_evidence_and_a_paused_one_does_not() {
     another_leader(&cluster, &others, id).await;
     cluster.process(leader).resume();
     cluster.wait_for_leader().await;
-    assert_eq!(let_go(&mut cluster), [0; 3], "a paused process has not ended");
+    assert_eq!(detections(&mut cluster), [0; 3], "the paused process has not ended");
 
     cluster.client().await.put("/a", "1").await.unwrap();
     let leader = cluster.wait_for_leader().await;
     cluster.kill(leader);
     let next = cluster.wait_for_leader().await;
     assert_ne!(next, leader);
-    assert!(let_go(&mut cluster).iter().any(|times| *times > 0), "a killed one has");
+    assert!(detections(&mut cluster).iter().any(|times| *times > 0), "the killed process has ended");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_cut_off_by_the_network_is_replaced_by_timeouts_only() {
+async fn a_leader_without_network_is_replaced_only_after_timeouts() {
     let Some(network) = Network::new(3) else { return };
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
@@ -102,18 +99,18 @@ async fn a_leader_cut_off_by_the_network_is_replaced_by_timeouts_only() {
         network.mend(leader);
         cluster.wait_for_leader().await;
     }
-    assert_eq!(let_go(&mut cluster), [0; 3], "lost packets are no evidence");
+    assert_eq!(detections(&mut cluster), [0; 3], "the process has not ended");
 
-    // The same members in the same network do find a real end.
+    // In the same network, the members detect a real end.
     client.put("/a", "3").await.unwrap();
     let leader = cluster.wait_for_leader().await;
     cluster.kill(leader);
     cluster.wait_for_leader().await;
-    assert!(let_go(&mut cluster).iter().any(|times| *times > 0));
+    assert!(detections(&mut cluster).iter().any(|times| *times > 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_cut_off_by_the_network_disturbs_nobody() {
+async fn a_follower_without_network_causes_no_election() {
     let Some(network) = Network::new(3) else { return };
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
@@ -134,5 +131,5 @@ async fn a_follower_cut_off_by_the_network_disturbs_nobody() {
     for i in cluster.running() {
         assert_eq!(term(&cluster, i).await, before, "member {i} saw an election");
     }
-    assert_eq!(let_go(&mut cluster), [0; 3]);
+    assert_eq!(detections(&mut cluster), [0; 3]);
 }

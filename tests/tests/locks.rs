@@ -1,13 +1,13 @@
-//! Locks under everything that happens to clusters and clients: whatever is stopped, killed or cut off, there are never two
-//! holders, tokens only grow, and no fenced write is lost.
+//! Locks during faults of clusters and clients: there are never two holders, tokens increase, and no fenced write is
+//! lost.
 //!
-//! Contenders are processes of their own (`tests/examples/contender.rs`), which write down what they see. They are stopped
-//! for longer than their leases live, while leaders are killed or cut off.
+//! The contenders are separate processes (`tests/examples/contender.rs`) that record what they see. They are paused for
+//! longer than their leases live, while leaders are killed or cut off.
 //!
 //! Invariants:
-//! - What is asserted is what the history proves; nothing depends on how fast the machine is.
+//! - The tests assert only what the records prove, so nothing depends on the speed of the machine.
 
-#![expect(clippy::unwrap_used, reason = "the functions that tests share are tests too")]
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking, too")]
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -15,24 +15,26 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use quorate::{Client, Error, Op};
-use quorate_tests::checkers::holds::{History, Hold, Write};
+use quorate_tests::checkers::fencing::{FencedWrite, FencedWrites};
+use quorate_tests::checkers::history::{History, Hold, HoldMode};
+use quorate_tests::checkers::{Tolerance, check};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::netns::Network;
 use quorate_tests::process::example;
 use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
-const NUMBER: &str = "/chaos-number";
+const COUNTER: &str = "/chaos-number";
 const CONTENDERS: usize = 6;
-/// How long somebody is stopped, or cut off: longer than a lease lives.
+/// Contenders are paused, and leaders cut off, for longer than a lease lives.
 const PAUSE: Duration = Duration::from_secs(3);
 
-async fn number(client: &Client) -> Result<u64, Error> {
-    let value = client.get(NUMBER).await?.into_value().unwrap_or_else(|| "0".into());
+async fn counter(client: &Client) -> Result<u64, Error> {
+    let value = client.get(COUNTER).await?.into_value().unwrap_or_else(|| "0".into());
     Ok(std::str::from_utf8(&value).unwrap().parse().unwrap())
 }
 
-/// The contenders' processes. Killed when dropped.
+/// The processes of the contenders. They are killed on drop.
 struct Contenders {
     processes: Vec<(Child, PathBuf)>,
 }
@@ -51,10 +53,10 @@ impl Contenders {
         kill_process(Pid::from_child(&self.processes[nth].0), signal).unwrap();
     }
 
-    /// Stops one for longer than its lease lives, while something else happens.
+    /// Pauses a contender for longer than its lease lives, while something else happens.
     async fn pause(&self, nth: usize, meanwhile: impl Future<Output = ()>) {
         self.signal(nth, Signal::STOP);
-        // The time that passes is what is tested here, not a state that is waited for.
+        // The test needs the time to pass. There is no state to wait for.
         tokio::join!(tokio::time::sleep(PAUSE), meanwhile);
         self.signal(nth, Signal::CONT);
     }
@@ -63,30 +65,31 @@ impl Contenders {
         self.processes.iter().map(|(_, record)| lines(record).filter(|line| line.starts_with("granted")).count()).sum()
     }
 
-    /// Waits until the lock has been granted so often again: the cluster works, and so do its clients.
+    /// Waits until the lock has been granted this many more times.
     async fn go_on(&self, grants: usize) {
         let enough = self.grants() + grants;
         until("more grants", || async { if self.grants() >= enough { Ok(()) } else { Err(self.grants()) } }).await;
     }
 
-    /// Lets all of them end, and collects what they saw.
-    async fn end(mut self, client: &Client) -> History {
+    /// Ends all contenders and collects their records.
+    async fn end(mut self, client: &Client) -> Records {
         for (_, record) in &self.processes {
             File::create(record.with_extension("stop")).unwrap();
         }
         for (process, record) in &mut self.processes {
             let status = until("a contender to end", || {
-                let ended = process.try_wait().unwrap().ok_or("it runs");
+                let ended = process.try_wait().unwrap().ok_or("it is running");
                 async move { ended }
             })
             .await;
             assert!(status.success(), "{} ended with {status}", record.display());
         }
-        let mut history = History { number: number(client).await.unwrap(), ..History::default() };
-        for (nth, (_, record)) in self.processes.iter().enumerate() {
-            read(nth, record, &mut history);
+        let mut records = Records::default();
+        records.writes.counter = counter(client).await.unwrap();
+        for (client, (_, record)) in (0..).zip(&self.processes) {
+            records.read(client, record);
         }
-        history
+        records
     }
 }
 
@@ -105,34 +108,45 @@ fn lines(record: &Path) -> impl Iterator<Item = String> {
     text.lines().map(str::to_owned).collect::<Vec<_>>().into_iter()
 }
 
-fn read(client: usize, record: &Path, history: &mut History) {
-    let parsed = |word: &str| word.parse::<u64>().unwrap();
-    for line in lines(record) {
-        let words: Vec<&str> = line.split(' ').collect();
-        match words.as_slice() {
-            ["granted", token, asked, granted] => {
-                let (token, asked, granted) = (token.parse().unwrap(), parsed(asked), parsed(granted));
-                history.holds.push(Hold { client, token, asked, granted, sure: 0 });
-            }
-            ["sure", _, sure] => history.holds.last_mut().unwrap().sure = parsed(sure),
-            ["wrote", token, revision] => {
-                history.writes.push(Write { token: token.parse().unwrap(), revision: revision.parse().unwrap() });
-            }
-            ["unknown", ..] => history.unknown += 1,
-            _ => {}
-        }
-    }
+/// What all contenders have seen.
+#[derive(Default)]
+struct Records {
+    holds: Vec<Hold>,
+    writes: FencedWrites,
 }
 
-fn judge(history: &History) {
-    println!(
-        "{} holds, {} fenced writes, {} unknown; the number is {}",
-        history.holds.len(),
-        history.writes.len(),
-        history.unknown,
-        history.number
-    );
-    assert_eq!(history.check(), Ok(()));
+impl Records {
+    fn read(&mut self, client: u64, record: &Path) {
+        let parsed = |word: &str| word.parse::<u64>().unwrap();
+        for line in lines(record) {
+            let words: Vec<&str> = line.split(' ').collect();
+            match words.as_slice() {
+                ["granted", token, invoked, completed] => {
+                    let (invoked, completed) = (parsed(invoked), parsed(completed));
+                    let hold = Hold::attempt("chaos", client, HoldMode::Exclusive, invoked, completed);
+                    // A contender relies on its hold only after a check, and each hold must have a token of its own.
+                    let (ended, key) = (Some(invoked), format!("{client}/{}", self.holds.len()).into());
+                    self.holds.push(Hold { token: Some(token.parse().unwrap()), ended, key, ..hold });
+                }
+                ["sure", _, sure] => self.holds.last_mut().unwrap().ended = Some(parsed(sure)),
+                ["wrote", token, revision] => {
+                    let (token, revision) = (token.parse().unwrap(), revision.parse().unwrap());
+                    self.writes.acknowledged.push(FencedWrite { token, revision });
+                }
+                ["unknown", ..] => self.writes.unknown += 1,
+                _ => {}
+            }
+        }
+    }
+
+    fn judge(self) {
+        let FencedWrites { acknowledged, unknown, counter } = &self.writes;
+        let (holds, writes) = (self.holds.len(), acknowledged.len());
+        println!("{holds} holds, {writes} fenced writes, {unknown} unknown; the counter is {counter}");
+        assert_eq!(self.writes.check(), Ok(()));
+        let history = History { holds: self.holds, ..History::default() };
+        assert_eq!(check(&history, Tolerance::default()), []);
+    }
 }
 
 fn joined(cluster: &Cluster) -> String {
@@ -140,7 +154,7 @@ fn joined(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn paused_clients_and_killed_leaders_never_make_two_holders() {
+async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let contenders = Contenders::start(&joined(&cluster), cluster.dir());
@@ -154,12 +168,12 @@ async fn paused_clients_and_killed_leaders_never_make_two_holders() {
         cluster.wait_for_leader().await;
     }
     contenders.go_on(20).await;
-    judge(&contenders.end(&client).await);
+    contenders.end(&client).await.judge();
     cluster.assert_same_digests().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaders_that_are_cut_off_never_make_two_holders() {
+async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
     let Some(network) = Network::new(3) else { return };
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
@@ -170,23 +184,23 @@ async fn leaders_that_are_cut_off_never_make_two_holders() {
     for round in 0..3 {
         let leader = cluster.wait_for_leader().await;
         network.cut(leader);
-        // The majority goes on, and whoever waited at the lost one finds another.
+        // The majority continues, and clients of the lost member move to another one.
         contenders.pause(round % CONTENDERS, contenders.go_on(5)).await;
         network.mend(leader);
         contenders.go_on(5).await;
     }
-    judge(&contenders.end(&client).await);
+    contenders.end(&client).await.judge();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_comes_first_is_granted_first_also_over_a_killed_leader() {
+async fn a_lock_is_granted_in_queue_order_after_the_leader_was_killed() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let session = client.lease(Duration::from_secs(30)).grant().await.unwrap();
     let first = client.lock("queue").session(&session).acquire().await.unwrap();
     let mut waiting = Vec::new();
     for nth in 0..10u64 {
-        // Each with a client of its own, at whatever member.
+        // Each waiter has its own client, connected to any member.
         let (other, own) = (cluster.client().await, client.clone());
         waiting.push(tokio::spawn(async move {
             let session = other.lease(Duration::from_secs(30)).grant().await.unwrap();
@@ -211,11 +225,11 @@ async fn whoever_comes_first_is_granted_first_also_over_a_killed_leader() {
     for waiting in waiting {
         tokens.push(waiting.await.unwrap());
     }
-    assert!(tokens.is_sorted(), "granted in the order of coming: {tokens:?}");
+    assert!(tokens.is_sorted(), "granted out of order: {tokens:?}");
 }
 
-/// Takes the lock once, and gives it back.
-async fn hold(client: &Client) -> i64 {
+/// Acquires and releases the lock, and returns its token.
+async fn token_of_a_hold(client: &Client) -> i64 {
     let guard = client.lock("/tokens/one").acquire().await.unwrap();
     let token = guard.token().0;
     guard.release().await.unwrap();
@@ -223,26 +237,26 @@ async fn hold(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_grow_over_restarts_of_members_and_of_the_cluster_and_over_the_end_of_the_locks_directory() {
+async fn tokens_increase_across_restarts_and_deletion_of_the_lock_directory() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    let mut tokens = vec![hold(&client).await];
+    let mut tokens = vec![token_of_a_hold(&client).await];
     for member in 0..3 {
         cluster.stop(member);
-        tokens.push(hold(&client).await);
+        tokens.push(token_of_a_hold(&client).await);
         cluster.run(member);
         cluster.wait_for_leader().await;
-        tokens.push(hold(&client).await);
+        tokens.push(token_of_a_hold(&client).await);
     }
-    // The directory goes with a hold in it, and what is left of both is compacted away.
+    // The directory is deleted during a hold, and its history is compacted.
     let guard = client.lock("/tokens/one").acquire().await.unwrap();
     tokens.push(guard.token().0);
     let deleted = client.delete_subtree("/tokens").await.unwrap();
     assert!(deleted.deleted > 0);
     client.compact(deleted.header.revision).await.unwrap();
     guard.lost().await;
-    tokens.push(hold(&client).await);
-    // All members go at one time: one by one as asked, then as in a power loss, with a hold.
+    tokens.push(token_of_a_hold(&client).await);
+    // All members stop during a hold: first in good order, then as in a power failure.
     for killed in [false, true] {
         let guard = client.lock("/tokens/two").acquire().await.unwrap();
         tokens.push(guard.token().0);
@@ -251,9 +265,9 @@ async fn tokens_grow_over_restarts_of_members_and_of_the_cluster_and_over_the_en
         }
         cluster.run_all().await;
         let written = client.txn(guard.txn().then(Op::put("/fenced", "1"))).await.unwrap();
-        assert!(written.succeeded, "the hold outlives its members");
+        assert!(written.succeeded, "the hold is lost");
         guard.release().await.unwrap();
-        tokens.push(hold(&client).await);
+        tokens.push(token_of_a_hold(&client).await);
     }
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
 }

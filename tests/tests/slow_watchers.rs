@@ -1,7 +1,8 @@
-//! Watchers that do not read: what they cost the member, whom they delay, and what they hear when they read again.
+//! Watchers that do not read: their cost for the member, their effect on other clients, and the events when they read
+//! again.
 //!
 //! Invariants:
-//! - The member is a process of its own, so that its memory is its own.
+//! - The member is a separate process, so its memory can be measured.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -21,27 +22,28 @@ use tonic::transport::{Channel, Endpoint};
 const KEY: &str = "/watched";
 const CONNECTIONS: usize = 8;
 const SLOW: usize = 1_000;
-/// 64 MiB in all, four windows full.
+/// 64 MiB in total, which is four times the watch window.
 const EVENTS: usize = 1_024;
 const VALUE_BYTES: usize = 64 << 10;
-/// What a watcher that does not read may cost: the buffer of its stream, a message of 64 KiB that is in it and one that
-/// waits, and as much again for all that knows of it. Without a bound it would be 64 MiB.
+/// The memory limit for a watcher that does not read: the buffer of its stream, a message of 64 KiB in it and one that
+/// waits, and as much again for everything else. Without a limit it would need 64 MiB.
 const BYTES_OF_ONE_MAX: u64 = 320 << 10;
-/// How many of them read again, of both doors and all connections alike: they are sent 3 GiB. All thousand would be sent
-/// sixty.
+/// The number of watchers that read again, from both APIs and all connections. They receive 3 GiB. All thousand would
+/// receive 60 GiB.
 const READERS: usize = 6 * CONNECTIONS;
-/// What it may cost meanwhile, whatever their number: chunks of history, the threads that read it, and the store's own.
+/// The memory limit while they catch up, whatever their number: chunks of history, the threads that read it, and the
+/// store.
 const BYTES_OF_CATCHING_UP_MAX: u64 = 512 << 20;
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// A watch of one of the doors, alone in its stream. Its client has said all that it will.
+/// A watch that is alone in its stream. The client sends nothing after the request.
 enum Watcher {
     Native(Streaming<v1::WatchResponse>),
     Etcd(Streaming<pb::WatchResponse>),
 }
 
 impl Watcher {
-    /// Native ones have ids of their own, so that no two of them are sent the same bytes; those of etcd's wire share.
+    /// Native watches have different ids, so each receives different bytes. Watches of etcd's API share theirs.
     async fn open(channel: Channel, number: usize) -> Result<Self, tonic::Status> {
         if (number / CONNECTIONS).is_multiple_of(2) {
             let watch_id = 1 + u64::try_from(number).unwrap();
@@ -49,39 +51,39 @@ impl Watcher {
             let request = v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) };
             let requests = stream::iter([request]);
             let mut answers = v1::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner();
-            assert!(answers.message().await?.expect("an answer").created);
+            assert!(answers.message().await?.expect("a response").created);
             Ok(Self::Native(answers))
         } else {
             let create = pb::WatchCreateRequest { key: KEY.into(), ..Default::default() };
             let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             let requests = stream::iter([request]);
             let mut answers = pb::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner();
-            assert!(answers.message().await?.expect("an answer").created);
+            assert!(answers.message().await?.expect("a response").created);
             Ok(Self::Etcd(answers))
         }
     }
 
-    /// Numbers of the next puts.
+    /// The numbers of the next puts.
     async fn next(&mut self) -> Vec<u64> {
         let values: Vec<Bytes> = match self {
             Self::Native(answers) => {
-                let answer = answers.message().await.unwrap().expect("the stream goes on");
+                let answer = answers.message().await.unwrap().expect("the stream continues");
                 answer.events.into_iter().map(|event| event.kv.unwrap().value).collect()
             }
             Self::Etcd(answers) => {
-                let answer = answers.message().await.unwrap().expect("the stream goes on");
+                let answer = answers.message().await.unwrap().expect("the stream continues");
                 answer.events.into_iter().map(|event| event.kv.unwrap().value).collect()
             }
         };
         values.iter().map(|value| u64::from_be_bytes(*value.first_chunk().unwrap())).collect()
     }
 
-    /// Reads until it has heard of all `EVENTS` puts from `first` on.
-    async fn hears_of_all(mut self, first: u64) -> Result<(), tokio::time::error::Elapsed> {
+    /// Reads until all `EVENTS` puts from `first` have arrived.
+    async fn receives_all(mut self, first: u64) -> Result<(), tokio::time::error::Elapsed> {
         let mut expected = first..first + u64::try_from(EVENTS).unwrap();
         while !expected.is_empty() {
             for number in timeout(PATIENCE, self.next()).await? {
-                assert_eq!(Some(number), expected.next(), "each once, in order");
+                assert_eq!(Some(number), expected.next(), "an event is missing, repeated or out of order");
             }
         }
         Ok(())
@@ -100,11 +102,11 @@ async fn put(channel: &Channel, number: usize) -> Result<(), tonic::Status> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_watchers_that_do_not_read_cost_little_delay_nobody_and_miss_nothing() {
-    // A small cache of blocks: what is read again from history is to be seen apart from it.
+async fn watchers_that_do_not_read_need_little_memory_and_miss_nothing() {
+    // The block cache is small, so that it does not hide the memory of the watches.
     let mut cluster = Cluster::start_with(1, &["--cache-bytes", "16777216"]).await;
     let writer = channel(&cluster).await;
-    // As much as comes later, so that what the store and the log keep in memory is there before.
+    // These puts fill the memory of the store and the log before the measurement starts.
     let filled = stream::iter(0..EVENTS).map(|number| put(&writer, number)).buffer_unordered(16);
     filled.try_collect::<Vec<()>>().await.unwrap();
     let before = cluster.process(0).resident_bytes();
@@ -144,7 +146,7 @@ async fn a_thousand_watchers_that_do_not_read_cost_little_delay_nobody_and_miss_
     let mut readers = Vec::new();
     for (number, watcher) in slow.into_iter().enumerate() {
         if number < READERS {
-            readers.push(watcher.hears_of_all(u64::try_from(EVENTS).unwrap()));
+            readers.push(watcher.receives_all(u64::try_from(EVENTS).unwrap()));
         }
     }
     try_join_all(readers).await.expect("who reads again hears of everything");

@@ -1,5 +1,5 @@
-//! The documented ways back (docs/operations.md): a member that lost its disk, a restored snapshot, a lost majority.
-//! What clients held from before (a token, a watch, a reflector, a lease) never goes backwards.
+//! The documented recovery procedures (docs/operations.md): after the loss of a disk, from a snapshot, and after the
+//! loss of a majority. A client's token, watch, reflector and lease from before never go backwards.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -24,7 +24,7 @@ fn quorate(arguments: &[&str]) -> Output {
     output
 }
 
-/// What a client holds from before.
+/// What a client has from before the recovery.
 struct Held {
     client: Client,
     token: Revision,
@@ -42,7 +42,7 @@ impl Held {
         Self { client, token, watch, reflector }
     }
 
-    /// After a way back to a new cluster: nothing that was held is overtaken by something older.
+    /// Checks the client after a recovery that created a new cluster: it sees nothing older than before.
     async fn assert_nothing_goes_backwards(mut self, seen: Revision) {
         let put = until("a write", || async {
             self.client.put("/config/b", "after").await.map_err(|error| error.to_string())
@@ -53,26 +53,31 @@ impl Held {
             "the revision was not raised: {}",
             put.header.revision
         );
-        // A token given out now is above all that were given out before.
+        // A new token is higher than all earlier ones.
         assert!(put.header.revision > self.token);
-        // The reflector comes to the new content, and its revision never falls.
+        // The reflector receives the new content, and its revision does not fall.
         self.reflector.wait_until(put.header.revision).await.unwrap();
         assert!(self.reflector.revision() >= seen);
         assert_eq!(self.reflector.get("/config/b").unwrap().value, "after");
-        // The watch is told that it missed something, instead of going on as if not.
-        let told = loop {
-            match tokio::time::timeout(Duration::from_secs(30), self.watch.next()).await.expect("the watch is told") {
-                Some(Ok(events)) => assert!(events.revision.0 < 1_000_000_000, "the watch went on over the gap"),
+        // The watch must report that it missed events.
+        let error = loop {
+            match tokio::time::timeout(Duration::from_secs(30), self.watch.next())
+                .await
+                .expect("the watch reports an error")
+            {
+                Some(Ok(events)) => {
+                    assert!(events.revision.0 < 1_000_000_000, "the watch continued without the missed events");
+                }
                 Some(Err(error)) => break error,
-                None => panic!("the watch ended without a word"),
+                None => panic!("the watch ended without an error"),
             }
         };
-        assert_eq!(told.reason(), Some(Reason::Compacted), "{told}");
+        assert_eq!(error.reason(), Some(Reason::Compacted), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lost_its_disk_comes_back_as_another_one() {
+async fn a_member_that_lost_its_disk_joins_as_a_new_member() {
     let mut cluster = Cluster::start(3).await;
     let mut held = Held::take(&cluster.endpoints()).await;
     let guard = held.client.lease(Duration::from_secs(20)).grant().await.unwrap();
@@ -82,7 +87,7 @@ async fn a_member_that_lost_its_disk_comes_back_as_another_one() {
     cluster.kill(lost);
     std::fs::remove_dir_all(&cluster.places[lost].data).unwrap();
 
-    // On its empty disk it is not let in as if nothing had happened.
+    // A member with an empty disk must not join as if it were new.
     cluster.run(lost);
     let status = cluster.process(lost).wait();
     let output = cluster.process(lost).output();
@@ -91,20 +96,11 @@ async fn a_member_that_lost_its_disk_comes_back_as_another_one() {
 
     let id = quorate::MemberId::new(lost_id).unwrap();
     held.client.member_remove(id).await.unwrap();
-    let _ = std::fs::remove_dir_all(&cluster.places[lost].data);
-    let mut arguments = cluster.places[lost].arguments();
-    arguments.extend(["--join".to_owned(), cluster.places[(lost + 1) % 3].client.clone()]);
-    cluster.run_with(lost, &arguments);
-    until("three voters", || async {
-        let members = held.client.members().await.map_err(|error| error.to_string())?.members;
-        let voters = members.iter().filter(|member| !member.learner).count();
-        if voters == 3 { Ok(()) } else { Err(format!("{members:?}")) }
-    })
-    .await;
+    cluster.rejoin(lost, (lost + 1) % 3).await;
     cluster.wait_for_leader().await;
     cluster.assert_same_digests().await;
 
-    // Nothing happened to what the clients held: the cluster is the same.
+    // The cluster is still the same, so the client has lost nothing.
     guard.check().unwrap();
     let put = held.client.put("/config/a", "2").await.unwrap();
     assert!(put.header.revision > held.token && put.header.revision.0 < 1_000_000_000);
@@ -118,7 +114,7 @@ async fn a_member_that_lost_its_disk_comes_back_as_another_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_snapshot_takes_nothing_back() {
+async fn a_restored_cluster_never_reuses_a_revision() {
     let mut cluster = Cluster::start(1).await;
     let held = Held::take(&cluster.endpoints()).await;
     let lease = held.client.lease(Duration::from_mins(10)).grant_unattended().await.unwrap();
@@ -126,7 +122,7 @@ async fn a_restored_snapshot_takes_nothing_back() {
     let archive = cluster.dir().join("backup.qsnap");
     let archive = archive.to_str().unwrap();
     quorate(&["--endpoints", &cluster.places[0].client, "snapshot", "save", archive]);
-    // Acknowledged after the snapshot: lost by the restore, as anybody would expect, but never overtaken.
+    // The restore loses this write, as expected, but its revision is never used again.
     let after = held.client.put("/config/late", "x").await.unwrap().header.revision;
     held.reflector.wait_until(after).await.unwrap();
     let old_id = cluster.status(0).await.unwrap().header.unwrap().cluster_id;
@@ -142,10 +138,12 @@ async fn a_restored_snapshot_takes_nothing_back() {
             .output()
             .unwrap()
     };
+    // A new file system has this directory, and counts as empty.
+    std::fs::create_dir_all(data.join("lost+found")).unwrap();
     let done = restore(&data);
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let again = restore(&data);
-    assert!(!again.status.success(), "a restore never writes over data");
+    assert!(!again.status.success(), "the restore replaced data");
     cluster.places[0].data = data;
     cluster.run(0);
     cluster.wait_for_leader().await;
@@ -160,7 +158,7 @@ async fn a_restored_snapshot_takes_nothing_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_lost_its_majority_goes_on_from_one_member() {
+async fn one_member_continues_a_cluster_that_lost_its_majority() {
     let mut cluster = Cluster::start(3).await;
     let held = Held::take(&cluster.endpoints()).await;
     let seen = held.client.put("/config/last", "x").await.unwrap().header.revision;
@@ -174,13 +172,16 @@ async fn a_cluster_that_lost_its_majority_goes_on_from_one_member() {
     }
     let mut arguments = cluster.places[0].arguments();
     arguments.extend(["--force-new-cluster".to_owned()]);
-    // It asks first, and there is nobody to answer.
+    // The command asks for a confirmation, which no terminal can give here.
     cluster.run_with(0, &arguments);
-    assert!(!cluster.process(0).wait().success(), "it went on without being sure");
+    assert!(!cluster.process(0).wait().success(), "it continued without a confirmation");
     cluster.processes[0] = None;
     arguments.push("--yes".to_owned());
+    let key_file = cluster.places[0].data.join("session-key");
+    let old_key = std::fs::read(&key_file).unwrap();
     cluster.run_with(0, &arguments);
     cluster.wait_for_leader().await;
+    assert!(std::fs::read(&key_file).unwrap() != old_key, "sessions of the old cluster are valid in the new one");
 
     let alone = client(&[format!("http://{}", cluster.places[0].client)]).await;
     assert!(alone.get("/config/last").await.unwrap().kv.is_some(), "an acknowledged write is lost");
@@ -189,12 +190,7 @@ async fn a_cluster_that_lost_its_majority_goes_on_from_one_member() {
         arguments.extend(["--join".to_owned(), cluster.places[0].client.clone()]);
         cluster.run_with(i, &arguments);
     }
-    until("three voters", || async {
-        let members = alone.members().await.map_err(|error| error.to_string())?.members;
-        let voters = members.iter().filter(|member| !member.learner).count();
-        if voters == 3 { Ok(()) } else { Err(format!("{members:?}")) }
-    })
-    .await;
+    cluster.wait_for_voters(3).await;
     held.assert_nothing_goes_backwards(seen).await;
     cluster.wait_for_leader().await;
     cluster.assert_same_digests().await;

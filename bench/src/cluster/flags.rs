@@ -1,50 +1,41 @@
-//! How each system is told to be a member of three: everything not named here is that system's default.
+//! The command-line arguments of a member of each system.
 //!
 //! Invariants:
-//! - Both listen at the same ports of addresses of their own and fsync as they do by default.
+//! - All other settings keep their defaults, including fsync.
 
-use super::{Member, System};
+use super::{Member, System, secure};
 use crate::plan::PEER_QUOTA_BYTES;
 
 /// The arguments of member `i`.
 pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
+    let member = &members[i];
+    let (client, peer, data) = (member.client_address(), member.peer_address(), member.data.display());
+    // etcd takes URLs, and Quorate addresses.
+    let scheme = if system == System::Peer { "http://" } else { "" };
+    let all: Vec<_> = members.iter().map(|one| format!("{}={scheme}{}", one.name, one.peer_address())).collect();
+    let all = all.join(",");
+    let mut arguments = vec![format!("--name={}", member.name), format!("--data-dir={data}")];
     match system {
-        System::Peer => peer(members, &members[i]),
-        System::Quorate => quorate(members, &members[i]),
+        System::Peer => arguments.extend([
+            format!("--listen-client-urls=http://{client}"),
+            format!("--advertise-client-urls=http://{client}"),
+            format!("--listen-peer-urls=http://{peer}"),
+            format!("--initial-advertise-peer-urls=http://{peer}"),
+            format!("--initial-cluster={all}"),
+            "--initial-cluster-state=new".to_owned(),
+            format!("--quota-backend-bytes={PEER_QUOTA_BYTES}"),
+        ]),
+        System::Quorate | System::Secured => {
+            arguments.insert(0, "serve".to_owned());
+            arguments.extend([
+                format!("--listen={client}"),
+                format!("--peer-listen={peer}"),
+                format!("--cluster={all}"),
+            ]);
+        }
     }
-}
-
-fn peer(members: &[Member], member: &Member) -> Vec<String> {
-    let client = format!("http://{}", member.client_address());
-    let own = format!("http://{}", member.peer_address());
-    let all: Vec<_> = members.iter().map(|one| format!("{}=http://{}", one.name, one.peer_address())).collect();
-    let data = member.data.display().to_string();
-    let (all, quota) = (all.join(","), PEER_QUOTA_BYTES.to_string());
-    let flags: [(&str, &str); 9] = [
-        ("--name", &member.name),
-        ("--data-dir", &data),
-        ("--listen-client-urls", &client),
-        ("--advertise-client-urls", &client),
-        ("--listen-peer-urls", &own),
-        ("--initial-advertise-peer-urls", &own),
-        ("--initial-cluster", &all),
-        ("--initial-cluster-state", "new"),
-        ("--quota-backend-bytes", &quota),
-    ];
-    flags.iter().flat_map(|(name, value)| [(*name).to_owned(), (*value).to_owned()]).collect()
-}
-
-fn quorate(members: &[Member], member: &Member) -> Vec<String> {
-    let (client, own) = (member.client_address().to_string(), member.peer_address().to_string());
-    let all: Vec<_> = members.iter().map(|one| format!("{}={}", one.name, one.peer_address())).collect();
-    let (data, all) = (member.data.display().to_string(), all.join(","));
-    let flags: [(&str, &str); 5] = [
-        ("--name", &member.name),
-        ("--data-dir", &data),
-        ("--listen", &client),
-        ("--peer-listen", &own),
-        ("--cluster", &all),
-    ];
-    let flags = flags.iter().flat_map(|(name, value)| [(*name).to_owned(), (*value).to_owned()]);
-    std::iter::once("serve".to_owned()).chain(flags).collect()
+    if system == System::Secured {
+        arguments.push(secure::argument(member));
+    }
+    arguments
 }

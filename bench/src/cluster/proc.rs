@@ -1,29 +1,28 @@
-//! What the kernel knows of a process and of connections, from /proc.
+//! Reads CPU time, memory and connections of processes from /proc.
 //!
 //! Invariants:
-//! - CPU time is that of the whole process, all threads, user and system.
+//! - CPU time includes all threads, in user and in system mode.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use crate::failure::{Result, io, wrong};
 
-/// Linux gives CPU times to programs in hundredths of a second, on every architecture that Quorate runs on.
+/// The unit of CPU times in /proc, on every architecture that Quorate runs on.
 const TICK: Duration = Duration::from_millis(10);
 /// `ESTABLISHED` in /proc/net/tcp.
 const ESTABLISHED: &str = "01";
 
-/// CPU time that a process has used.
 pub fn cpu(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = std::fs::read_to_string(&path).map_err(io(format!("cannot read {path}")))?;
     match ticks(&text) {
         Some(ticks) => Ok(TICK * ticks),
-        None => wrong(format!("{path} is not as expected: {text}")),
+        None => wrong(format!("cannot parse {path}: {text}")),
     }
 }
 
-/// utime + stime. The name of the program stands in parentheses and may hold anything.
+/// Returns utime + stime. The program name is in parentheses, and may contain spaces and parentheses.
 fn ticks(stat: &str) -> Option<u32> {
     let (_, after) = stat.rsplit_once(')')?;
     let mut fields = after.split_whitespace().skip(11);
@@ -32,7 +31,6 @@ fn ticks(stat: &str) -> Option<u32> {
     Some(user + system)
 }
 
-/// Resident memory in bytes.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
     let text = std::fs::read_to_string(&path).map_err(io(format!("cannot read {path}")))?;
@@ -47,23 +45,22 @@ fn field_kib(text: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Established connections whose local end is this address: what a member that listens there serves.
+/// The number of established connections to a member that listens at this address.
 pub fn connections_to(address: SocketAddrV4) -> Result<usize> {
     let text = std::fs::read_to_string("/proc/net/tcp").map_err(io("cannot read /proc/net/tcp"))?;
     Ok(established(&text, address))
 }
 
 fn established(table: &str, address: SocketAddrV4) -> usize {
-    // The kernel prints the address as a number of the machine's own byte order.
+    // The kernel prints the address in the byte order of the machine.
     let local = format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port());
-    let of_address = |line: &&str| {
+    let is_connection = |line: &&str| {
         let mut fields = line.split_whitespace().skip(1);
         fields.next() == Some(local.as_str()) && fields.nth(1) == Some(ESTABLISHED)
     };
-    table.lines().filter(of_address).count()
+    table.lines().filter(is_connection).count()
 }
 
-/// The machine in words.
 pub fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");

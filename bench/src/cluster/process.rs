@@ -1,8 +1,8 @@
-//! One member as a process.
+//! The process of one member.
 //!
 //! Invariants:
 //! - The process is killed when its handle is dropped.
-//! - It sees none of the variables by which either system can be set up: only its arguments count.
+//! - The process gets no `ETCD_*` or `QUORATE_*` variables, so that only its arguments configure it.
 
 use std::fs::File;
 use std::path::Path;
@@ -12,11 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::failure::{Result, io, wrong};
 
-/// A running member.
 pub struct Process(Child);
 
 impl Process {
-    /// Starts `program`; its output is appended to `output`.
+    /// Starts `program`, and appends its output to the file `output`.
     pub fn start(program: &Path, arguments: &[String], output: &Path) -> Result<Self> {
         let shown = program.display();
         let file = File::options().create(true).append(true).open(output).map_err(io("cannot open the output file"))?;
@@ -32,19 +31,18 @@ impl Process {
         Ok(Self(command.spawn().map_err(io(format!("cannot start {shown}")))?))
     }
 
-    /// Its process id.
     pub fn id(&self) -> u32 {
         self.0.id()
     }
 
-    /// kill -9, and it is gone when this returns.
+    /// Kills the process with SIGKILL, and waits for its end.
     pub fn kill(&mut self) -> Result<()> {
         self.0.kill().map_err(io("cannot kill a member"))?;
         self.0.wait().map_err(io("cannot wait for a member"))?;
         Ok(())
     }
 
-    /// Asks it to stop (SIGTERM) and waits for its end.
+    /// Stops the process with SIGTERM, and waits for its end.
     pub fn stop(&mut self) -> Result<()> {
         let signalled = kill_process(Pid::from_child(&self.0), Signal::TERM);
         signalled.map_err(|error| io("cannot signal a member")(error.into()))?;
@@ -52,7 +50,7 @@ impl Process {
         Ok(())
     }
 
-    /// An error if it has ended by itself.
+    /// Fails if the process has ended by itself.
     pub fn check(&mut self) -> Result<()> {
         match self.0.try_wait().map_err(io("cannot look at a member"))? {
             None => Ok(()),
@@ -63,7 +61,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already; then there is nothing to kill.
+        // This fails if the process has ended.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

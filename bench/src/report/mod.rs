@@ -1,9 +1,8 @@
-//! What a run leaves: a table to read, the same as JSON with every round, and a picture.
+//! The results of a run: a table, and a JSON document with every round.
 //!
 //! Invariants:
-//! - All three are made from the same figures; nothing is rounded before it is written.
+//! - Both show the same figures, which are rounded only for display.
 
-mod picture;
 mod table;
 
 use std::path::Path;
@@ -11,35 +10,36 @@ use std::process::Command;
 
 use serde::Serialize;
 
-use crate::cluster::{Places, proc};
+use crate::cluster::{Paths, proc};
 use crate::failure::{Failure, Result, io};
 use crate::figures::Figures;
 use crate::plan::{self, Plan};
 
-/// A finished run.
 #[derive(Serialize)]
 pub struct Report {
     machine: String,
     peer: String,
     quorate: String,
+    /// Quorate with TLS and users was compared with Quorate without them.
+    secured: bool,
     seed: u64,
     members: usize,
     connections_per_member: usize,
     value_bytes: usize,
     keys: u64,
     plan: Plan,
-    /// Why the run ended before all works were done.
+    /// The error that ended the run before all works were complete.
     failure: Option<String>,
     figures: Figures,
 }
 
 impl Report {
-    /// Of these figures; of a run that ended early, with what it ended for.
-    pub fn new(places: &Places, plan: Plan, figures: Figures, failure: Option<&Failure>) -> Result<Self> {
+    pub fn new(paths: &Paths, plan: Plan, figures: Figures, failure: Option<&Failure>) -> Result<Self> {
         Ok(Self {
             machine: proc::machine(),
-            peer: version(&places.peer)?,
-            quorate: version(&places.quorate)?,
+            peer: paths.peer.as_deref().map_or_else(|| Ok("itself without TLS and users".to_owned()), version)?,
+            quorate: version(&paths.quorate)?,
+            secured: paths.peer.is_none(),
             seed: plan::SEED,
             members: plan::MEMBERS,
             connections_per_member: plan::CONNECTIONS_PER_MEMBER,
@@ -51,19 +51,18 @@ impl Report {
         })
     }
 
-    /// The table, in Markdown.
     pub fn table(&self) -> String {
         let Self { peer, quorate, machine, .. } = self;
+        let table = table::of(&self.figures, self.secured);
         let ended = self.failure.as_ref().map(|failure| format!("\n**This run ended early: {failure}.**\n"));
-        format!("{quorate} against {peer}; {machine}.\n\n{}{}", table::of(&self.figures), ended.unwrap_or_default())
+        format!("{quorate} against {peer}; {machine}.\n\n{table}{}", ended.unwrap_or_default())
     }
 
-    /// Writes all three into a directory: `results.md`, `results.json`, `results.svg`.
+    /// Writes `results.md` and `results.json` into a directory.
     pub fn write(&self, dir: &Path) -> Result<()> {
-        let json = serde_json::to_string_pretty(self).map_err(|error| Failure::Wrong(error.to_string()))?;
-        std::fs::create_dir_all(dir).map_err(io(format!("cannot make {}", dir.display())))?;
-        let picture = picture::of(&self.figures, &format!("{} against {}", self.quorate, self.peer));
-        for (name, text) in [("results.md", self.table()), ("results.json", json + "\n"), ("results.svg", picture)] {
+        let json = serde_json::to_string_pretty(self).map_err(|error| Failure(error.to_string()))?;
+        std::fs::create_dir_all(dir).map_err(io(format!("cannot create {}", dir.display())))?;
+        for (name, text) in [("results.md", self.table()), ("results.json", json + "\n")] {
             let path = dir.join(name);
             std::fs::write(&path, text).map_err(io(format!("cannot write {}", path.display())))?;
         }
@@ -71,7 +70,7 @@ impl Report {
     }
 }
 
-/// The first line that a program prints of its version.
+/// The first line of `program --version`.
 fn version(program: &Path) -> Result<String> {
     let output = Command::new(program).arg("--version").output();
     let output = output.map_err(io(format!("cannot run {}", program.display())))?;

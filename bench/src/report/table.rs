@@ -1,23 +1,25 @@
-//! The table: one row a figure, etcd beside Quorate, with the targets.
+//! The table: one row for each figure, with the values of etcd and Quorate, and the target.
 //!
 //! Invariants:
-//! - It is Markdown whose columns also line up as plain text.
+//! - The columns of the Markdown are also aligned as plain text.
 
 use crate::figures::{Figures, Row};
 use crate::stage::Subject;
 use crate::targets;
 
 const HEAD: [&str; 9] = ["work", "figure", "etcd", "Quorate, etcd wire", "×", "Quorate, own client", "×", "target", ""];
-/// The first columns are text, the others numbers.
+/// The same for a run that compares Quorate with itself.
+const SECURED_HEAD: [&str; 9] = ["work", "figure", "plain", "TLS and users", "×", "own client", "×", "target", ""];
+/// The first columns are text, and the others are numbers.
 const TEXT_COLUMNS: usize = 2;
 
-/// The table and a line that counts the targets.
-pub fn of(figures: &Figures) -> String {
-    let mut lines = vec![HEAD.map(str::to_owned)];
+/// The table, and a line with the number of targets met.
+pub fn of(figures: &Figures, secured: bool) -> String {
+    let mut lines = vec![if secured { SECURED_HEAD } else { HEAD }.map(str::to_owned)];
     let (mut met, mut missed) = (0, 0);
     let mut work = "";
     for row in figures.rows() {
-        let (target, verdict) = verdict(figures, row);
+        let (target, verdict) = verdict(figures, row, secured);
         met += verdict.matches("met").count();
         missed += verdict.matches("missed").count();
         let name = if row.work == work { String::new() } else { row.work.clone() };
@@ -39,11 +41,11 @@ pub fn of(figures: &Figures) -> String {
     format!("{}\nTargets: {met} met, {missed} missed.\n", aligned(&lines))
 }
 
-/// The row's targets, and what became of them.
-fn verdict(figures: &Figures, row: &Row) -> (String, String) {
+/// The targets of a row, and whether each one is met.
+fn verdict(figures: &Figures, row: &Row, secured: bool) -> (String, String) {
     let mut bounds = Vec::new();
     let mut verdicts = Vec::new();
-    for target in targets::of(&row.work, row.metric) {
+    for target in targets::of(&row.work, row.metric, secured) {
         let subject = target.subject(figures);
         let own = if target.native { "own client " } else { "" };
         bounds.push(format!("{own}{}", target.bound.shown()));
@@ -56,7 +58,7 @@ fn verdict(figures: &Figures, row: &Row) -> (String, String) {
     (bounds.join("; "), verdicts.join("; "))
 }
 
-/// Three digits are enough to compare by; thousands stand apart.
+/// Formats a value with three significant digits. Large values have all digits before the point, in groups of three.
 fn shown(value: f64) -> String {
     if value >= 1_000.0 {
         let whole = format!("{value:.0}");
@@ -101,7 +103,7 @@ mod tests {
     use crate::figures::Metric;
 
     #[test]
-    fn numbers_are_shown_with_what_matters() {
+    fn values_have_three_significant_digits() {
         let seen = [0.0, 0.123, 12.34, 123.4, 1_234.0, 12_345.0, 123_456.7, 1_234_567.0].map(shown);
         assert_eq!(seen, ["0", "0.12", "12.3", "123", "1 234", "12 345", "123 457", "1 234 567"]);
     }
@@ -117,20 +119,22 @@ mod tests {
             figures.add("put-64", Metric::Rate, subject, rate);
             figures.add("put-64", Metric::Cpu, subject, cpu);
         }
-        let table = of(&figures);
+        let table = of(&figures, false);
         let lines: Vec<String> = table.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | ≥ 2× | met |");
-        assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | ≤ 0.38× | missed |");
+        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | ≥ 2.3× | met |");
+        assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | ≤ 0.45× | missed |");
         assert_eq!(lines.last().unwrap(), "Targets: 1 met, 1 missed.");
         let widths: Vec<_> = table.lines().take(4).map(|line| line.chars().count()).collect();
         assert!(widths.iter().all(|width| *width == widths[0]), "columns line up: {table}");
+        let table = of(&figures, true);
+        assert!(table.contains("TLS and users") && table.contains("≥ 0.8×"), "{table}");
     }
 
     #[test]
-    fn what_is_not_measured_is_neither_met_nor_missed() {
+    fn a_target_without_figures_is_neither_met_nor_missed() {
         let mut figures = Figures::default();
         figures.add("put-512", Metric::Rate, Subject::Peer, 1.0);
-        let table = of(&figures);
+        let table = of(&figures, false);
         assert!(table.contains("not measured; not measured") && table.contains("0 met, 0 missed"), "{table}");
     }
 }

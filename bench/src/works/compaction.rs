@@ -1,10 +1,11 @@
-//! The compaction work: gets before, and while a long history is compacted.
+//! The compaction work: gets before and during the compaction of a long history.
 //!
-//! The window opens with the request to compact. Its length (`Plan::compacting`) is such that both systems are at
-//! work in it: Quorate begins within a second and spreads it over about a minute; so the window shows a part of it.
+//! The second window begins with the request to compact. During all of it (`Plan::compacting`), both systems compact:
+//! Quorate starts within a second and takes about a minute, so the window shows only a part of its compaction.
 //!
 //! Invariants:
-//! - The history was written just before, one revision for each put, and both windows see the same load.
+//! - The history is new, with one revision for each put.
+//! - Both windows have the same load.
 
 use std::time::Duration;
 
@@ -15,33 +16,27 @@ use crate::cluster::Cluster;
 use crate::failure::Result;
 use crate::figures::Figures;
 use crate::fill;
-use crate::load::{self, Caller};
+use crate::load;
 use crate::plan::{COMPACTION_CALLERS, Plan};
-use crate::stage::Lane;
+use crate::stage::Pool;
 
-/// Name of the work.
 pub const NAME: &str = "compaction";
 
-fn readers(round: usize) -> Vec<Box<dyn Caller>> {
-    (0..COMPACTION_CALLERS).map(|caller| point::get(round, caller)).collect()
-}
-
-/// Runs one round.
-pub async fn run(lane: &Lane, cluster: &Cluster, round: usize, plan: &Plan, figures: &mut Figures) -> Result<()> {
-    let last = fill::history(&lane.connections, plan.compacted_revisions, round).await?;
-    cluster.settled().await?;
-    let mut before = load::run(lane, cluster, readers(round), plan.warm_up, plan.compacting).await?;
-    let during = load::run(lane, cluster, readers(round), plan.warm_up, plan.compacting);
-    let (during, compacted) = tokio::join!(during, compact(lane, last, plan.warm_up));
+pub async fn run(pool: &Pool, cluster: &Cluster, round: usize, plan: &Plan, figures: &mut Figures) -> Result<()> {
+    let last = fill::history(&pool.connections, plan.compacted_revisions, round).await?;
+    cluster.wait_until_idle().await?;
+    let gets = || load::run(pool, cluster, round, COMPACTION_CALLERS, point::get, plan.warm_up, plan.compacting);
+    let mut before = gets().await?;
+    let (during, compacted) = tokio::join!(gets(), compact(pool, last, plan.warm_up));
     let mut during = during?;
     compacted?;
     let names = ["gets before compaction", "gets during compaction"];
-    figures.add_kept(NAME, lane.subject, names, [&mut before, &mut during])?;
-    // What is left of it would be measured with the next work.
-    cluster.settled().await
+    figures.add_kept(NAME, pool.subject, names, [&mut before, &mut during])?;
+    // The rest of the compaction must not disturb the next work.
+    cluster.wait_until_idle().await
 }
 
-async fn compact(lane: &Lane, revision: i64, warm_up: Duration) -> Result<()> {
+async fn compact(pool: &Pool, revision: i64, warm_up: Duration) -> Result<()> {
     sleep(warm_up).await;
-    lane.connections[0].compact(revision).await
+    pool.connections[0].compact(revision).await
 }

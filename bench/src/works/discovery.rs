@@ -1,28 +1,32 @@
-//! The works of service discovery: to come and go as an instance, and to ask who is there.
+//! The works of service discovery: register and deregister an instance, and find the instances of a service.
 //!
-//! etcd has no such service: there, an instance is what its users make of a lease and a key, and finding the others is a
-//! range of keys. Quorate is driven in the same way on etcd's wire, and by its own calls with its own client.
+//! etcd has no service discovery. Its users register an instance with a lease and a key, and find instances by a range
+//! read. The etcd client does the same with Quorate. Quorate's own client uses Quorate's discovery API.
 //!
 //! Invariants:
-//! - All systems hold the same documents under the same keys, [`VALUE_BYTES`] long.
+//! - Both systems have the same documents under the same keys. Each document has [`VALUE_BYTES`] bytes.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use tokio::time::sleep;
 
 use crate::failure::{Result, wrong};
 use crate::load::Caller;
-use crate::plan::{INSTANCES, VALUE_BYTES};
-use crate::wire::Connection;
+use crate::plan::{INSTANCES, POLL_INTERVAL, VALUE_BYTES};
 
-/// The service that all callers ask for.
-const ASKED: &str = "bench-asked";
+/// The service that all callers resolve.
+const RESOLVED: &str = "bench-asked";
 
 /// The key of an instance.
 pub fn key(service: &str, id: &str) -> Bytes {
     Bytes::from(format!("/services/{service}/{id}"))
 }
 
-/// The document of an instance, in which the weight counts.
+/// The range of the keys of all instances.
+pub fn keys(service: &str) -> (Bytes, Bytes) {
+    (key(service, ""), Bytes::from(format!("/services/{service}0")))
+}
+
+/// The document of an instance. Works with watches use the weight as a counter.
 pub fn document(weight: u64) -> Bytes {
     let text = |rest: &str| {
         format!(
@@ -33,52 +37,33 @@ pub fn document(weight: u64) -> Bytes {
     Bytes::from(text(&"x".repeat(rest)))
 }
 
-struct Register {
-    service: String,
-    id: String,
-}
-
-struct Resolve {
-    /// Of all callers one registers them.
-    registers: bool,
-}
-
-/// Registers an instance of its own, and deregisters it.
-pub fn register(_round: usize, caller: usize) -> Box<dyn Caller> {
-    Box::new(Register { service: format!("bench-{}", caller % 8), id: format!("caller-{caller}") })
-}
-
-/// Asks for the instances of one service.
-pub fn resolve(_round: usize, caller: usize) -> Box<dyn Caller> {
-    Box::new(Resolve { registers: caller == 0 })
-}
-
-impl Caller for Register {
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(connection.come_and_go(&self.service, &self.id))
+/// Each caller registers its own instance, and deregisters it.
+pub async fn register(mut caller: Caller) -> Result<Caller> {
+    let (service, id) = (format!("bench-{}", caller.number % 8), format!("caller-{}", caller.number));
+    while let Some(connection) = caller.next_turn() {
+        connection.register_and_deregister(&service, &id).await?;
     }
+    Ok(caller)
 }
 
-impl Caller for Resolve {
-    fn prepare<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            if self.registers {
-                for nth in 0..INSTANCES {
-                    connection.put(key(ASKED, &format!("i{nth}")), document(nth as u64 + 1), 0).await?;
-                }
-            }
-            Ok(())
-        })
+/// Finds all instances of one service.
+pub async fn resolve(mut caller: Caller) -> Result<Caller> {
+    if caller.number == 0 {
+        for nth in 0..INSTANCES {
+            caller.connection().put(key(RESOLVED, &format!("i{nth}")), document(nth as u64 + 1), 0).await?;
+        }
     }
-
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            match connection.resolve(ASKED).await? {
-                INSTANCES => Ok(()),
-                found => wrong(format!("{found} instances were found of {INSTANCES}")),
-            }
-        })
+    // The other callers wait for these instances.
+    while caller.connection().resolve(RESOLVED).await? < INSTANCES {
+        sleep(POLL_INTERVAL).await;
     }
+    while let Some(connection) = caller.next_turn() {
+        let found = connection.resolve(RESOLVED).await?;
+        if found != INSTANCES {
+            return wrong(format!("found {found} of {INSTANCES} instances"));
+        }
+    }
+    Ok(caller)
 }
 
 #[cfg(test)]

@@ -1,140 +1,110 @@
 //! The failover work: the longest time without an acknowledged write when the leader is killed with kill -9.
 //!
-//! Six writers, each with one put under way, go over all connections in turn; one that has no answer after 100 ms, or is
-//! refused, goes on with the next, and leaves that connection alone for a while if there are others: else all six would
-//! spend their time waiting for the dead member. What is measured is the service's pause: between two acknowledgements
-//! to whomever.
+//! Six writers use all connections in turn, each with one put in flight. After a refusal, or 100 ms without an answer, a
+//! writer tries the next connection, and avoids the failed one for a while. Otherwise all six would mostly wait for the
+//! killed member. The measured pause is the longest time between two acknowledgements to any writer.
 //!
 //! Invariants:
-//! - One leader at a time: before the next is killed, all three members agree again.
-//! - What is looked at is a window of some seconds after the kill, or more until writes flow: pauses that have other
-//!   causes (a slow sync) neither end it nor keep it from ending, and count only if they are the longest.
+//! - Before the next leader is killed, all three members run and know the same leader.
+//! - The window after the kill lasts some seconds, and does not end during a pause, because each writer stops only after an
+//!   acknowledged write. Other pauses, for example because of a slow sync, count only if they are longer than that of the
+//!   failover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use std::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::failure::{Result, call, wrong};
 use crate::figures::{Figures, Metric, ms};
 use crate::keys::{Values, own_key, random};
+use crate::load::with_timeout;
 use crate::plan::{
-    FAILOVER_ATTEMPT, FAILOVER_MARGIN, FAILOVER_PAUSE, FAILOVER_SHUNNED, FAILOVER_WINDOW, FAILOVER_WRITERS, LOOK,
-    PATIENCE, Plan,
+    FAILOVER_ATTEMPT, FAILOVER_AVOIDANCE, FAILOVER_MARGIN, FAILOVER_PAUSE, FAILOVER_WINDOW, FAILOVER_WRITERS, Plan,
 };
-use crate::stage::{Lane, Stage};
+use crate::stage::{Pool, Stage};
 
-/// Name of the work.
 pub const NAME: &str = "failover";
 
-/// Acknowledgements to all writers together.
-struct Flow {
-    last: Instant,
-    longest: Duration,
-    count: usize,
-}
-
-impl Flow {
-    fn begin(now: Instant) -> Self {
-        Self { last: now, longest: Duration::ZERO, count: 0 }
-    }
-
-    fn acknowledged(&mut self, now: Instant) {
-        let gap = now.saturating_duration_since(self.last);
-        self.longest = self.longest.max(gap);
-        self.last = self.last.max(now);
-        self.count += 1;
-    }
-
-    /// Whether a window that began at `since` may end: it is long enough, and nobody waits for the end of a pause.
-    fn may_end(&self, now: Instant, since: Instant, window: Duration) -> bool {
-        let quiet = now.saturating_duration_since(self.last);
-        self.count > 0 && now.saturating_duration_since(since) >= window && quiet < FAILOVER_MARGIN
-    }
-}
-
-struct Shared {
-    flow: Mutex<Flow>,
-    over: AtomicBool,
-}
-
-impl Shared {
-    fn with<T>(&self, look: impl FnOnce(&mut Flow) -> T) -> T {
-        // A writer that panicked fails the run when it is joined.
-        look(&mut self.flow.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
-    }
-}
-
-/// Kills one leader of the lane's cluster after the other.
-pub async fn run(stage: &mut Stage, lane: &Lane, plan: &Plan, figures: &mut Figures) -> Result<()> {
+/// Kills the leader several times, one after the other.
+pub async fn run(stage: &mut Stage, pool: &Pool, plan: &Plan, figures: &mut Figures) -> Result<()> {
     for round in 0..plan.kills {
-        let cluster = stage.cluster_mut(lane.subject);
-        let leader = cluster.agreed().await?;
-        let shared = Arc::new(Shared { flow: Mutex::new(Flow::begin(Instant::now())), over: AtomicBool::new(false) });
+        let cluster = stage.cluster_mut(pool.subject);
+        let leader = cluster.wait_for_leader().await?;
+        let stop = Arc::new(AtomicBool::new(false));
         let mut writers = JoinSet::new();
         for writer in 0..FAILOVER_WRITERS {
-            writers.spawn(write(lane.clone(), round, writer, Arc::clone(&shared)));
+            writers.spawn(write(pool.clone(), round, writer, Arc::clone(&stop)));
         }
-        look_on(lane, &shared, FAILOVER_MARGIN).await?;
-        shared.with(|flow| (flow.longest, flow.count) = (Duration::ZERO, 0));
+        sleep(FAILOVER_MARGIN).await;
+        let killed = Instant::now();
         cluster.kill(leader)?;
-        let pause = look_on(lane, &shared, FAILOVER_WINDOW).await?;
-        shared.over.store(true, Ordering::Release);
-        while let Some(ended) = writers.join_next().await {
-            ended.map_err(call("running a writer"))?;
+        sleep(FAILOVER_WINDOW).await;
+        let over = Instant::now();
+        stop.store(true, Ordering::Release);
+        let mut acknowledged = Vec::new();
+        let ended = async {
+            while let Some(ended) = writers.join_next().await {
+                acknowledged.extend(ended.map_err(call("running a writer"))?);
+            }
+            Ok(())
+        };
+        with_timeout(ended).await?;
+        if acknowledged.iter().all(|at| *at > killed) {
+            return wrong("no write was acknowledged before the leader was killed");
         }
-        figures.add(NAME, Metric::Pause, lane.subject, ms(pause));
+        figures.add(NAME, Metric::Pause, pool.subject, ms(longest_pause(acknowledged, killed, over)));
         cluster.run(leader)?;
-        cluster.agreed().await?;
-        cluster.settled().await?;
+        cluster.wait_for_leader().await?;
+        cluster.wait_until_idle().await?;
     }
     Ok(())
 }
 
-/// Looks on for the length of the window, and longer until writes flow again. Gives the longest pause.
-async fn look_on(lane: &Lane, shared: &Shared, window: Duration) -> Result<Duration> {
-    let since = Instant::now();
-    while since.elapsed() < PATIENCE {
-        sleep(LOOK).await;
-        if let Some(longest) = shared.with(|flow| flow.may_end(Instant::now(), since, window).then_some(flow.longest)) {
-            return Ok(longest);
-        }
-    }
-    let (count, quiet) = shared.with(|flow| (flow.count, flow.last.elapsed()));
-    let subject = lane.subject;
-    wrong(format!("{subject:?}: {count} writes were acknowledged within {PATIENCE:?}, the last {quiet:?} ago"))
+/// The longest time between two acknowledgements to any writer. The first one is the last before `from`, and the last one
+/// is the first after `to`.
+fn longest_pause(mut acknowledged: Vec<Instant>, from: Instant, to: Instant) -> Duration {
+    acknowledged.sort_unstable();
+    let first = acknowledged.partition_point(|at| *at <= from).saturating_sub(1);
+    let last = acknowledged.partition_point(|at| *at <= to);
+    let pairs = acknowledged[first..].windows(2).take(last - first);
+    pairs.map(|pair| pair[1].duration_since(pair[0])).max().unwrap_or_default()
 }
 
-async fn write(lane: Lane, round: usize, writer: usize, shared: Arc<Shared>) {
+/// Writes until `stop` is set and the next write is acknowledged. Returns the time of each acknowledgement.
+async fn write(pool: Pool, round: usize, writer: usize, stop: Arc<AtomicBool>) -> Vec<Instant> {
     let mut values = Values::new(&mut random(round, writer));
     let key = own_key("failover", writer);
-    let mut shunned_until = vec![Instant::now(); lane.connections.len()];
-    // Of another length for each: else all would try the dead member again at the same moment, and that be a pause.
-    let shunned = FAILOVER_SHUNNED + FAILOVER_ATTEMPT * u32::try_from(writer).unwrap_or_default();
+    let mut avoid_until = vec![Instant::now(); pool.connections.len()];
+    // The time differs for each writer. Otherwise all would try the killed member at the same moment, which causes a pause.
+    let avoidance = FAILOVER_AVOIDANCE + FAILOVER_ATTEMPT * u32::try_from(writer).unwrap_or_default();
+    let mut acknowledged = Vec::new();
     for turn in writer.. {
-        if shared.over.load(Ordering::Acquire) {
-            return;
-        }
-        let at = next(turn, &shunned_until, Instant::now());
-        let answer = timeout(FAILOVER_ATTEMPT, lane.connections[at].put(key.clone(), values.fresh(), 0)).await;
+        let at = next(turn, &avoid_until, Instant::now());
+        let answer = timeout(FAILOVER_ATTEMPT, pool.connections[at].put(key.clone(), values.fresh(), 0)).await;
         let now = Instant::now();
-        shunned_until[at] = if matches!(answer, Ok(Ok(_))) { now } else { now + shunned };
+        avoid_until[at] = if matches!(answer, Ok(Ok(_))) { now } else { now + avoidance };
         match answer {
-            Ok(Ok(_)) => shared.with(|flow| flow.acknowledged(now)),
+            Ok(Ok(_)) => {
+                acknowledged.push(now);
+                if stop.load(Ordering::Acquire) {
+                    break;
+                }
+            }
             Ok(Err(_)) => sleep(FAILOVER_PAUSE).await,
             Err(_) => {}
         }
     }
+    acknowledged
 }
 
-/// The connection whose turn it is, passing over those that are shunned unless all are.
-fn next(turn: usize, shunned_until: &[Instant], now: Instant) -> usize {
-    let count = shunned_until.len();
+/// The next connection in turn that the writer does not avoid. If it avoids all of them, the next in turn.
+fn next(turn: usize, avoid_until: &[Instant], now: Instant) -> usize {
+    let count = avoid_until.len();
     let in_turn = (0..count).map(|step| (turn + step) % count);
-    in_turn.into_iter().find(|at| shunned_until[*at] <= now).unwrap_or(turn % count)
+    in_turn.into_iter().find(|at| avoid_until[*at] <= now).unwrap_or(turn % count)
 }
 
 #[cfg(test)]
@@ -142,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shunned_connection_is_passed_over_unless_all_are() {
+    fn an_avoided_connection_is_skipped_unless_all_are() {
         let now = Instant::now();
         let later = now + Duration::from_secs(1);
         assert_eq!(next(4, &[now, now, now], now), 1);
@@ -152,20 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_between_acknowledgements_and_a_window_does_not_end_within_one() {
+    fn a_pause_at_the_end_of_the_window_counts_in_full() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
-        let window = Duration::from_secs(2);
-        let mut flow = Flow::begin(zero);
-        assert!(!flow.may_end(at(2500), zero, window), "nothing was acknowledged yet");
-        for ms in [10, 20, 720, 730] {
-            flow.acknowledged(at(ms));
-        }
-        assert_eq!(flow.longest, Duration::from_millis(700));
-        assert!(!flow.may_end(at(1000), zero, window), "the window is not over");
-        assert!(!flow.may_end(at(2500), zero, window), "the pause since 0.73 s may go on");
-        flow.acknowledged(at(2600));
-        assert!(flow.may_end(at(2610), zero, window));
-        assert_eq!(flow.longest, Duration::from_millis(1870));
+        let acknowledged = [4000, 10, 900, 990, 2600, 1720, 1730].map(at).to_vec();
+        let pause = |to| longest_pause(acknowledged.clone(), at(1000), at(to));
+        assert_eq!(pause(1725), Duration::from_millis(730), "the pause before 0.9 s does not count");
+        assert_eq!(pause(2000), Duration::from_millis(870), "it began before the end, and ended after it");
     }
 }

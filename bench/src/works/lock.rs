@@ -1,63 +1,40 @@
-//! The lock works: take a lock and give it up. Both together are one operation.
+//! The lock works: one operation takes a lock and releases it.
 //!
-//! Alone, each caller has a lock of its own, so nobody waits: what is timed is the way through the log, twice.
-//! Once, it comes without a lease, as a script does that takes one lock in its life.
-//! Contended, all callers of a round want the same lock: what is counted is how often it changes hands.
+//! - `alone`: each caller has its own lock, so no caller waits. An operation costs two writes to the log.
+//! - `once`: the same without a session, like a script that takes a single lock.
+//! - `contended`: all callers want the same lock. The rate is the number of hand-overs.
 //!
 //! Invariants:
-//! - Each caller contends with a lease of its own, which does not end during the run; once, with one that ends with it.
+//! - Each caller has its own session, whose lease does not end during the run. With `once`, each lock has its own lease.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 
-use crate::failure::{Result, wrong};
+use crate::failure::Result;
 use crate::keys::own_key;
 use crate::load::Caller;
-use crate::wire::{Connection, Locker};
 
-struct LockAndUnlock {
-    name: Bytes,
-    locker: Option<Locker>,
+pub async fn alone(caller: Caller) -> Result<Caller> {
+    let name = own_key("lock", caller.number);
+    lock_and_unlock(caller, name).await
 }
 
-/// Takes a lock of its own.
-pub fn alone(_round: usize, caller: usize) -> Box<dyn Caller> {
-    Box::new(LockAndUnlock { name: own_key("lock", caller), locker: None })
+pub async fn contended(caller: Caller) -> Result<Caller> {
+    let name = own_key("contended", caller.round);
+    lock_and_unlock(caller, name).await
 }
 
-struct Once {
-    name: Bytes,
-}
-
-/// Takes a lock of its own, without a lease.
-pub fn once(_round: usize, caller: usize) -> Box<dyn Caller> {
-    Box::new(Once { name: own_key("once", caller) })
-}
-
-/// Takes the one lock that all want.
-pub fn contended(round: usize, _caller: usize) -> Box<dyn Caller> {
-    Box::new(LockAndUnlock { name: own_key("contended", round), locker: None })
-}
-
-impl Caller for LockAndUnlock {
-    fn prepare<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            self.locker = Some(connection.locker().await?);
-            Ok(())
-        })
+async fn lock_and_unlock(mut caller: Caller, name: Bytes) -> Result<Caller> {
+    let session = caller.connection().lock_session().await?;
+    while let Some(connection) = caller.next_turn() {
+        connection.lock_and_unlock(name.clone(), &session).await?;
     }
-
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            let Some(locker) = &mut self.locker else { return wrong("the caller was not prepared") };
-            connection.lock(self.name.clone(), locker).await?;
-            connection.unlock(locker).await
-        })
-    }
+    Ok(caller)
 }
 
-impl Caller for Once {
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(connection.lock_once(self.name.clone()))
+pub async fn once(mut caller: Caller) -> Result<Caller> {
+    let name = own_key("once", caller.number);
+    while let Some(connection) = caller.next_turn() {
+        connection.lock_once(name.clone()).await?;
     }
+    Ok(caller)
 }

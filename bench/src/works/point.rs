@@ -1,93 +1,52 @@
 //! Works on single keys: put, get, compare-and-put, and the mix of puts and gets.
 //!
 //! Invariants:
-//! - Puts overwrite and gets find keys that exist; each is drawn evenly from all.
-//! - Every compare holds: each caller has a key of its own and knows the revision of its last change.
+//! - Puts and gets use existing keys, which are chosen at random with equal probability.
+//! - Every compare holds, because each caller has its own key and knows the revision of its last change.
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use rand::RngExt as _;
-use rand::rngs::SmallRng;
 
 use crate::failure::Result;
-use crate::keys::{Values, key, own_key, random};
+use crate::keys::{Values, key, own_key};
 use crate::load::Caller;
 use crate::plan::{KEYS, MIXED_PUTS};
-use crate::wire::Connection;
 
-/// Puts among gets: this many of 100 operations.
-struct Points {
-    random: SmallRng,
-    values: Values,
-    puts: u32,
-    serializable: bool,
+pub async fn put(caller: Caller) -> Result<Caller> {
+    points(caller, 100, false).await
 }
 
-fn points(round: usize, caller: usize, puts: u32, serializable: bool) -> Box<dyn Caller> {
-    let mut random = random(round, caller);
-    Box::new(Points { values: Values::new(&mut random), random, puts, serializable })
+pub async fn get(caller: Caller) -> Result<Caller> {
+    points(caller, 0, false).await
 }
 
-/// Overwrites a key.
-pub fn put(round: usize, caller: usize) -> Box<dyn Caller> {
-    points(round, caller, 100, false)
+pub async fn get_serializable(caller: Caller) -> Result<Caller> {
+    points(caller, 0, true).await
 }
 
-/// Reads a key, linearizable.
-pub fn get(round: usize, caller: usize) -> Box<dyn Caller> {
-    points(round, caller, 0, false)
+pub async fn mixed(caller: Caller) -> Result<Caller> {
+    points(caller, MIXED_PUTS, false).await
 }
 
-/// Reads a key, serializable.
-pub fn get_serializable(round: usize, caller: usize) -> Box<dyn Caller> {
-    points(round, caller, 0, true)
-}
-
-/// Reads (linearizable), and now and then overwrites.
-pub fn mixed(round: usize, caller: usize) -> Box<dyn Caller> {
-    points(round, caller, MIXED_PUTS, false)
-}
-
-impl Caller for Points {
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        let key = key(self.random.random_range(0..KEYS));
-        Box::pin(async move {
-            if self.random.random_range(0..100) < self.puts {
-                connection.put(key, self.values.fresh(), 0).await?;
-            } else {
-                connection.get(key, self.serializable).await?;
-            }
-            Ok(())
-        })
+/// `puts` is the number of puts per 100 operations. The others are gets.
+async fn points(mut caller: Caller, puts: u32, serializable: bool) -> Result<Caller> {
+    let mut random = caller.random();
+    let mut values = Values::new(&mut random);
+    while let Some(connection) = caller.next_turn() {
+        let key = key(random.random_range(0..KEYS));
+        if random.random_range(0..100) < puts {
+            connection.put(key, values.fresh(), 0).await?;
+        } else {
+            connection.get(key, serializable).await?;
+        }
     }
+    Ok(caller)
 }
 
-/// Puts a key of its own if nobody else has changed it.
-struct CompareAndPut {
-    key: Bytes,
-    values: Values,
-    revision: i64,
-}
-
-/// Compares the revision of a key's last change, and puts.
-pub fn compare_and_put(round: usize, caller: usize) -> Box<dyn Caller> {
-    let values = Values::new(&mut random(round, caller));
-    Box::new(CompareAndPut { key: own_key("compare", caller), values, revision: 0 })
-}
-
-impl Caller for CompareAndPut {
-    fn prepare<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            self.revision = connection.put(self.key.clone(), self.values.fresh(), 0).await?;
-            Ok(())
-        })
+pub async fn compare_and_put(mut caller: Caller) -> Result<Caller> {
+    let (key, mut values) = (own_key("compare", caller.number), Values::new(&mut caller.random()));
+    let mut revision = caller.connection().put(key.clone(), values.fresh(), 0).await?;
+    while let Some(connection) = caller.next_turn() {
+        revision = connection.compare_and_put(key.clone(), values.fresh(), revision).await?;
     }
-
-    fn step<'a>(&'a mut self, connection: &'a Connection) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async {
-            let put = connection.compare_and_put(self.key.clone(), self.values.fresh(), self.revision);
-            self.revision = put.await?;
-            Ok(())
-        })
-    }
+    Ok(caller)
 }

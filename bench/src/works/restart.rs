@@ -1,15 +1,15 @@
-//! The restart work: a follower with many keys is stopped as an operator would, and started again.
+//! The restart work: stops a follower with many keys by SIGTERM, and starts it again.
 //!
 //! Invariants:
-//! - Timed is from the start of the process to its first linearizable answer to a client that is connected to it.
-//! - Memory is read at that moment, of that member.
+//! - The time is measured from the start of the process to its first linearizable answer.
+//! - The memory of this member is read at that moment.
 
-use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::Cluster;
 use crate::failure::{Result, wrong};
 use crate::figures::{Figures, Metric, mb, ms};
 use crate::keys::first_key;
@@ -17,45 +17,44 @@ use crate::plan::{MEMBERS, PATIENCE, Plan};
 use crate::stage::{Stage, Subject};
 use crate::wire::Connection;
 
-/// Name of the work.
 pub const NAME: &str = "restart";
-/// Between two looks at a member that starts.
-const LOOK: Duration = Duration::from_millis(2);
-/// How long one attempt may take.
+/// The pause between two requests to a starting member.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The time limit of each request to a starting member.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
-/// Restarts a follower of the subject's cluster several times.
+/// Restarts a follower several times.
 pub async fn run(stage: &mut Stage, subject: Subject, plan: &Plan, figures: &mut Figures) -> Result<()> {
-    stage.cluster(subject).settled().await?;
+    stage.cluster(subject).wait_until_idle().await?;
     for _ in 0..plan.restarts {
         let cluster = stage.cluster_mut(subject);
-        let follower = (cluster.agreed().await? + 1) % MEMBERS;
-        let address = cluster.members()[follower].client_address();
+        let follower = (cluster.wait_for_leader().await? + 1) % MEMBERS;
         cluster.stop(follower)?;
         let begun = Instant::now();
         cluster.run(follower)?;
-        first_answer(subject, address).await?;
+        first_answer(subject, cluster, follower).await?;
         figures.add(NAME, Metric::RestartTime, subject, ms(begun.elapsed()));
         figures.add(NAME, Metric::MemberMemory, subject, mb(cluster.resident_bytes_of(follower)?));
-        cluster.agreed().await?;
-        cluster.settled().await?;
+        cluster.wait_for_leader().await?;
+        cluster.wait_until_idle().await?;
     }
     Ok(())
 }
 
-async fn first_answer(subject: Subject, address: SocketAddrV4) -> Result<()> {
+async fn first_answer(subject: Subject, cluster: &Cluster, member: usize) -> Result<()> {
+    let (address, tls) = (cluster.members()[member].client_address(), cluster.tls.as_ref());
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
-        // A client library that finds nobody listening waits before it tries again; so it is asked only afterwards.
+        // If the port is closed, a client library waits before it tries again. So this tries the port first.
         if TcpStream::connect(address).await.is_ok() {
             let answered = timeout(ATTEMPT, async {
-                Connection::open(subject.client(), address).await?.get(first_key(), false).await
+                Connection::open(subject, address, tls).await?.get(first_key(), false).await
             });
-            if matches!(answered.await, Ok(Ok(_))) {
+            if matches!(answered.await, Ok(Ok(()))) {
                 return Ok(());
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     wrong(format!("a restarted member has not answered within {PATIENCE:?}"))
 }

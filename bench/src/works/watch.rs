@@ -1,12 +1,11 @@
-//! The watch works: a thousand streams that watch one key, a service whose one instance changes, or a directory in
-//! which several keys change at the same time.
+//! The watch works: a thousand watches of one key, of a service with one instance, or of a directory with several keys.
 //!
-//! An operation is one event delivered to one watcher; what is timed is a whole fan-out, from the puts to the last
-//! watcher. The next puts go when all have the last ones: of one key or instance no system can gather several events
-//! into one message, of a directory it can.
+//! An operation is one event for one watcher. The latency is that of a whole fan-out: from the puts until the last watcher
+//! has all events. Only then the next puts follow. So a system can put several events into one message only if a directory
+//! is watched, whose keys change at the same time.
 //!
 //! Invariants:
-//! - Every watcher sees every value, each key's in order, or the run fails.
+//! - Every watcher gets every value, in order for each key, or the run fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,32 +23,27 @@ use crate::failure::{Result, call, wrong};
 use crate::keys::{Values, own_key, random};
 use crate::load::Window;
 use crate::plan::{PATIENCE, WATCHED_KEYS, WATCHERS};
-use crate::stage::Lane;
+use crate::stage::Pool;
 use crate::wire::Watcher;
 use crate::works::discovery;
 
-/// Watches that are created at a time.
+/// Watches that are created at the same time.
 const OPENING: usize = 32;
 
-/// The service with one instance.
 const SERVICE: &str = "bench-watched";
 
-/// The value before the first that counts.
-const BEGINNING: u64 = u16::MAX as u64;
+/// The weight of the instance before the first measured change.
+const INITIAL_WEIGHT: u64 = u16::MAX as u64;
 
-/// What is watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
-    /// A key.
+pub enum Watched {
     Key,
-    /// A service.
     Service,
-    /// Several keys of a directory.
     Directory,
 }
 
-impl What {
-    /// Keys that change at the same time, each once in a fan-out.
+impl Watched {
+    /// The number of keys that change in each fan-out.
     fn keys(self) -> usize {
         match self {
             Self::Key | Self::Service => 1,
@@ -58,74 +52,74 @@ impl What {
     }
 }
 
-/// What the writer writes.
+/// Makes the puts.
 struct Source {
-    what: What,
+    watched: Watched,
     values: Values,
     count: u64,
 }
 
 impl Source {
     fn key(&self, number: usize) -> Bytes {
-        match self.what {
-            What::Key => own_key("watch", 0),
-            What::Service => discovery::key(SERVICE, "one"),
-            What::Directory => own_key("watch-many", number),
+        match self.watched {
+            Watched::Key => own_key("watch", 0),
+            Watched::Service => discovery::key(SERVICE, "one"),
+            Watched::Directory => own_key("watch-many", number),
         }
     }
 
     fn value(&mut self) -> Bytes {
         self.count += 1;
-        match self.what {
-            What::Key | What::Directory => self.values.fresh(),
-            What::Service => discovery::document(self.count),
+        match self.watched {
+            Watched::Key | Watched::Directory => self.values.fresh(),
+            Watched::Service => discovery::document(self.count),
         }
     }
 
-    /// The next value of every key. Value `n` is that of key `(n - 1) % keys`.
+    /// The next value of every key. Value `n` belongs to key `(n - 1) % keys`.
     fn next(&mut self) -> Vec<(Bytes, Bytes)> {
-        (0..self.what.keys()).map(|number| (self.key(number), self.value())).collect()
+        (0..self.watched.keys()).map(|number| (self.key(number), self.value())).collect()
     }
 }
 
 struct Delivered {
     events: AtomicU64,
-    round: Notify,
+    /// Wakes the writer when all watchers have all events of a fan-out.
+    fan_out: Notify,
 }
 
-/// Runs one round.
 pub async fn run(
-    lane: &Lane,
+    pool: &Pool,
     cluster: &Cluster,
     round: usize,
     warm_up: Duration,
     measured: Duration,
-    what: What,
+    watched: Watched,
 ) -> Result<Window> {
-    let mut source = Source { what, values: Values::new(&mut random(round, 0)), count: 0 };
-    if what == What::Service {
-        // From the same beginning in every round.
-        lane.connections[0].put(source.key(0), discovery::document(BEGINNING), 0).await?;
+    let mut source = Source { watched, values: Values::new(&mut random(round, 0)), count: 0 };
+    if watched == Watched::Service {
+        // Every round begins with the same weight.
+        pool.connections[0].put(source.key(0), discovery::document(INITIAL_WEIGHT), 0).await?;
     }
     let (key, end) = (source.key(0), source.key(WATCHED_KEYS));
     let opened = stream::iter(0..WATCHERS).map(|i| {
-        let connection = &lane.connections[i % lane.connections.len()];
+        let connection = &pool.connections[i % pool.connections.len()];
         let (key, end) = (key.clone(), end.clone());
         async move {
-            match what {
-                What::Key => connection.watch(key, None).await,
-                What::Service => connection.watch_service(SERVICE).await,
-                What::Directory => connection.watch(key, Some(end)).await,
+            match watched {
+                Watched::Key => connection.watch(key, Bytes::new()).await,
+                Watched::Service => connection.watch_service(SERVICE).await,
+                Watched::Directory => connection.watch(key, end).await,
             }
         }
     });
     let watchers: Vec<Watcher> = opened.buffer_unordered(OPENING).try_collect().await?;
-    let delivered = Arc::new(Delivered { events: AtomicU64::new(0), round: Notify::new() });
+    let delivered = Arc::new(Delivered { events: AtomicU64::new(0), fan_out: Notify::new() });
     let mut watching = JoinSet::new();
     for watcher in watchers {
-        watching.spawn(watch(watcher, what.keys() as u64, Arc::clone(&delivered)));
+        watching.spawn(watch(watcher, watched.keys() as u64, Arc::clone(&delivered)));
     }
-    let writer = write(lane, cluster, &mut source, &delivered, warm_up, measured);
+    let writer = write(pool, cluster, &mut source, &delivered, warm_up, measured);
     let first_end = async { watching.join_next().await };
     match select(Box::pin(writer), Box::pin(first_end)).await {
         Either::Left((window, _)) => window,
@@ -139,9 +133,10 @@ async fn watch(mut watcher: Watcher, keys: u64, delivered: Arc<Delivered>) -> Re
     let mut seen = 0;
     let mut awaited: Vec<u64> = (1..=keys).collect();
     loop {
-        for number in watcher.next().await? {
-            // A member that was a little behind when the watch was created there.
-            if seen == 0 && number == BEGINNING {
+        let Some(numbers) = watcher.next().await else { return wrong("a watch ended") };
+        for number in numbers? {
+            // The member was a little behind when it created the watch.
+            if seen == 0 && number == INITIAL_WEIGHT {
                 continue;
             }
             let Some(awaited) = awaited.iter_mut().find(|awaited| **awaited == number) else {
@@ -151,14 +146,14 @@ async fn watch(mut watcher: Watcher, keys: u64, delivered: Arc<Delivered>) -> Re
             seen += 1;
             let events = delivered.events.fetch_add(1, Ordering::AcqRel) + 1;
             if events.is_multiple_of(keys * WATCHERS as u64) {
-                delivered.round.notify_one();
+                delivered.fan_out.notify_one();
             }
         }
     }
 }
 
 async fn write(
-    lane: &Lane,
+    pool: &Pool,
     cluster: &Cluster,
     source: &mut Source,
     delivered: &Delivered,
@@ -168,13 +163,13 @@ async fn write(
     let mut turn = 0;
     let mut fan_out = async || {
         let puts = source.next().into_iter().zip(turn..).map(|((key, value), turn)| {
-            let connection = &lane.connections[turn % lane.connections.len()];
+            let connection = &pool.connections[turn % pool.connections.len()];
             async move { connection.put(key, value, 0).await }
         });
         turn += 1;
         let begun = Instant::now();
         try_join_all(puts).await?;
-        let all = timeout(PATIENCE, delivered.round.notified()).await;
+        let all = timeout(PATIENCE, delivered.fan_out.notified()).await;
         if all.is_err() {
             return wrong("an event has not reached all watchers");
         }
@@ -191,6 +186,6 @@ async fn write(
     }
     window.elapsed = begun.elapsed();
     window.cpu = cluster.cpu()?.saturating_sub(cpu);
-    window.operations = (window.latencies.len() * source.what.keys() * WATCHERS) as u64;
+    window.operations = (window.latencies.len() * source.watched.keys() * WATCHERS) as u64;
     Ok(window)
 }

@@ -1,70 +1,73 @@
-//! Directories that say what the keys say, and such that do not.
+//! Directories that match the keys or do not.
 
-use super::super::history::{Answer, ChangeLog, DirectoryStat};
+use super::super::history::{ChangeLog, DirectoryStat, Outcome, Response, Txn};
 use super::*;
 
-/// Revision 2 puts /a/x/1 and /a/y, 3 overwrites /a/y, 4 deletes /a/x/1.
-fn history(directory: Directory) -> History {
+/// The verdict after revision 2 put /a/x/1 and /a/y, 3 overwrote /a/y, and 4 deleted /a/x/1.
+fn broken_rule(directory: Directory) -> Option<&'static str> {
     let put = |key: &str, create_revision, mod_revision, version| {
         Change::Put(Kv { key: key.into(), value: "v".into(), create_revision, mod_revision, version, lease: 0 })
     };
-    let gone = Change::Delete { key: "/a/x/1".into(), revision: 4 };
-    let changes = vec![put("/a/x/1", 2, 2, 1), put("/a/y", 2, 2, 1), put("/a/y", 2, 3, 2), gone];
+    let deleted = Change::Delete { key: "/a/x/1".into(), revision: 4 };
+    let changes = vec![put("/a/x/1", 2, 2, 1), put("/a/y", 2, 2, 1), put("/a/y", 2, 3, 2), deleted];
     let log = Some(ChangeLog { from: 2, to: 4, changes });
-    History { log, directories: vec![directory], ..History::default() }
+    let history = History { log, directories: vec![directory], ..History::default() };
+    check(&history).err().map(|violation| violation.rule)
 }
 
-fn listed(revision: i64, children: &[(&str, bool, bool)]) -> bool {
+fn list(revision: i64, children: &[(&str, bool, bool)]) -> Option<&'static str> {
     let child = |(name, is_key, is_directory): &(&str, bool, bool)| Child {
         name: (*name).into(),
         is_key: *is_key,
         is_directory: *is_directory,
     };
     let children = Some(children.iter().map(child).collect());
-    check(&history(Directory { path: "/a".into(), revision, children, stat: None })).is_ok()
+    broken_rule(Directory { path: "/a".into(), revision, children, stat: None })
 }
 
-fn stat(revision: i64, children: u64, children_revision: i64) -> bool {
+fn stat(revision: i64, children: u64, children_revision: i64) -> Option<&'static str> {
     let stat = Some(DirectoryStat { children, children_revision, next_sequence: 0 });
-    check(&history(Directory { path: "/a".into(), revision, children: None, stat })).is_ok()
+    broken_rule(Directory { path: "/a".into(), revision, children: None, stat })
 }
 
 #[test]
-fn children_are_what_the_keys_say_in_order() {
-    assert!(listed(3, &[("x", false, true), ("y", true, false)]));
-    assert!(!listed(3, &[("y", true, false), ("x", false, true)]), "out of order");
-    assert!(!listed(3, &[("y", true, false)]), "x is missing");
-    assert!(!listed(3, &[("x", true, true), ("y", true, false)]), "x is no key");
-    assert!(listed(4, &[("y", true, false)]));
-    assert!(!listed(4, &[("x", false, true), ("y", true, false)]), "x is gone");
+fn a_listing_has_exactly_the_children_in_order() {
+    assert_eq!(list(3, &[("x", false, true), ("y", true, false)]), None);
+    assert_eq!(list(3, &[("y", true, false), ("x", false, true)]), Some(CHILDREN), "out of order");
+    assert_eq!(list(3, &[("y", true, false)]), Some(CHILDREN), "x is missing");
+    assert_eq!(list(3, &[("x", true, true), ("y", true, false)]), Some(CHILDREN), "x is not a key");
+    assert_eq!(list(4, &[("y", true, false)]), None);
+    assert_eq!(list(4, &[("x", false, true), ("y", true, false)]), Some(CHILDREN), "x is deleted");
 }
 
 #[test]
-fn the_record_counts_them_and_says_when_one_came_or_went_last() {
-    assert!(stat(3, 2, 2));
-    assert!(!stat(3, 2, 3), "an overwritten key changes nothing");
-    assert!(!stat(3, 1, 2), "there are two");
-    assert!(stat(4, 1, 4));
-    assert!(!stat(4, 1, 2), "one went");
+fn a_record_has_the_number_of_children_and_the_revision_that_changed_them_last() {
+    assert_eq!(stat(3, 2, 2), None);
+    assert_eq!(stat(3, 2, 3), Some(RECORD), "overwriting a key does not change the children");
+    assert_eq!(stat(3, 1, 2), Some(RECORD), "there are two");
+    assert_eq!(stat(4, 1, 4), None);
+    assert_eq!(stat(4, 1, 2), Some(RECORD), "revision 4 deleted one");
 }
 
 #[test]
-fn a_sequence_that_was_handed_out_is_never_next() {
-    let told = |next_sequence| {
+fn a_used_sequence_number_is_never_next() {
+    let check = |next_sequence| {
         let stat = Some(DirectoryStat { children: 1, children_revision: 2, next_sequence });
         let key = Octets::from("/q/00000000000000000003");
         let action = Action::PutSequential { directory: "/q".into(), value: "v".into(), lease: 0 };
+        let response = Response::of(vec![ActionResult::Put { key, previous: None }]);
         let operation = Operation {
             client: 1,
             request: None,
             invoked: 1,
             completed: 2,
-            input: Input::Txn(super::super::history::Txn::of(action)),
-            outcome: Outcome::Done { revision: 2, answer: Answer::of(vec![Done::Put { key, previous: None }]) },
+            input: Input::Txn(Txn::of(action)),
+            outcome: Outcome::Done { revision: 2, response },
         };
         let directories = vec![Directory { path: "/q".into(), revision: 2, children: None, stat }];
-        check(&History { operations: vec![operation], directories, ..History::default() })
+        let history = History { operations: vec![operation], directories, ..History::default() };
+        super::check(&history).err().map(|violation| violation.rule)
     };
-    assert_eq!(told(4), Ok(()));
-    assert!(told(3).is_err());
+    assert_eq!(check(4), None);
+    assert_eq!(check(3), Some(RECORD));
 }

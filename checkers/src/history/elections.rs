@@ -1,80 +1,66 @@
-//! What candidates of elections asked for and were told, and what others were told of who leads.
+//! What candidates of elections did, and which leaders other clients saw.
 //!
 //! Invariants:
-//! - Each fact stands for itself: its moments bound when it was true.
+//! - Each fact stands alone: its moments bound the time at which it was true.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Moment, Octets};
 
-/// Something that was asked of an election, or told of it. That somebody leads is a [`Hold`](super::Hold) besides, with the
-/// term as its token.
+/// One event of an election. A leadership is also recorded as a [`Hold`](super::Hold) whose token is the term.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectionFact {
-    /// Name of the election.
     pub election: Octets,
-    /// Who asked, or observes.
     pub client: u64,
-    /// When it was asked. Of what comes unasked: when it came.
+    /// When the client sent the request. For an observed leader: when the message arrived.
     pub invoked: Moment,
-    /// When the answer was there, or the client gave up.
+    /// When the response arrived, or the client gave up.
     pub completed: Moment,
-    /// What was asked or told.
-    pub what: Elected,
+    pub what: ElectionEvent,
 }
 
-/// What was asked of an election, or told of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Elected {
-    /// A candidate that says this of itself; once it leads, with key and term.
+pub enum ElectionEvent {
+    /// A candidate campaigned with this value.
     Campaigned {
-        /// What it says.
         value: Octets,
-        /// The key and the term; `None`: it was not told that it leads.
-        leads: Option<(Octets, i64)>,
+        /// The contender key and the term; `None`: the candidate did not learn that it leads.
+        #[serde(rename = "leads")]
+        won: Option<(Octets, i64)>,
     },
-    /// A leader that says something else of itself.
+    /// A leader replaced its value.
     Proclaimed {
-        /// Its term.
         term: i64,
-        /// What it says.
         value: Octets,
-        /// What came of it.
-        said: Said,
+        #[serde(rename = "said")]
+        outcome: LeaderOutcome,
     },
-    /// A leader that stops.
     Resigned {
-        /// Its term.
         term: i64,
-        /// What came of it.
-        said: Said,
+        #[serde(rename = "said")]
+        outcome: LeaderOutcome,
     },
-    /// Who leads, read behind a barrier; `None`: nobody.
-    Read(Option<Leading>),
-    /// Who leads, as an observer was told; in the order of `completed`.
-    Observed(Option<Leading>),
+    /// A linearizable read of the leader; `None`: there was none.
+    Read(Option<Leader>),
+    /// An observer received this leader; `None`: there was none. These facts are in the order of `completed`.
+    Observed(Option<Leader>),
 }
 
-/// What came of something that a leader asked for.
+/// The outcome of a leader's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Said {
-    /// It was done, and it led.
+pub enum LeaderOutcome {
     Done,
-    /// It was not done: it does not lead any more, it was told.
+    /// Refused: the client does not lead any more.
     Lost,
-    /// It may have been done.
+    /// The request may have succeeded.
     Unknown,
 }
 
-/// Who leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leading {
-    /// Its key.
+pub struct Leader {
     pub key: Octets,
-    /// Its term.
     pub term: i64,
-    /// What it says of itself.
     pub value: Octets,
 }

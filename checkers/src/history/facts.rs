@@ -1,87 +1,72 @@
-//! What was learned of leases, locks, members and directories.
+//! What clients and recorders learned about leases, locks, rights, members and directories.
 //!
 //! Invariants:
-//! - Each fact stands for itself: its moments bound when it was true.
+//! - Each fact stands alone: its moments bound the time at which it was true.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Moment, Octets};
 
-/// Something that was learned of a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseFact {
-    /// Which.
     pub lease: i64,
-    /// When the question left.
     pub invoked: Moment,
-    /// When the answer was there, or the client gave up.
+    /// When the response arrived, or the client gave up.
     pub completed: Moment,
-    /// What was learned.
-    pub what: Learned,
+    pub what: LeaseEvent,
 }
 
-/// What was learned of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Learned {
-    /// It was granted, or kept alive, for so long.
-    Alive {
-        /// Its time to live, in ms.
-        ttl_ms: u64,
-    },
-    /// The same was asked for and never answered.
-    MaybeRenewed {
-        /// Its time to live, in ms.
-        ttl_ms: u64,
-    },
-    /// It, or a key of it, was seen.
+pub enum LeaseEvent {
+    /// A grant or renewal succeeded.
+    Alive { ttl_ms: u64 },
+    /// A grant or renewal had no response.
+    MaybeRenewed { ttl_ms: u64 },
+    /// The lease, or a key of it, existed.
     Seen,
-    /// It, or a key of it that nothing else deletes, was gone.
+    /// The lease was missing, or a key of it that nothing else deletes.
     Gone,
-    /// It was to be ended; whatever came of that.
+    /// A client asked to end the lease. The outcome does not matter.
     Revoked,
 }
 
-/// A compaction that was answered: from then on nothing before its revision is read.
+/// An acknowledged compaction. Reads below its revision must fail from then on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compaction {
-    /// Up to where; itself it can still be read.
+    /// The oldest revision that can still be read.
     pub revision: i64,
-    /// When the answer was there.
+    /// When the response arrived.
     pub completed: Moment,
 }
 
-/// A hold of a lock, a permit or a leadership; or an attempt to get one.
+/// A hold of a lock, a permit or a leadership, or an attempt to get one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// Name of the lock.
     pub lock: Octets,
-    /// Who.
     pub client: u64,
-    /// How.
-    pub mode: Mode,
-    /// The contender's key. Holds that joined another share key and token.
+    pub mode: HoldMode,
+    /// The contender key. A client that joins its own hold has the same key and token again.
     pub key: Octets,
-    /// When the client began to want it.
     pub invoked: Moment,
-    /// When it had the answer, or gave up.
+    /// When the response arrived, or the client gave up.
     pub completed: Moment,
-    /// Its token; `None`: it was not told that it holds.
+    /// The fencing token; `None`: the client did not get the lock.
     pub token: Option<i64>,
-    /// The store's revision in the answer, if that was told.
+    /// The revision in the response, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// From here on it did not hold exclusively any more, but shared.
+    /// From here on the hold is shared, no longer exclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downgraded: Option<Moment>,
-    /// From here on it did not claim to hold: it began to release, was told of the loss, was paused, or died.
-    /// `None`: it claimed to hold till the end of the history.
+    /// From here on the client did not rely on the hold: it began to release, learned of the loss, was paused, or died.
+    /// `None`: it relied on the hold until the history ended.
     pub ended: Option<Moment>,
 }
 
 impl Hold {
-    /// Wanted, and not told to be held.
-    pub fn wanted(lock: impl Into<Octets>, client: u64, mode: Mode, invoked: Moment, completed: Moment) -> Self {
+    /// An attempt that has not got the lock.
+    pub fn attempt(lock: impl Into<Octets>, client: u64, mode: HoldMode, invoked: Moment, completed: Moment) -> Self {
         Self {
             lock: lock.into(),
             client,
@@ -97,64 +82,79 @@ impl Hold {
     }
 }
 
-/// Who may hold together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Mode {
-    /// Nobody else.
+pub enum HoldMode {
     Exclusive,
-    /// Others that are shared.
     Shared,
-    /// So many in all.
+    /// One of this many permits.
     Permit(u32),
 }
 
-/// What a member said of its content.
+/// A change of the right that a role has on a directory, or a call that needed this right. A history has the changes of
+/// a directory in order, because one administrator makes them, one after the other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RightFact {
+    pub directory: Octets,
+    pub client: u64,
+    /// For an event of a watch: before its write was sent.
+    pub invoked: Moment,
+    pub completed: Moment,
+    pub what: RightEvent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RightEvent {
+    /// An administrator granted or revoked the right.
+    Changed { granted: bool },
+    /// The same without a response. The change may come into force at any later time.
+    MaybeChanged { granted: bool },
+    /// A client with the role read or wrote a key, or received an event of a watch.
+    Allowed,
+    /// The client was refused for lack of the right.
+    Denied,
+}
+
+/// A member's digest of its store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// Who.
     pub member: String,
-    /// Log index or revision; the same measure in the whole history.
+    /// The log index or the revision, but the same one in the whole history.
     pub index: u64,
-    /// Of the content there.
     pub digest: u64,
-    /// Told when all was healed: all members that have one of these must be at one index.
+    /// Reported after all faults were healed. All these digests must be at one index.
     pub healed: bool,
 }
 
-/// What a directory was said to hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
-    /// Its path, or `/`.
+    /// A path, or `/`.
     pub path: Octets,
-    /// As of when.
     pub revision: i64,
-    /// All its children in the order told, if it was listed.
+    /// All children in the order of the response, if the client listed them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Vec<Child>>,
-    /// What the record of the directory says, if it was asked for.
+    /// The record of the directory, if the client asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stat: Option<DirectoryStat>,
 }
 
-/// A direct child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Child {
-    /// Last segment of its path.
+    /// The last segment of the path.
     pub name: Octets,
-    /// There is a key of this path.
+    /// A key has this path.
     pub is_key: bool,
-    /// There is something below it.
+    /// There are keys below this path.
     pub is_directory: bool,
 }
 
-/// The record of a directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryStat {
-    /// How many.
     pub children: u64,
-    /// When one came or went last.
+    /// The revision that created or deleted a child last.
     pub children_revision: i64,
-    /// The sequence that is handed out next.
+    /// The number of the next sequential child.
     pub next_sequence: u64,
 }

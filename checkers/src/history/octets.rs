@@ -1,7 +1,7 @@
-//! Bytes that a person can read in a written history.
+//! Bytes of keys and values, readable in a written history.
 //!
 //! Invariants:
-//! - What is written is read back as the same bytes, whatever they are.
+//! - Any bytes that are written are read back unchanged.
 
 use std::fmt;
 
@@ -10,17 +10,38 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// Marks bytes that are written in hexadecimal.
 const HEX: &str = "hex:";
 
-/// Bytes of a key or value: text where they are text, else hexadecimal after `hex:`.
+/// Bytes of a key or value. They are written as text if they are UTF-8, else as `hex:` and hexadecimal digits.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Octets(Vec<u8>);
 
 impl Octets {
-    /// No bytes: less than every key.
+    /// Sorts before every key.
     pub const EMPTY: Self = Self(Vec::new());
 
-    /// The bytes.
     pub fn as_slice(&self) -> &[u8] {
         &self.0
+    }
+
+    /// The directory of a path; `None` for a key that is not a path.
+    pub(crate) fn parent(&self) -> Option<&[u8]> {
+        let path = std::str::from_utf8(&self.0).ok()?;
+        if path.strip_prefix('/')?.split('/').any(str::is_empty) {
+            return None;
+        }
+        let last = path.rfind('/')?;
+        Some(if last == 0 { b"/" } else { &self.0[..last] })
+    }
+
+    /// The last segment of a path.
+    pub(crate) fn name(&self) -> &[u8] {
+        self.0.rsplit(|byte| *byte == b'/').next().unwrap_or_default()
+    }
+
+    /// The sequence number, if this is a sequential child of the directory.
+    pub(crate) fn sequence_in(&self, directory: &Self) -> Option<u64> {
+        let name = Some(self.name()).filter(|name| name.len() == 20 && name.iter().all(u8::is_ascii_digit))?;
+        let number = std::str::from_utf8(name).ok()?.parse().ok()?;
+        (self.parent()? == directory.as_slice()).then_some(number)
     }
 }
 

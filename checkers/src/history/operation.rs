@@ -1,104 +1,88 @@
-//! What clients ask of keys, and what comes of it.
+//! Operations on keys: what a client asked for, and what it got.
 //!
 //! Invariants:
-//! - Everything on keys is a transaction, so that there is one rule for what it does.
+//! - Every operation on keys is a transaction, so one rule says what it does. A put has no condition and one action.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Kv, Moment, Octets, is_zero};
 
-/// Something that a client asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Who asked. A client here does one thing after the other, or several at once; order is told by moments alone.
+    /// The client. Its operations may overlap: only the moments order them.
     pub client: u64,
-    /// Attempts of one and the same write share a request id.
+    /// All attempts of one write share a request id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
-    /// Before anything of it left the client.
+    /// Before anything left the client.
     pub invoked: Moment,
-    /// When the client knew what came of it, or gave up.
+    /// When the client had the outcome, or gave up.
     pub completed: Moment,
-    /// What was asked.
     pub input: Input,
-    /// What came of it.
     pub outcome: Outcome,
 }
 
-/// Names a write, whatever number of times it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId {
-    /// Of the client process.
     pub client: u64,
-    /// Counted by it.
     pub sequence: u64,
 }
 
-/// What was asked. Everything on keys is a transaction: a put is one without a condition and with one action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Input {
-    /// Reads and writes.
     Txn(Txn),
-    /// End a lease and delete its keys.
+    /// Ends a lease and deletes its keys.
     Revoke {
-        /// Which.
         lease: i64,
     },
 }
 
-/// Compare, then one of two lists of actions.
+/// Conditions, and two lists of actions, of which one runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
-    /// All must hold for `then`. A put that expects something is a compare with an empty `otherwise`.
+    /// If all hold, `then` runs, else `otherwise`. A conditional put has an empty `otherwise`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compares: Vec<Compare>,
-    /// If they hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub then: Vec<Action>,
-    /// If not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub otherwise: Vec<Action>,
-    /// Answered by a member from what it had: may be old, but is never wrong. For what only reads.
+    /// A read that one member may answer from its own store. The response may be old, but not wrong.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serializable: bool,
-    /// The revision that a read asked for; 0: the newest.
+    /// The revision to read at; 0: the newest.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub at: i64,
-    /// The member waited until it was so far; 0: it did not.
+    /// The member must have reached this revision before it answers; 0: any.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub min_revision: i64,
 }
 
-/// Which keys.
+/// A set of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Span {
-    /// One.
     Key(Octets),
-    /// `start <= key < end`; without an end: all from there on.
+    /// `start <= key < end`. Without an end: all keys from `start`.
     Range(Octets, Option<Octets>),
     /// Direct children of a path, or of `/`.
     Children(Octets),
-    /// A path and all below it; `/`: all paths.
+    /// A path and everything below it. `/`: all paths.
     Subtree(Octets),
 }
 
-/// A condition on one key. Numbers of a missing key are 0; a missing key matches no value.
+/// A condition on one key. The numbers of a missing key are 0. A missing key matches no value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// Of which key.
     pub key: Octets,
-    /// How the key's property stands to the target.
+    /// What the property of the key must be, seen from the target: `Greater` is greater than the target.
     pub relation: Relation,
-    /// To what.
     pub target: Target,
 }
 
-/// How two things compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "they say themselves what they are")]
 pub enum Relation {
     Equal,
     NotEqual,
@@ -106,10 +90,9 @@ pub enum Relation {
     Less,
 }
 
-/// A property of a key, and what it is compared with.
+/// A property of a key, and the value to compare it with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "they say themselves what they are")]
 pub enum Target {
     Exists(bool),
     Value(Octets),
@@ -119,154 +102,181 @@ pub enum Target {
     Lease(i64),
 }
 
-/// One action of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Read keys, in order.
     Read {
-        /// Which.
         span: Span,
-        /// At most so many.
+        /// The most keys to return.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limit: Option<usize>,
     },
-    /// Write one.
     Put {
-        /// Which.
         key: Octets,
-        /// New value.
         value: Octets,
-        /// Its lease from now on; 0: none.
+        /// The new lease of the key; 0: none.
         #[serde(default, skip_serializing_if = "is_zero")]
         lease: i64,
     },
-    /// Write a new child whose name is the directory's next sequence.
+    /// Creates a child whose name is the next sequence number of the directory.
     PutSequential {
-        /// Path of the directory.
         directory: Octets,
-        /// Value.
         value: Octets,
-        /// Its lease; 0: none.
+        /// 0: none.
         #[serde(default, skip_serializing_if = "is_zero")]
         lease: i64,
     },
-    /// Delete keys.
     Delete {
-        /// Which.
         span: Span,
     },
 }
 
-/// What came of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was done.
     Done {
-        /// The store's revision in the answer: after a write, or of what was read.
+        /// The revision in the response: the one that the write made, or the one that was read.
         revision: i64,
-        /// The rest.
-        answer: Answer,
+        #[serde(rename = "answer")]
+        response: Response,
     },
-    /// It did not happen, and will not.
+    /// The operation did not happen and will not happen.
     Refused(String),
-    /// It may have happened, may still happen, or never.
+    /// The operation may have happened, may happen later, or never.
     Unknown(String),
 }
 
-/// What an operation that was done answered.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    /// The compares held (true without any).
+pub struct Response {
+    /// All conditions held.
     pub succeeded: bool,
-    /// One for each action of the branch that ran. A revoke has one, `Deleted`.
-    pub results: Vec<Done>,
+    /// One result for each action of the list that ran. A revoke has one, `Deleted`.
+    pub results: Vec<ActionResult>,
 }
 
-/// What an action answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Done {
-    /// These keys were there.
+pub enum ActionResult {
     Read(Vec<Kv>),
-    /// It was written.
     Put {
-        /// Which key.
         key: Octets,
-        /// What stood there, if that was asked for: `Some(None)` says nothing did.
+        /// The key before the put. `None`: the client did not ask for it. `Some(None)`: the key did not exist.
         #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe")]
         previous: Option<Option<Kv>>,
     },
-    /// So many keys were deleted.
+    /// The number of deleted keys.
     Deleted(u64),
 }
 
+impl Span {
+    pub fn contains(&self, key: &Octets) -> bool {
+        match self {
+            Self::Key(wanted) => wanted == key,
+            Self::Range(start, end) => key >= start && end.as_ref().is_none_or(|end| key < end),
+            Self::Children(directory) => key.parent().is_some_and(|parent| parent == directory.as_slice()),
+            Self::Subtree(top) => {
+                let below = key.as_slice().strip_prefix(top.as_slice());
+                let below = below.is_some_and(|rest| rest.is_empty() || rest[0] == b'/');
+                key.parent().is_some() && (top.as_slice() == b"/" || below)
+            }
+        }
+    }
+}
+
 impl Txn {
-    /// Only this, without a condition.
+    /// One action without a condition.
     pub fn of(action: Action) -> Self {
         Self { then: vec![action], ..Self::default() }
     }
 
-    /// No action of it, whatever the compares say, changes anything.
-    pub fn only_reads(&self) -> bool {
-        self.then.iter().chain(&self.otherwise).all(|action| matches!(action, Action::Read { .. }))
+    /// The actions of both lists.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.then.iter().chain(&self.otherwise)
+    }
+
+    /// The actions that run when the conditions held, or did not.
+    pub(crate) fn branch(&self, succeeded: bool) -> &[Action] {
+        if succeeded { &self.then } else { &self.otherwise }
     }
 }
 
 impl Input {
-    /// Reads one key.
     pub fn get(key: impl Into<Octets>) -> Self {
         Self::Txn(Txn::of(Action::Read { span: Span::Key(key.into()), limit: None }))
     }
 
-    /// Reads all keys of a range.
     pub fn range(start: impl Into<Octets>, end: Option<Octets>) -> Self {
         Self::Txn(Txn::of(Action::Read { span: Span::Range(start.into(), end), limit: None }))
     }
 
-    /// Writes one key.
     pub fn put(key: impl Into<Octets>, value: impl Into<Octets>) -> Self {
         Self::Txn(Txn::of(Action::Put { key: key.into(), value: value.into(), lease: 0 }))
     }
 
-    /// Deletes one key.
     pub fn delete(key: impl Into<Octets>) -> Self {
         Self::Txn(Txn::of(Action::Delete { span: Span::Key(key.into()) }))
     }
 
-    /// Nothing of it can change anything.
-    pub fn only_reads(&self) -> bool {
-        matches!(self, Self::Txn(txn) if txn.only_reads())
+    /// No action can change a key, whatever the conditions say.
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(self, Self::Txn(txn) if txn.actions().all(|action| matches!(action, Action::Read { .. })))
     }
 }
 
-impl Answer {
-    /// What a transaction without compares, or one whose compares held, answered.
-    pub fn of(results: Vec<Done>) -> Self {
+impl Outcome {
+    /// The revision and the response, if there is one.
+    pub(crate) fn done(&self) -> Option<(i64, &Response)> {
+        match self {
+            Self::Done { revision, response } => Some((*revision, response)),
+            Self::Refused(_) | Self::Unknown(_) => None,
+        }
+    }
+}
+
+impl Response {
+    /// The response to a transaction whose conditions held.
+    pub fn of(results: Vec<ActionResult>) -> Self {
         Self { succeeded: true, results }
     }
 
-    /// Something was changed: a key written, or one deleted.
+    /// Whether the operation wrote or deleted a key.
     pub fn changed(&self) -> bool {
-        self.results.iter().any(|done| match done {
-            Done::Read(_) => false,
-            Done::Put { .. } => true,
-            Done::Deleted(keys) => *keys > 0,
+        self.results.iter().any(|result| match result {
+            ActionResult::Read(_) => false,
+            ActionResult::Put { .. } => true,
+            ActionResult::Deleted(keys) => *keys > 0,
         })
+    }
+
+    /// All keys that the response shows.
+    pub(crate) fn kvs(&self) -> impl Iterator<Item = &Kv> {
+        self.results.iter().flat_map(|result| match result {
+            ActionResult::Read(kvs) => kvs.as_slice(),
+            ActionResult::Put { previous: Some(Some(kv)), .. } => std::slice::from_ref(kv),
+            ActionResult::Put { .. } | ActionResult::Deleted(_) => &[],
+        })
+    }
+
+    /// The keys that the operation wrote.
+    pub(crate) fn written(&self) -> Vec<Octets> {
+        let puts = self.results.iter().filter_map(|result| match result {
+            ActionResult::Put { key, .. } => Some(key.clone()),
+            ActionResult::Read(_) | ActionResult::Deleted(_) => None,
+        });
+        puts.collect()
     }
 }
 
-/// Tells "nothing stood there" from "not asked for".
+/// Keeps "the key did not exist" (`null`) apart from "not asked for" (no field).
 mod maybe {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    #[expect(clippy::ref_option, clippy::option_option, reason = "as serde calls it; see the field")]
+    #[expect(clippy::ref_option, clippy::option_option, reason = "serde passes a reference to the field")]
     pub(super) fn serialize<T: Serialize, S: Serializer>(it: &Option<Option<T>>, to: S) -> Result<S::Ok, S::Error> {
         it.as_ref().map(Option::as_ref).unwrap_or_default().serialize(to)
     }
 
-    #[expect(clippy::option_option, reason = "see the field")]
+    #[expect(clippy::option_option, reason = "the type of the field")]
     pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Option<Option<T>>, D::Error> {

@@ -1,26 +1,19 @@
-//! Contenders and what they were told.
+//! Holds of locks and permits.
 
 use super::super::history::{ChangeLog, Kv};
 use super::*;
 
-fn hold(mode: Mode, token: i64, moments: (u64, u64), ended: u64) -> Hold {
-    Hold {
-        lock: "l".into(),
-        client: token.unsigned_abs(),
-        mode,
-        key: format!("l/{token}").into(),
-        invoked: moments.0,
-        completed: moments.1,
-        token: Some(token),
-        revision: None,
-        downgraded: None,
-        ended: Some(ended),
-    }
+fn hold(mode: HoldMode, token: i64, moments: (u64, u64), ended: u64) -> Hold {
+    let attempt = Hold::attempt("l", token.unsigned_abs(), mode, moments.0, moments.1);
+    Hold { key: format!("l/{token}").into(), token: Some(token), ended: Some(ended), ..attempt }
 }
 
-/// A lock is granted to a contender that is there, as of the revision in the answer.
+fn broken_rule(holds: &[Hold]) -> Option<&'static str> {
+    check(&History { holds: holds.to_vec(), ..History::default() }).err().map(|violation| violation.rule)
+}
+
 #[test]
-fn who_is_gone_is_not_granted_a_lock() {
+fn a_lock_is_granted_only_to_an_existing_contender() {
     let kv = |token: i64| Kv {
         key: format!("l/{token}").into(),
         create_revision: token,
@@ -30,72 +23,69 @@ fn who_is_gone_is_not_granted_a_lock() {
     let changes = vec![Change::Put(kv(5)), Change::Put(kv(6)), Change::Delete { key: "l/5".into(), revision: 7 }];
     let log = Some(ChangeLog { from: 2, to: 7, changes });
     let granted = |token, revision| {
-        let hold = Hold { revision: Some(revision), ..hold(Mode::Exclusive, token, (0, 10), 20) };
-        check(&History { holds: vec![hold], log: log.clone(), ..History::default() }).is_ok()
+        let hold = Hold { revision: Some(revision), ..hold(HoldMode::Exclusive, token, (0, 10), 20) };
+        let history = History { holds: vec![hold], log: log.clone(), ..History::default() };
+        check(&history).err().map(|violation| violation.rule)
     };
-    assert!(granted(5, 5));
-    assert!(granted(5, 6));
-    assert!(!granted(5, 7), "its key was deleted at 7");
-    assert!(granted(6, 7));
-    assert!(granted(6, 8), "nobody knows what came after the log");
-    assert!(!granted(4, 6), "it was never there");
-}
-
-fn passes(holds: &[Hold]) -> bool {
-    let verdict = check(&History { holds: holds.to_vec(), ..History::default() });
-    println!("{verdict:?}");
-    verdict.is_ok()
+    assert_eq!(granted(5, 5), None);
+    assert_eq!(granted(5, 6), None);
+    assert_eq!(granted(5, 7), Some(CONTENDER), "revision 7 deleted its key");
+    assert_eq!(granted(6, 7), None);
+    assert_eq!(granted(6, 8), None, "the log ends earlier");
+    assert_eq!(granted(4, 6), Some(CONTENDER), "its key never existed");
 }
 
 #[test]
-fn one_holds_at_a_time() {
-    let first = hold(Mode::Exclusive, 5, (0, 10), 20);
-    assert!(passes(&[first.clone(), hold(Mode::Exclusive, 6, (1, 21), 30)]));
-    assert!(!passes(&[first.clone(), hold(Mode::Exclusive, 6, (1, 19), 30)]), "both at once");
+fn a_lock_has_one_exclusive_holder() {
+    let first = hold(HoldMode::Exclusive, 5, (0, 10), 20);
+    assert_eq!(broken_rule(&[first.clone(), hold(HoldMode::Exclusive, 6, (1, 21), 30)]), None);
+    assert_eq!(broken_rule(&[first.clone(), hold(HoldMode::Exclusive, 6, (1, 19), 30)]), Some(EXCLUSIVE));
     let forever = Hold { ended: None, ..first };
-    assert!(!passes(&[forever, hold(Mode::Exclusive, 6, (1, 99), 100)]), "the first never said that it ended");
+    assert_eq!(broken_rule(&[forever, hold(HoldMode::Exclusive, 6, (1, 99), 100)]), Some(EXCLUSIVE));
 }
 
 #[test]
-fn who_came_first_is_served_first() {
-    let second = hold(Mode::Exclusive, 6, (1, 19), 20);
-    assert!(!passes(&[hold(Mode::Exclusive, 5, (0, 30), 40), second.clone()]), "the larger token held first");
-    let gave_up = Hold { token: None, ..hold(Mode::Exclusive, 5, (0, 30), 40) };
-    assert!(passes(&[gave_up, second]));
+fn a_lock_is_granted_in_queue_order() {
+    let second = hold(HoldMode::Exclusive, 6, (1, 19), 20);
+    let first = hold(HoldMode::Exclusive, 5, (0, 30), 40);
+    assert_eq!(broken_rule(&[first.clone(), second.clone()]), Some(EXCLUSIVE), "the larger token held first");
+    assert_eq!(broken_rule(&[Hold { token: None, ..first }, second]), None, "the first one gave up");
 }
 
 #[test]
-fn tokens_are_given_once_and_grow() {
-    let first = hold(Mode::Exclusive, 5, (0, 10), 20);
-    let stranger = Hold { key: "l/other".into(), ..hold(Mode::Exclusive, 5, (1, 30), 40) };
-    assert!(!passes(&[first.clone(), stranger]), "one token for two contenders");
-    assert!(!passes(&[first.clone(), hold(Mode::Exclusive, 4, (21, 30), 40)]), "asked for later, and smaller");
-    assert!(passes(&[first.clone(), hold(Mode::Exclusive, 5, (12, 13), 20)]), "it joined its own hold");
-    let elsewhere = Hold { lock: "m".into(), ..hold(Mode::Exclusive, 4, (12, 13), 20) };
-    assert!(passes(&[first, elsewhere]), "another lock");
+fn tokens_are_unique_and_increase() {
+    let first = hold(HoldMode::Exclusive, 5, (0, 10), 20);
+    let other = Hold { key: "l/other".into(), ..hold(HoldMode::Exclusive, 5, (1, 30), 40) };
+    assert_eq!(broken_rule(&[first.clone(), other]), Some(UNIQUE_TOKEN));
+    let smaller = hold(HoldMode::Exclusive, 4, (21, 30), 40);
+    assert_eq!(broken_rule(&[first.clone(), smaller]), Some(GROWING_TOKEN));
+    assert_eq!(broken_rule(&[first.clone(), hold(HoldMode::Exclusive, 5, (12, 13), 20)]), None, "it joined its hold");
+    let elsewhere = Hold { lock: "m".into(), ..hold(HoldMode::Exclusive, 4, (12, 13), 20) };
+    assert_eq!(broken_rule(&[first, elsewhere]), None, "another lock");
 }
 
 #[test]
-fn shared_holds_go_together_but_not_past_one_who_waits_for_all() {
-    let readers = [hold(Mode::Shared, 5, (0, 10), 30), hold(Mode::Shared, 6, (1, 11), 30)];
-    assert!(passes(&readers));
-    assert!(!passes(&[&readers[..], &[hold(Mode::Exclusive, 7, (2, 20), 40)]].concat()));
-    let waited = [hold(Mode::Exclusive, 6, (1, 31), 40), hold(Mode::Shared, 7, (2, 12), 13)];
-    assert!(!passes(&[&readers[..1], &waited[..]].concat()), "shared came past exclusive that waits");
+fn shared_holds_overlap_but_do_not_overtake_an_exclusive_waiter() {
+    let readers = [hold(HoldMode::Shared, 5, (0, 10), 30), hold(HoldMode::Shared, 6, (1, 11), 30)];
+    assert_eq!(broken_rule(&readers), None);
+    let writer = hold(HoldMode::Exclusive, 7, (2, 20), 40);
+    assert_eq!(broken_rule(&[&readers[..], &[writer]].concat()), Some(EXCLUSIVE));
+    let overtaken = [hold(HoldMode::Exclusive, 6, (1, 31), 40), hold(HoldMode::Shared, 7, (2, 12), 13)];
+    assert_eq!(broken_rule(&[&readers[..1], &overtaken[..]].concat()), Some(EXCLUSIVE));
 }
 
 #[test]
-fn after_a_downgrade_others_may_share() {
-    let first = Hold { downgraded: Some(15), ..hold(Mode::Exclusive, 5, (0, 10), 30) };
-    assert!(passes(&[first.clone(), hold(Mode::Shared, 6, (1, 16), 20)]));
-    assert!(!passes(&[first.clone(), hold(Mode::Shared, 6, (1, 14), 20)]), "before it");
-    assert!(!passes(&[first, hold(Mode::Exclusive, 6, (1, 16), 20)]), "not shared");
+fn a_downgraded_hold_is_shared() {
+    let first = Hold { downgraded: Some(15), ..hold(HoldMode::Exclusive, 5, (0, 10), 30) };
+    assert_eq!(broken_rule(&[first.clone(), hold(HoldMode::Shared, 6, (1, 16), 20)]), None);
+    assert_eq!(broken_rule(&[first.clone(), hold(HoldMode::Shared, 6, (1, 14), 20)]), Some(EXCLUSIVE), "too early");
+    assert_eq!(broken_rule(&[first, hold(HoldMode::Exclusive, 6, (1, 16), 20)]), Some(EXCLUSIVE), "not shared");
 }
 
 #[test]
-fn no_more_permits_than_there_are() {
-    let two = |token, moments, ended| hold(Mode::Permit(2), token, moments, ended);
-    let held = [two(5, (0, 10), 30), two(6, (0, 11), 20)];
-    assert!(passes(&[&held[..], &[two(7, (1, 21), 40)]].concat()));
-    assert!(!passes(&[&held[..], &[two(7, (1, 15), 40)]].concat()), "three of two");
+fn permits_are_limited() {
+    let of_two = |token, moments, ended| hold(HoldMode::Permit(2), token, moments, ended);
+    let held = [of_two(5, (0, 10), 30), of_two(6, (0, 11), 20)];
+    assert_eq!(broken_rule(&[&held[..], &[of_two(7, (1, 21), 40)]].concat()), None);
+    assert_eq!(broken_rule(&[&held[..], &[of_two(7, (1, 15), 40)]].concat()), Some(PERMITS));
 }

@@ -1,4 +1,4 @@
-//! A log of three revisions, and watches that were told of it rightly or wrongly.
+//! A log of three revisions, and watches that received it correctly or not.
 
 use super::super::history::{ChangeLog, Span};
 use super::*;
@@ -9,117 +9,111 @@ fn kv(key: &str, create_revision: i64, mod_revision: i64, version: i64) -> Kv {
 
 /// Revision 2 puts a and b, 3 puts a again, 4 deletes b.
 fn log() -> [Change; 4] {
-    let gone = Change::Delete { key: "b".into(), revision: 4 };
-    [Change::Put(kv("a", 2, 2, 1)), Change::Put(kv("b", 2, 2, 1)), Change::Put(kv("a", 2, 3, 2)), gone]
+    let deleted = Change::Delete { key: "b".into(), revision: 4 };
+    [Change::Put(kv("a", 2, 2, 1)), Change::Put(kv("b", 2, 2, 1)), Change::Put(kv("a", 2, 3, 2)), deleted]
 }
 
-fn events(which: &[usize]) -> Told {
+/// A message with these changes of the log.
+fn events(indexes: &[usize]) -> WatchMessage {
     let log = log();
     let before = [None, None, Some(kv("a", 2, 2, 1)), Some(kv("b", 2, 2, 1))];
-    let events = which.iter().map(|at| Event { change: log[*at].clone(), previous: before[*at].clone() }).collect();
-    Told::Events { revision: 4, events, fragment: false }
+    let events = indexes.iter().map(|at| Event { change: log[*at].clone(), previous: before[*at].clone() }).collect();
+    WatchMessage::Events { revision: 4, events, fragment: false }
 }
 
-fn fragment(which: &[usize]) -> Told {
-    let Told::Events { revision, events, .. } = events(which) else { unreachable!() };
-    Told::Events { revision, events, fragment: true }
+fn fragment(indexes: &[usize]) -> WatchMessage {
+    let WatchMessage::Events { revision, events, .. } = events(indexes) else { unreachable!() };
+    WatchMessage::Events { revision, events, fragment: true }
 }
 
-fn watch(start: i64, told: &[Told]) -> Watch {
+fn watch(start: i64, messages: &[WatchMessage]) -> Watch {
     let span = Span::Range(Octets::EMPTY, None);
-    Watch { name: "w".into(), span, start, previous: true, no_puts: false, no_deletes: false, told: told.to_vec() }
+    Watch { previous: true, messages: messages.to_vec(), ..Watch::new("w".into(), span, start) }
 }
 
-fn judged(watch: Watch) -> Verdict {
-    let log = ChangeLog { from: 2, to: 4, changes: log().to_vec() };
-    check(&History { watches: vec![watch], log: Some(log), ..History::default() })
+fn judge(watch: Watch, compacted: i64) -> Option<&'static str> {
+    let log = Some(ChangeLog { from: 2, to: 4, changes: log().to_vec() });
+    let history = History { watches: vec![watch], log, compacted, ..History::default() };
+    check(&history).err().map(|violation| violation.rule)
 }
 
-fn passes(start: i64, told: &[Told]) -> bool {
-    let verdict = judged(watch(start, told));
-    println!("{verdict:?}");
-    verdict.is_ok()
-}
-
-#[test]
-fn all_from_the_start_on_in_order_whole_and_once() {
-    assert!(passes(2, &[events(&[0, 1]), events(&[2]), events(&[3])]));
-    assert!(passes(2, &[events(&[0, 1, 2, 3])]), "several revisions in a message");
-    assert!(passes(3, &[events(&[2, 3])]));
-    assert!(!passes(3, &[events(&[0, 1]), events(&[2, 3])]), "before the start");
-    assert!(!passes(2, &[events(&[2, 3])]), "not from the start on");
-    assert!(!passes(2, &[events(&[0, 1]), events(&[3])]), "revision 3 is missing");
-    assert!(!passes(2, &[events(&[0, 1]), events(&[3]), events(&[2])]), "out of order");
-    assert!(!passes(2, &[events(&[0, 1]), events(&[2]), events(&[2])]), "twice");
-    assert!(!passes(2, &[events(&[0, 0, 1])]), "twice in a message");
-    assert!(!passes(2, &[events(&[0]), events(&[1]), events(&[2])]), "a transaction in halves");
-    assert!(!passes(2, &[events(&[0]), events(&[2])]), "half a transaction");
+fn broken_rule(start: i64, messages: &[WatchMessage]) -> Option<&'static str> {
+    judge(watch(start, messages), 0)
 }
 
 #[test]
-fn a_transaction_may_come_in_fragments_and_only_so() {
-    assert!(passes(2, &[fragment(&[0]), events(&[1]), events(&[2])]));
-    assert!(!passes(2, &[fragment(&[0]), Told::Progress(2), events(&[1])]), "a mark within a transaction");
-    assert!(passes(2, &[fragment(&[0]), Told::Resumed, events(&[0, 1])]), "the half was dropped");
-    assert!(!passes(2, &[fragment(&[0]), Told::Resumed, events(&[2])]), "the half was all");
+fn a_watch_receives_every_revision_from_its_start_once_and_in_order() {
+    assert_eq!(broken_rule(2, &[events(&[0, 1]), events(&[2]), events(&[3])]), None);
+    assert_eq!(broken_rule(2, &[events(&[0, 1, 2, 3])]), None, "several revisions in a message");
+    assert_eq!(broken_rule(3, &[events(&[2, 3])]), None);
+    assert_eq!(broken_rule(3, &[events(&[0, 1]), events(&[2, 3])]), Some(RESUMABLE), "before the start");
+    assert_eq!(broken_rule(2, &[events(&[2, 3])]), Some(RELIABLE), "revision 2 is missing");
+    assert_eq!(broken_rule(2, &[events(&[0, 1]), events(&[3])]), Some(RELIABLE), "revision 3 is missing");
+    assert_eq!(broken_rule(2, &[events(&[0, 1]), events(&[2]), events(&[2])]), Some(ORDERED), "repeated");
+    assert_eq!(broken_rule(2, &[events(&[0, 0, 1])]), Some(ORDERED), "repeated in a message");
+    let out_of_order = [events(&[0, 1]), events(&[2]), events(&[3]), events(&[2])];
+    assert_eq!(broken_rule(2, &out_of_order), Some(ORDERED));
 }
 
 #[test]
-fn a_mark_promises_that_all_before_it_was_told() {
-    assert!(passes(2, &[events(&[0, 1]), Told::Progress(2), events(&[2]), Told::Progress(3)]));
-    assert!(!passes(2, &[events(&[0, 1]), Told::Progress(3)]), "3 was not told");
-    assert!(!passes(2, &[Told::Progress(2)]), "nothing was told");
-    assert!(!passes(2, &[events(&[0, 1]), events(&[2]), Told::Progress(2)]), "it fell behind");
-    assert!(!passes(4, &[Told::Progress(2)]), "before the first revision wanted");
+fn a_transaction_is_split_only_into_fragments() {
+    assert_eq!(broken_rule(2, &[fragment(&[0]), events(&[1]), events(&[2])]), None);
+    assert_eq!(broken_rule(2, &[events(&[0]), events(&[1]), events(&[2])]), Some(ORDERED), "not marked as fragments");
+    assert_eq!(broken_rule(2, &[events(&[0]), events(&[2])]), Some(ORDERED), "half is missing");
+    let progress = WatchMessage::Progress(2);
+    assert_eq!(broken_rule(2, &[fragment(&[0]), progress, events(&[1])]), Some(PROGRESS), "inside a transaction");
+    let resumed = |next| [fragment(&[0]), WatchMessage::Resumed, next];
+    assert_eq!(broken_rule(2, &resumed(events(&[0, 1]))), None, "a resumed watch receives the transaction again");
+    assert_eq!(broken_rule(2, &resumed(events(&[2]))), Some(RELIABLE), "half is missing");
 }
 
 #[test]
-fn without_a_start_it_begins_after_its_creation() {
-    assert!(passes(0, &[Told::Created(2), events(&[2, 3])]));
-    assert!(!passes(0, &[Told::Created(2), events(&[0, 1])]), "older than its creation");
-    assert!(!passes(0, &[Told::Created(2), events(&[3])]), "3 is missing");
-    assert!(!passes(0, &[events(&[3])]), "it was never created");
+fn progress_means_that_everything_before_was_received() {
+    let progress = WatchMessage::Progress;
+    assert_eq!(broken_rule(2, &[events(&[0, 1]), progress(2), events(&[2]), progress(3)]), None);
+    assert_eq!(broken_rule(2, &[events(&[0, 1]), progress(3)]), Some(PROGRESS), "revision 3 is missing");
+    assert_eq!(broken_rule(2, &[progress(2)]), Some(PROGRESS), "everything is missing");
+    assert_eq!(broken_rule(2, &[events(&[0, 1]), events(&[2]), progress(2)]), Some(PROGRESS), "it went back");
+    assert_eq!(broken_rule(4, &[progress(2)]), Some(PROGRESS), "before the start");
 }
 
 #[test]
-fn resuming_repeats_nothing_and_misses_nothing() {
-    assert!(passes(2, &[events(&[0, 1]), Told::Resumed, events(&[2, 3])]));
-    assert!(!passes(2, &[events(&[0, 1]), Told::Resumed, events(&[0, 1])]));
-    assert!(!passes(2, &[events(&[0, 1]), Told::Resumed, events(&[3])]));
-    assert!(passes(2, &[Told::Compacted(3)]));
-    assert!(!passes(3, &[Told::Compacted(3)]), "what is at the mark can be read");
+fn a_watch_without_a_start_begins_after_its_creation() {
+    let created = WatchMessage::Created(2);
+    assert_eq!(broken_rule(0, &[created.clone(), events(&[2, 3])]), None);
+    assert_eq!(broken_rule(0, &[created.clone(), events(&[0, 1])]), Some(ORDERED), "older than its creation");
+    assert_eq!(broken_rule(0, &[created, events(&[3])]), Some(RELIABLE), "revision 3 is missing");
+    assert_eq!(broken_rule(0, &[events(&[3])]), Some(RESUMABLE), "it was never created");
 }
 
 #[test]
-fn previous_values_are_right_or_compacted() {
-    let lie = |previous: Option<Kv>| Told::Events {
-        revision: 4,
-        events: vec![Event { change: log()[2].clone(), previous }],
-        fragment: false,
+fn a_resumed_watch_repeats_and_misses_nothing() {
+    let resumed = |next| [events(&[0, 1]), WatchMessage::Resumed, next];
+    assert_eq!(broken_rule(2, &resumed(events(&[2, 3]))), None);
+    assert_eq!(broken_rule(2, &resumed(events(&[0, 1]))), Some(ORDERED));
+    assert_eq!(broken_rule(2, &resumed(events(&[3]))), Some(RELIABLE));
+    assert_eq!(broken_rule(2, &[WatchMessage::Compacted(3)]), None);
+    assert_eq!(broken_rule(3, &[WatchMessage::Compacted(3)]), Some(RESUMABLE), "revision 3 can still be read");
+}
+
+#[test]
+fn previous_values_are_correct_unless_compacted() {
+    let put_a = |previous: Option<Kv>, compacted| {
+        let events = vec![Event { change: log()[2].clone(), previous }];
+        judge(watch(3, &[WatchMessage::Events { revision: 4, events, fragment: false }]), compacted)
     };
-    assert!(!passes(3, &[lie(Some(kv("a", 2, 2, 7)))]));
-    assert!(!passes(3, &[lie(None)]), "it was there");
-    let log = ChangeLog { from: 2, to: 4, changes: log().to_vec() };
-    let history = |compacted| History {
-        watches: vec![watch(3, &[lie(None)])],
-        log: Some(log.clone()),
-        compacted,
-        ..History::default()
-    };
-    assert!(check(&history(3)).is_ok(), "it is compacted");
-    assert!(check(&history(2)).is_err(), "the mark itself can be read");
+    assert_eq!(put_a(Some(kv("a", 2, 2, 7)), 0), Some(PREVIOUS));
+    assert_eq!(put_a(None, 0), Some(PREVIOUS), "the key existed");
+    assert_eq!(put_a(None, 3), None, "it is compacted");
+    assert_eq!(put_a(None, 2), Some(PREVIOUS), "revision 2 can still be read");
 }
 
 #[test]
-fn only_what_was_asked_for() {
-    let mut narrow = watch(2, &[events(&[0]), events(&[2])]);
-    narrow.span = Span::Key("a".into());
-    assert_eq!(judged(narrow.clone()), Ok(()));
-    narrow.told = vec![events(&[0, 1])];
-    assert!(judged(narrow).is_err(), "another key");
-    let mut filtered = watch(2, &[events(&[3])]);
-    filtered.no_puts = true;
-    assert_eq!(judged(filtered.clone()), Ok(()));
-    filtered.told = vec![events(&[0, 1])];
-    assert!(judged(filtered).is_err(), "puts");
+fn a_watch_receives_only_what_it_asked_for() {
+    let of_a = |messages: &[WatchMessage]| Watch { span: Span::Key("a".into()), ..watch(2, messages) };
+    assert_eq!(judge(of_a(&[events(&[0]), events(&[2])]), 0), None);
+    assert_eq!(judge(of_a(&[events(&[0, 1])]), 0), Some(FILTERED), "another key");
+    let no_puts = |messages: &[WatchMessage]| Watch { no_puts: true, ..watch(2, messages) };
+    assert_eq!(judge(no_puts(&[events(&[3])]), 0), None);
+    assert_eq!(judge(no_puts(&[events(&[0, 1])]), 0), Some(FILTERED), "puts");
 }

@@ -1,31 +1,39 @@
-//! `quorate completions`: scripts for shells.
+//! `quorate completions`: prints scripts with which shells ask this program for completions.
 //!
 //! Invariants:
-//! - The script is made from the same definition as the command line, so it cannot be out of date.
+//! - Completions come from the definition of the command line and from the cluster, so they are never out of date.
 
-use clap::{Args, CommandFactory};
-use clap_complete::Shell;
+use clap::{Args, CommandFactory, ValueEnum};
+use clap_complete::env::{CompleteEnv, Shells};
 
 use crate::args::Cli;
 use crate::failure::Failure;
 
-/// Examples for the help.
+/// A shell sets this variable to ask for completions.
+const VARIABLE: &str = "QUORATE_COMPLETE";
+
 pub const EXAMPLES: &str = "\
+TAB then completes verbs and flags, and asks the cluster for keys, members, services, leases, users and roles.
+
 Examples:
   quorate completions bash > /etc/bash_completion.d/quorate
   quorate completions zsh > ~/.zfunc/_quorate
   quorate completions fish > ~/.config/fish/completions/quorate.fish";
 
-/// Flags of `completions`.
 #[derive(Debug, Args)]
 pub struct CompletionsArgs {
-    /// Which shell
-    pub shell: Shell,
+    /// Shell for which to print the script
+    pub shell: clap_complete::Shell,
 }
 
-/// Prints the script.
 pub fn run(args: &CompletionsArgs) -> Result<(), Failure> {
-    let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "quorate", &mut script);
-    Ok(std::io::Write::write_all(&mut std::io::stdout().lock(), &script)?)
+    let shell = args.shell.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+    let shells = Shells::builtins();
+    let completer = shells.completer(&shell).ok_or_else(|| Failure::Usage(format!("{shell} is not supported")))?;
+    Ok(completer.write_registration(VARIABLE, "quorate", "quorate", "quorate", &mut std::io::stdout().lock())?)
+}
+
+/// If a shell asks for completions, prints them and exits.
+pub fn answer_shell() {
+    CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
 }

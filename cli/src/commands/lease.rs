@@ -1,7 +1,7 @@
-//! `quorate lease`: grant, revoke, keep alive, look.
+//! `quorate lease`: grants and revokes leases, keeps them alive, and shows them.
 //!
 //! Invariants:
-//! - Lease ids are shown and taken in hexadecimal.
+//! - Lease ids are hexadecimal in arguments and in output.
 
 use std::time::{Duration, Instant};
 
@@ -9,15 +9,15 @@ use clap::{Args, Subcommand};
 use quorate::{Client, LeaseId};
 use serde_json::{Value as Json, json};
 
+use crate::candidates;
 use crate::failure::Failure;
 use crate::input;
-use crate::output::{Output, printable};
+use crate::output::{Output, note, printable};
 use crate::render;
 
-/// After a failed keep-alive the next is sent so much later.
+/// The pause after a failed keep-alive.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
 Examples:
   quorate lease grant 30s
@@ -26,20 +26,19 @@ Examples:
   quorate lease ttl 6f3a9c0000000001 --keys
   quorate lease revoke 6f3a9c0000000001";
 
-/// What to do with leases.
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
-    /// Make a lease; prints its id
+    /// Grant a lease and print its id
     #[command(after_help = "Examples:\n  quorate lease grant 30s\n  quorate lease grant 500ms --id 2a")]
     Grant(GrantArgs),
     /// End a lease and delete its keys, in one revision
     #[command(after_help = "Examples:\n  quorate lease revoke 6f3a9c0000000001")]
     Revoke(OneLease),
-    /// Keep a lease alive until Ctrl-C; the lease is not revoked then, it runs out
+    /// Keep a lease alive until Ctrl-C; the lease then ends after its time to live
     #[command(after_help = "Examples:\n  quorate lease keep-alive 6f3a9c0000000001\n  \
                             quorate lease keep-alive 6f3a9c0000000001 --once")]
     KeepAlive(KeepAliveArgs),
-    /// Show how long a lease has left
+    /// Show the remaining time of a lease
     #[command(after_help = "Examples:\n  quorate lease ttl 6f3a9c0000000001 --keys")]
     Ttl(TtlArgs),
     /// List all leases
@@ -47,48 +46,41 @@ pub enum LeaseCommand {
     List,
 }
 
-/// Flags of `lease grant`.
 #[derive(Debug, Args)]
 pub struct GrantArgs {
     /// Time to live: 500ms to 10 years
     #[arg(value_parser = input::duration)]
     pub ttl: Duration,
-    /// Id of the lease, in hexadecimal; chosen by the cluster without it
+    /// Id of the lease, in hexadecimal; without this the cluster chooses one
     #[arg(long, value_name = "LEASE", value_parser = input::lease_id)]
     pub id: Option<LeaseId>,
 }
 
-/// A lease.
 #[derive(Debug, Args)]
 pub struct OneLease {
     /// Lease id, in hexadecimal
-    #[arg(value_parser = input::lease_id)]
+    #[arg(value_parser = input::lease_id, add = candidates::leases())]
     pub lease: LeaseId,
 }
 
-/// Flags of `lease keep-alive`.
 #[derive(Debug, Args)]
 pub struct KeepAliveArgs {
-    /// Lease id, in hexadecimal
-    #[arg(value_parser = input::lease_id)]
-    pub lease: LeaseId,
-    /// Once, then end
+    #[command(flatten)]
+    pub id: OneLease,
+    /// Send one keep-alive and exit
     #[arg(long)]
     pub once: bool,
 }
 
-/// Flags of `lease ttl`.
 #[derive(Debug, Args)]
 pub struct TtlArgs {
-    /// Lease id, in hexadecimal
-    #[arg(value_parser = input::lease_id)]
-    pub lease: LeaseId,
-    /// With the keys that it owns
+    #[command(flatten)]
+    pub id: OneLease,
+    /// Also print the keys of the lease
     #[arg(long)]
     pub keys: bool,
 }
 
-/// Runs it.
 pub async fn run(command: LeaseCommand, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
         LeaseCommand::Grant(args) => grant(args, client, output).await,
@@ -118,25 +110,26 @@ async fn revoke(args: OneLease, client: &Client, output: Output) -> Result<(), F
 }
 
 async fn keep_alive(args: KeepAliveArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let lease = args.id.lease;
     let mut ends = None;
     loop {
         let sent = Instant::now();
-        match client.lease_keep_alive(args.lease).await.map_err(Failure::from) {
+        match client.lease_keep_alive(lease).await.map_err(Failure::from) {
             Ok(ttl) => {
-                // The cluster counts from when it received the request, which was later.
+                // The cluster counts from the receipt of the request, so the lease ends a little later than this.
                 ends = Some(sent + ttl);
-                confirmed(args.lease, ttl, output)?;
+                print_renewed(lease, ttl, output)?;
                 if args.once {
                     return Ok(());
                 }
-                // A third leaves time for two more attempts before the lease ends.
+                // After a third of the time, two more attempts are possible before the lease ends.
                 tokio::time::sleep(ttl / 3).await;
             }
             Err(failure @ (Failure::Unavailable(_) | Failure::OutcomeUnknown(_))) => {
                 if args.once || ends.is_none_or(|ends| Instant::now() > ends) {
                     return Err(Failure::Unavailable(failure.to_string()));
                 }
-                eprintln!("quorate: {failure}; trying again");
+                note(&format!("{failure}; trying again"));
                 tokio::time::sleep(RETRY_AFTER).await;
             }
             Err(failure) => return Err(failure),
@@ -144,22 +137,23 @@ async fn keep_alive(args: KeepAliveArgs, client: &Client, output: Output) -> Res
     }
 }
 
-fn confirmed(lease: LeaseId, ttl: Duration, output: Output) -> Result<(), Failure> {
+fn print_renewed(lease: LeaseId, ttl: Duration, output: Output) -> Result<(), Failure> {
     let ttl_ms = milliseconds(ttl);
     if output.is_json() {
         return output.json_line(&json!({"lease": lease.to_string(), "ttl_ms": ttl_ms}));
     }
-    output.line(&format!("lease {lease} lives for {ttl_ms} ms from now"))
+    output.line(&format!("lease {lease} is alive for another {ttl_ms} ms"))
 }
 
 async fn time_to_live(args: TtlArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let mut call = client.lease_time_to_live(args.lease);
+    let lease = args.id.lease;
+    let mut call = client.lease_time_to_live(lease);
     if args.keys {
         call = call.with_keys();
     }
     let found = call.await?;
     let Some(remaining) = found.remaining else {
-        return Err(Failure::NotFound(format!("lease {} does not exist (any more)", args.lease)));
+        return Err(Failure::NotFound(format!("lease {lease} does not exist, or has ended")));
     };
     let (remaining_ms, granted_ms) = (milliseconds(remaining), milliseconds(found.granted));
     output.either(
@@ -172,10 +166,11 @@ async fn time_to_live(args: TtlArgs, client: &Client, output: Output) -> Result<
             text
         },
         || {
-            let keys: Vec<Json> = found.keys.iter().map(|key| render::with_key(key, Json::Null)).collect();
+            let keys: Vec<Json> =
+                found.keys.iter().map(|key| render::with_bytes([("key", &key[..])], json!({}))).collect();
             let keys = if args.keys { Json::from(keys) } else { Json::Null };
             json!({
-                "lease": args.lease.to_string(), "remaining_ms": remaining_ms, "granted_ttl_ms": granted_ms,
+                "lease": lease.to_string(), "remaining_ms": remaining_ms, "granted_ttl_ms": granted_ms,
                 "keys": keys,
             })
         },

@@ -1,142 +1,135 @@
-//! `quorate lock`: hold a lock while a command runs, see who holds one, and take one away.
+//! `quorate lock`: holds a lock while a command runs, shows its holders and waiters, and releases it by force.
 //!
 //! Invariants:
-//! - The lock is given back after the command has ended, however it ended.
-//! - What may harm others, a forced release, is done only when the operator says yes.
+//! - The lock is released after the command has ended, in whatever way.
+//! - A forced release may harm the holder's work, so it needs the consent of the operator.
 
-use std::ffi::{OsStr, OsString};
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
+use std::io::{BufRead as _, IsTerminal as _};
 use std::time::Duration;
 
 use clap::Args;
-use quorate::{Client, Contender, ErrorKind, Key, Lock, LockGuard, LockInfo, LockMode, Token};
-use serde_json::{Map, Value as Json, json};
+use quorate::{Client, Contender, Key, Lock, LockGuard, LockInfo, LockMode, Token};
+use serde_json::{Value as Json, json};
 
-use super::under::{self, Ended, Signals, Work};
+use super::hold::{self, HeldCommand, environment_value};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::input;
-use crate::output::{Output, json_bytes, printable};
+use crate::output::{Output, note, printable};
 use crate::render;
+use crate::signals::{self, Signals};
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-The command finds the lock in its environment: QUORATE_LOCK_NAME, QUORATE_LOCK_KEY and the fencing
-token QUORATE_LOCK_TOKEN, which grows with every hold: let what the command writes to refuse smaller
-tokens than it has seen. Without a command the token is printed and the lock held until Ctrl-C.
+The command gets four variables: QUORATE_ENDPOINTS, QUORATE_LOCK_NAME, QUORATE_LOCK_KEY and
+QUORATE_LOCK_TOKEN. The token is a fencing token, which is larger for every new holder. A system
+that the command writes to should refuse tokens that are smaller than the largest it has seen.
+Without a command, quorate prints the token and holds the lock until Ctrl-C.
 
-Signals are passed on to the command; when it has ended, the lock is given back. If the lock is lost
-meanwhile, the command gets SIGTERM, and SIGKILL after --grace.
+quorate forwards signals to the command and all processes that it started. It releases the lock when the
+last of them has ended. If the lock is lost, the terminal is closed or quorate is killed, they get
+SIGTERM, and SIGKILL after --grace.
 
-Exit code: the command's own (128 + N when signal N ended it, 126 or 127 when it cannot be started),
-7 when the lock is busy (--try, --wait), 8 when it was lost.
+Exit code: that of the command (128 + N if signal N ended it, 126 or 127 if it cannot be started),
+7 if the lock is busy (--try, --wait), 8 if it was lost.
 
 Examples:
   quorate lock backup -- ./backup.sh
-  quorate lock backup --try -- ./backup.sh            only if nobody else is at it
+  quorate lock backup --try -- ./backup.sh            only if the lock is free
   quorate lock reports --permits 3 --wait 1m -- make report
   quorate lock config --shared -- cat app.toml
-  quorate lock backup --who                           who holds it, who waits
-  quorate lock backup --force-release                 take it from whoever holds it; asks first";
+  quorate lock backup --who                           show holders and waiters
+  quorate lock backup --force-release                 take the lock from its holder; asks first";
 
-/// Flags of `lock`.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct LockArgs {
     /// Name of the lock
     #[arg(value_parser = input::key_parser())]
     pub name: Key,
-    /// Together with others that are shared, too
+    /// Share the lock with other holders that also use --shared
     #[arg(long, group = "mode")]
     pub shared: bool,
-    /// One of so many permits; all must say the same number
+    /// Take one of this many permits; all holders must give the same number
     #[arg(long, group = "mode", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub permits: Option<u32>,
-    /// Wait so long at most
+    /// Wait at most this long for the lock
     #[arg(long, value_name = "DURATION", value_parser = input::duration, conflicts_with = "try")]
     pub wait: Option<Duration>,
-    /// Do not wait
+    /// Fail at once if the lock is not free
     #[arg(long)]
     pub r#try: bool,
-    /// When this process dies or is cut off, others get the lock after so long: 500ms to 10 years
+    /// If this machine fails or loses its network, others get the lock after this time, plus --grace with a COMMAND
+    /// (500ms to 10 years)
     #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10s")]
     pub ttl: Duration,
-    /// Who this is, for those who look; host:pid when left out
+    /// Name of this holder in the output of --who [default: host:pid]
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
-    /// After a loss, how long the command has to end by itself
-    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "5s")]
-    pub grace: Duration,
-    /// Show who holds the lock and who waits for it
+    /// Show the holders of the lock, and the clients that wait for it
     #[arg(long, conflicts_with_all = ["mode", "wait", "try", "owner", "command", "force_release"])]
     pub who: bool,
-    /// Take the lock from its holder: the one with this token, or the only one there is
+    /// Take the lock from the holder with this token; without a token, from the only holder
     #[arg(long, value_name = "TOKEN", num_args = 0..=1, conflicts_with_all = ["mode", "wait", "try", "owner", "command"])]
     #[arg(value_parser = token)]
-    #[expect(clippy::option_option, reason = "a flag with a value that can be left out")]
+    #[expect(clippy::option_option, reason = "a flag with an optional value")]
     pub force_release: Option<Option<i64>>,
     /// Do not ask before --force-release
     #[arg(long, short = 'y', requires = "force_release")]
     pub yes: bool,
-    /// What to run while the lock is held
-    #[arg(last = true, value_name = "COMMAND")]
-    pub command: Vec<OsString>,
+    #[command(flatten)]
+    pub command: HeldCommand,
 }
 
-/// Runs it.
 pub async fn run(args: LockArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let client = connection.open()?;
+    let client = connection.client()?;
     if args.who {
-        return who(&client.lock_info(&args.name).await?, output);
+        return print_info(&client.lock_info(&args.name).await?, output);
     }
     if let Some(token) = args.force_release {
         return force_release(&args, token.map(Token), &client, output).await;
     }
-    hold(&args, &client, connection, output).await
+    hold_lock(&args, &client, connection, output).await
 }
 
-async fn hold(args: &LockArgs, client: &Client, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let mut signals = Signals::take()?;
+async fn hold_lock(args: &LockArgs, client: &Client, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let mut signals = Signals::listen(&signals::ending())?;
     let session = client.lease(args.ttl).grant().await?;
-    let acquire = asked(args, client).session(&session).acquire();
-    let (guard, session) = under::unless_signalled(acquire, session, &mut signals).await?;
+    let acquire = lock(args, client).session(&session).acquire();
+    let holder = async { if output.is_json() { None } else { waiting_text(args, client).await } };
+    let (guard, session) = hold::acquire(acquire, session, &mut signals, holder).await?;
     if args.command.is_empty()
         && let Err(failure) = print_held(&guard, output)
     {
-        under::end(session).await;
+        hold::end(session).await;
         return Err(failure);
     }
-    let environment = vec![
-        ("QUORATE_LOCK_NAME", os(guard.name())),
-        ("QUORATE_LOCK_KEY", os(guard.key())),
+    let mut environment = vec![
+        ("QUORATE_LOCK_NAME", environment_value(guard.name())),
+        ("QUORATE_LOCK_KEY", environment_value(guard.key())),
         ("QUORATE_LOCK_TOKEN", guard.token().to_string().into()),
-        ("QUORATE_ENDPOINTS", connection.endpoints.join(",").into()),
     ];
-    let work = Work { command: &args.command, environment, grace: args.grace };
-    let ended = work.run(guard.lost(), &mut signals).await;
+    environment.extend(connection.environment());
+    let ended = args.command.run(environment, guard.lost(), &mut signals, async || {}).await;
     let checked = guard.check();
     let released = guard.release().await;
-    under::end(session).await;
-    match ended? {
-        Ended::Lost => Err(lost(checked, args.command.is_empty())),
-        Ended::Signal(signal) => Err(under::ended_by(signal)),
-        Ended::Command(status) => match released {
-            // It has ended, but not alone.
-            Err(error) if error.kind() == ErrorKind::Reacquire => Err(Failure::Lost(error.to_string())),
-            _ => under::result_of(status),
-        },
-    }
+    hold::end(session).await;
+    args.command.result(ended?, checked, released)
 }
 
-fn lost(checked: quorate::Result<()>, idle: bool) -> Failure {
-    let text = checked.err().map_or_else(|| "it is lost".to_owned(), |error| error.to_string());
-    Failure::Lost(if idle { text } else { format!("{text}; the command was ended") })
+async fn waiting_text(args: &LockArgs, client: &Client) -> Option<String> {
+    let info = client.lock_info(&args.name).await.ok()?;
+    let holder = info.holders.first()?;
+    let since = render::time(holder.since_unix_ms);
+    Some(format!("waiting for the lock {}: held by {} since {since}", args.name, describe(holder)))
 }
 
-fn asked(args: &LockArgs, client: &Client) -> Lock {
-    let owner = args.owner.clone().unwrap_or_else(under::default_owner);
+fn lock(args: &LockArgs, client: &Client) -> Lock {
+    let owner = args.owner.clone().unwrap_or_else(hold::default_owner);
     let mut lock = client.lock(&args.name).owner(owner);
+    if !args.command.is_empty() {
+        // The next holder must wait until the command has been killed.
+        lock = lock.lock_delay(args.command.grace);
+    }
     if args.shared {
         lock = lock.shared();
     }
@@ -154,24 +147,14 @@ fn asked(args: &LockArgs, client: &Client) -> Lock {
 
 fn print_held(guard: &LockGuard, output: Output) -> Result<(), Failure> {
     if output.is_json() {
-        let mut document = Map::new();
-        json_bytes(&mut document, "name", guard.name());
-        document.insert("token".to_owned(), guard.token().0.into());
-        json_bytes(&mut document, "key", guard.key());
-        document.insert("lease".to_owned(), guard.lease().to_string().into());
-        return output.json_line(&document);
+        let rest = json!({"token": guard.token().0, "lease": guard.lease().to_string()});
+        return output.json_line(&render::with_bytes([("name", guard.name()), ("key", guard.key())], rest));
     }
-    eprintln!("quorate: lock {} is held until Ctrl-C; its token:", printable(guard.name()));
+    note(&format!("lock {} is held until Ctrl-C; its token:", printable(guard.name())));
     output.line(&guard.token().to_string())
 }
 
-/// Bytes as a variable: one that ends at a zero byte, as all do.
-pub fn os(bytes: &[u8]) -> OsString {
-    let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-    OsStr::from_bytes(&bytes[..end]).to_owned()
-}
-
-fn who(info: &LockInfo, output: Output) -> Result<(), Failure> {
+fn print_info(info: &LockInfo, output: Output) -> Result<(), Failure> {
     if output.is_json() {
         let all = |contenders: &[Contender]| contenders.iter().map(json_of).collect::<Vec<_>>();
         return output.json(&json!({
@@ -181,8 +164,8 @@ fn who(info: &LockInfo, output: Output) -> Result<(), Failure> {
     let holders = info.holders.iter().map(|each| row(if each.delaying { "delays" } else { "holds" }, each));
     let rows: Vec<_> = holders.chain(info.waiters.iter().map(|each| row("waits", each))).collect();
     output.table(&["STATE", "TOKEN", "MODE", "OWNER", "SINCE", "LEASE", "KEY"], &rows)?;
-    let left_out = info.waiting.saturating_sub(info.waiters.len() as u64);
-    if left_out > 0 { output.line(&format!("and {left_out} more wait")) } else { Ok(()) }
+    let not_listed = info.waiting.saturating_sub(info.waiters.len() as u64);
+    if not_listed > 0 { output.line(&format!("and {not_listed} more wait")) } else { Ok(()) }
 }
 
 fn row(state: &str, contender: &Contender) -> Vec<String> {
@@ -211,8 +194,8 @@ fn json_of(contender: &Contender) -> Json {
         LockMode::Shared => ("shared", None),
         LockMode::Permit(permits) => ("permit", Some(permits)),
     };
-    render::with_key(
-        &contender.key,
+    render::with_bytes(
+        [("key", &contender.key[..])],
         json!({
             "token": contender.token.map(|token| token.0), "mode": mode, "permits": permits,
             "owner": contender.owner, "metadata": contender.metadata, "lease": render::lease(contender.lease),
@@ -222,7 +205,7 @@ fn json_of(contender: &Contender) -> Json {
 }
 
 fn token(text: &str) -> Result<i64, String> {
-    text.parse().map_err(|_| "a token is a number; the name of the lock stands before the flag".to_owned())
+    text.parse().map_err(|_| "a token is a number; write the name of the lock before the flag".to_owned())
 }
 
 async fn force_release(args: &LockArgs, token: Option<Token>, client: &Client, output: Output) -> Result<(), Failure> {
@@ -230,48 +213,44 @@ async fn force_release(args: &LockArgs, token: Option<Token>, client: &Client, o
     let holder = match token {
         Some(token) => info.holders.iter().find(|holder| holder.token == Some(token)),
         None if info.holders.len() > 1 => {
-            return Err(Failure::Usage("several hold it; say which: --force-release TOKEN".to_owned()));
+            return Err(Failure::Usage(
+                "the lock has several holders; choose one with --force-release TOKEN".to_owned(),
+            ));
         }
         None => info.holders.first(),
     };
-    let nobody = || Failure::NotFound(format!("nobody holds the lock {} so", args.name));
-    let holder = holder.ok_or_else(nobody)?;
+    let not_held = || {
+        let token = token.map(|token| format!(" with token {token}")).unwrap_or_default();
+        Failure::NotFound(format!("nobody holds the lock {}{token}", args.name))
+    };
+    let holder = holder.ok_or_else(not_held)?;
     if !args.yes {
         confirm(args, holder)?;
     }
-    let former = client.lock_force_release(&args.name).key(&holder.key).await?.ok_or_else(nobody)?;
-    output.either(|| format!("taken from {}", said_of(&former)), || json!({"released": json_of(&former)}))
+    let former = client.lock_force_release(&args.name).key(&holder.key).await?.ok_or_else(not_held)?;
+    output.either(|| format!("taken from {}", describe(&former)), || json!({"released": json_of(&former)}))
 }
 
-fn said_of(holder: &Contender) -> String {
+fn describe(holder: &Contender) -> String {
     let token = holder.token.map_or_else(String::new, |token| format!(", token {token}"));
-    let owner = if holder.owner.is_empty() { "somebody without a name" } else { &holder.owner };
+    let owner = if holder.owner.is_empty() { "a holder without a name" } else { &holder.owner };
     format!("{}{token}", printable(owner.as_bytes()))
 }
 
 fn confirm(args: &LockArgs, holder: &Contender) -> Result<(), Failure> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        return Err(Failure::Usage("a forced release asks first; without a terminal, say --yes".to_owned()));
+        return Err(Failure::Usage("a forced release asks for confirmation; without a terminal, add --yes".to_owned()));
     }
-    eprintln!("The lock {} is held by {}.", args.name, said_of(holder));
-    eprint!("Whoever holds it may be at work, and another begins at once. Take it away? [y/N] ");
-    std::io::stderr().flush().map_err(|error| Failure::io("cannot ask", &error))?;
+    crate::stderr::print(format_args!(
+        "The lock {} is held by {}.\nThe holder may still be working, and the next one starts at once. Release the lock? [y/N] ",
+        args.name,
+        describe(holder)
+    ));
     let mut answer = String::new();
     stdin.lock().read_line(&mut answer).map_err(|error| Failure::io("cannot read the answer", &error))?;
     if matches!(answer.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
-    Err(Failure::Failed("nothing was done".to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_variable_is_what_the_system_can_pass() {
-        assert_eq!(os(b"jobs/\xff"), OsStr::from_bytes(b"jobs/\xff"));
-        assert_eq!(os(b"jobs\0more"), OsStr::new("jobs"));
-    }
+    Err(Failure::Failed("nothing was changed".to_owned()))
 }

@@ -1,58 +1,56 @@
-//! `quorate member`: who belongs to the cluster.
+//! `quorate member`: lists, promotes and removes members, and transfers leadership.
 //!
 //! Invariants:
-//! - A member is named by its name or its id; a name that two members share is refused.
+//! - The user names a member by its name or its id. A name that two members share is refused.
 
 use clap::{Args, Subcommand};
 use quorate::{Client, Member, MemberId, Members};
 use serde_json::{Value as Json, json};
 
+use crate::candidates;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-A member is added by starting it: quorate serve --name n4 --data-dir d4 … --join 127.0.0.1:2379
+To add a member, start it with --join: quorate serve --name n4 --data-dir d4 … --join 127.0.0.1:2379
 
 Examples:
   quorate member list
-  quorate member promote n4        a learner that has caught up gets a vote
+  quorate member promote n4        give a vote to a learner that has caught up
   quorate member remove n1
-  quorate member transfer n2       n2 leads from now on
-  quorate member transfer          some other member leads from now on";
+  quorate member transfer n2       make n2 the leader
+  quorate member transfer          make any other member the leader";
 
-/// What to do with members.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
     /// List the members
     #[command(after_help = "Examples:\n  quorate member list --output json")]
     List,
-    /// Give a learner that has caught up a vote
+    /// Give a vote to a learner that has caught up
     #[command(after_help = "Examples:\n  quorate member promote n4")]
     Promote(OneMember),
-    /// Remove a member; refused if what remains would have no reachable quorum
+    /// Remove a member; refused if the remaining members would have no reachable quorum
     #[command(after_help = "Examples:\n  quorate member remove n1")]
     Remove(OneMember),
-    /// Hand leadership to another member
+    /// Transfer leadership to another member
     #[command(after_help = "Examples:\n  quorate member transfer n2\n  quorate member transfer")]
     Transfer(TransferArgs),
 }
 
-/// A member.
 #[derive(Debug, Args)]
 pub struct OneMember {
-    /// Name, or id in hexadecimal
+    /// Name of the member, or its id in hexadecimal
+    #[arg(add = candidates::members())]
     pub member: String,
 }
 
-/// Flags of `member transfer`.
 #[derive(Debug, Args)]
 pub struct TransferArgs {
-    /// Name or id of the member that is to lead; without it the one that is most caught up
+    /// Name or id of the new leader; without it the member whose log is most complete
+    #[arg(add = candidates::members())]
     pub to: Option<String>,
 }
 
-/// Runs it.
 pub async fn run(command: MemberCommand, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
         MemberCommand::List => print(&client.members().await?, output),
@@ -82,21 +80,20 @@ async fn transfer(args: TransferArgs, client: &Client, output: Output) -> Result
     )
 }
 
-/// The id of the member that is meant.
 async fn resolve(text: &str, client: &Client) -> Result<MemberId, Failure> {
     find(text, &client.members().await?.members)
 }
 
 fn find(text: &str, members: &[Member]) -> Result<MemberId, Failure> {
-    let named: Vec<&Member> = members.iter().filter(|member| member.name == text).collect();
-    if named.len() > 1 {
-        return Err(Failure::Usage(format!("several members are named {text}; give the id instead")));
+    let with_name: Vec<&Member> = members.iter().filter(|member| member.name == text).collect();
+    if with_name.len() > 1 {
+        return Err(Failure::Usage(format!("several members are named {text}; use the id instead")));
     }
     let id = u64::from_str_radix(text, 16).ok().and_then(MemberId::new);
     let by_id = members.iter().find(|member| member.id.is_some() && member.id == id);
-    named.first().copied().or(by_id).and_then(|member| member.id).ok_or_else(|| {
-        let there: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-        Failure::NotFound(format!("no member {text}; there are {}", there.join(", ")))
+    with_name.first().copied().or(by_id).and_then(|member| member.id).ok_or_else(|| {
+        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+        Failure::NotFound(format!("there is no member {text}; the members are {}", names.join(", ")))
     })
 }
 
@@ -107,9 +104,11 @@ fn id_text(id: Option<MemberId>) -> String {
 fn print(found: &Members, output: Output) -> Result<(), Failure> {
     let mut members: Vec<&Member> = found.members.iter().collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    // After a change the answer does not say who leads.
+    // The answer to a change has no leader.
     let leads = |member: &Member| member.id.is_some() && member.id == found.leader;
     let role = |member: &Member| match (member.learner, leads(member)) {
+        // The member has not been started yet.
+        (true, _) if member.client_address.is_empty() => "awaited",
         (true, _) => "learner",
         (false, true) => "leader",
         (false, false) => "voter",

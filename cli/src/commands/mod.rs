@@ -1,94 +1,145 @@
-//! One file for each verb, or for a family of verbs, and the way from arguments to them.
+//! The verbs, one file for each verb or family of verbs, and how each one runs.
 //!
 //! Invariants:
-//! - A client verb ends at Ctrl-C with exit code 130; `serve`, `demo`, `chaos`, `lock`, `elect` and `service register` handle signals
-//!   themselves, because they have something to clean up.
+//! - Ctrl-C ends a client verb with exit code 130. `serve`, `demo`, `chaos`, `lock`, `elect` and `service register` handle
+//!   signals themselves, because they must clean up.
 
+pub mod at;
+pub mod auth;
+pub mod cert;
 pub mod chaos;
 pub mod compact;
 pub mod completions;
 pub mod demo;
 pub mod elect;
+pub mod grants;
+pub mod hold;
 pub mod kv;
 pub mod lease;
 pub mod lock;
 pub mod member;
+pub mod paged;
+pub mod recover;
+pub mod role;
 pub mod serve;
 pub mod service;
 pub mod snapshot;
 pub mod status;
+pub mod token;
 pub mod tree;
 pub mod txn;
-pub mod under;
+pub mod user;
 pub mod watch;
 
-use std::future::Future;
+use quorate::Client;
 
-use crate::args::{Cli, Command};
+use self::service::ServiceCommand;
+use self::snapshot::SnapshotCommand;
+use crate::args::{Cli, Command, Global};
 use crate::connection::Connection;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, note};
 
-/// Runs the verb.
 pub fn run(cli: Cli) -> Result<(), Failure> {
     let output = Output::new(cli.global.output);
+    let global = &cli.global;
     match cli.command {
         Command::Serve(args) => serve::run(&args),
         Command::Completions(args) => completions::run(&args),
-        Command::Snapshot(snapshot::SnapshotCommand::Restore(args)) => snapshot::restore(&args, output),
+        Command::Cert(verb) => cert::run(verb, output),
+        Command::Recover(args) => recover::run(&args, output),
+        Command::Snapshot(SnapshotCommand::Restore(args)) => snapshot::restore(&args, output),
         Command::Demo(args) => block_on(demo::run(args, output)),
-        Command::Chaos(args) => block_on(chaos::run(*args, &Connection::new(&cli.global), output)),
-        Command::Lock(args) => block_on(lock::run(*args, &Connection::new(&cli.global), output)),
-        Command::Elect(args) => block_on(elect::run(*args, &Connection::new(&cli.global), output)),
-        Command::Service(service::ServiceCommand::Register(args)) => {
-            let connection = Connection::new(&cli.global);
-            block_on(async { service::register(*args, &connection.open()?, output).await })
+        Command::At => at::run(&global.target, output),
+        Command::Chaos(args) => block_on(chaos::run(*args, &global.connection()?, output)),
+        // It reports silent members itself.
+        Command::Status(args) => block_on(until_interrupted(status::run(args, &global.connection()?, output))),
+        Command::Lock(args) => hold::in_two_processes(!args.command.is_empty(), || {
+            let connection = &global.connection()?;
+            block_on(naming_silent_members(lock::run(*args, connection, output), connection, output))
+        }),
+        Command::Elect(args) => hold::in_two_processes(!args.command.is_empty(), || {
+            let connection = &global.connection()?;
+            block_on(naming_silent_members(elect::run(*args, connection, output), connection, output))
+        }),
+        Command::Service(ServiceCommand::Register(args)) => hold::in_two_processes(!args.command.is_empty(), || {
+            let connection = &global.connection()?;
+            let registered = async { service::register(*args, &connection.client()?, output).await };
+            block_on(naming_silent_members(registered, connection, output))
+        }),
+        Command::Get(args) => request(global, output, async |client| kv::get(args, client, output).await),
+        Command::Put(args) => request(global, output, async |client| kv::put(args, client, output).await),
+        Command::Delete(args) => request(global, output, async |client| kv::delete(args, client, output).await),
+        Command::Ls(args) => request(global, output, async |client| tree::ls(args, client, output).await),
+        Command::Tree(args) => request(global, output, async |client| tree::tree(args, client, output).await),
+        Command::Stat(args) => request(global, output, async |client| tree::stat(args, client, output).await),
+        Command::Cp(args) => request(global, output, async |client| tree::copy(args, client, output).await),
+        Command::Mv(args) => request(global, output, async |client| tree::rename(args, client, output).await),
+        Command::Watch(args) => request(global, output, async |client| watch::run(args, client, output).await),
+        Command::Txn(args) => request(global, output, async |client| txn::run(args, client, output).await),
+        Command::Lease(verb) => request(global, output, async |client| lease::run(verb, client, output).await),
+        Command::Service(verb) => request(global, output, async |client| service::run(verb, client, output).await),
+        Command::Member(verb) => request(global, output, async |client| member::run(verb, client, output).await),
+        Command::Snapshot(SnapshotCommand::Save(args)) => {
+            request(global, output, async |client| snapshot::save(args, client, output).await)
         }
-        command => {
-            let connection = Connection::new(&cli.global);
-            block_on(until_interrupted(client_verb(command, connection, output)))
+        Command::Compact(args) => request(global, output, async |client| compact::run(args, client, output).await),
+        Command::Auth(verb) => {
+            let connection = &global.connection()?;
+            let caller = connection.user().map(str::to_owned);
+            request_on(connection, output, async |client| auth::run(verb, caller, client, output).await)
         }
+        Command::User(verb) => {
+            let connection = &global.connection()?;
+            let password = verb.ask()?;
+            request_on(connection, output, async |client| user::run(verb, password, client, output).await)
+        }
+        Command::Role(verb) => request(global, output, async |client| role::run(verb, client, output).await),
+        Command::Token(verb) => request(global, output, async |client| token::run(verb, client, output).await),
     }
 }
 
-async fn client_verb(command: Command, connection: Connection, output: Output) -> Result<(), Failure> {
-    match command {
-        Command::Get(args) => kv::get(args, &connection.open()?, output).await,
-        Command::Put(args) => kv::put(args, &connection.open()?, output).await,
-        Command::Delete(args) => kv::delete(args, &connection.open()?, output).await,
-        Command::Ls(args) => tree::ls(args, &connection.open()?, output).await,
-        Command::Tree(args) => tree::tree(args, &connection.open()?, output).await,
-        Command::Stat(args) => tree::stat(args, &connection.open()?, output).await,
-        Command::Cp(args) => tree::copy(args, &connection.open()?, output).await,
-        Command::Mv(args) => tree::rename(args, &connection.open()?, output).await,
-        Command::Watch(args) => watch::run(args, &connection.open()?, output).await,
-        Command::Txn(args) => txn::run(args, &connection, output).await,
-        Command::Lease(command) => lease::run(command, &connection.open()?, output).await,
-        Command::Service(command) => service::run(command, &connection.open()?, output).await,
-        Command::Member(command) => member::run(command, &connection.open()?, output).await,
-        Command::Status(args) => status::run(args, &connection, output).await,
-        Command::Snapshot(snapshot::SnapshotCommand::Save(args)) => {
-            snapshot::save(args, &connection.open()?, output).await
-        }
-        Command::Compact(args) => compact::run(args, &connection.open()?, output).await,
-        // Not for clients; `run` has dealt with them.
-        Command::Serve(_)
-        | Command::Demo(_)
-        | Command::Chaos(_)
-        | Command::Completions(_)
-        | Command::Snapshot(_)
-        | Command::Lock(_)
-        | Command::Elect(_) => Ok(()),
-    }
+/// Runs a verb that needs a client, until it ends or the user presses Ctrl-C.
+fn request(
+    global: &Global,
+    output: Output,
+    verb: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    request_on(&global.connection()?, output, verb)
 }
 
-/// Drives a future on a runtime of this thread.
-fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+fn request_on(
+    connection: &Connection,
+    output: Output,
+    verb: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let verb = async { verb(&connection.client()?).await };
+    block_on(until_interrupted(naming_silent_members(verb, connection, output)))
+}
+
+/// Runs a future on a new runtime of this thread.
+pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::io("cannot start", &error))?.block_on(future)
 }
 
-/// Ends with [`Failure::Interrupted`] at Ctrl-C.
+/// Runs `verb`. If it takes long, prints which members do not answer.
+async fn naming_silent_members<T>(verb: impl Future<Output = T>, connection: &Connection, output: Output) -> T {
+    let silent_members = async {
+        tokio::time::sleep(status::SOON).await;
+        if !output.is_json() {
+            status::silent_members(connection).await.iter().for_each(|text| note(text));
+        }
+    };
+    tokio::pin!(verb);
+    tokio::select! {
+        biased;
+        done = &mut verb => return done,
+        () = silent_members => {}
+    }
+    verb.await
+}
+
 async fn until_interrupted(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     tokio::select! {
         biased;

@@ -1,27 +1,30 @@
 //! `quorate serve`: runs a member until it is asked to stop.
 //!
 //! Invariants:
-//! - The flags are made from the server's own table of settings, so that flag, variable, file and help cannot differ.
-//! - A flag wins over a `QUORATE_*` variable, that over the file, that over the default.
+//! - The server's table of settings defines the flags, so that flags, variables, file and help never differ.
+//! - A flag wins over a `QUORATE_*` variable, the variable over the file, and the file over the default.
+
+mod log;
 
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use quorate_server::Server;
 use quorate_server::config::{Config, SETTINGS, Setting, Settings, Source};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::EnvFilter;
+use rustix::process::Signal;
 
 use crate::failure::Failure;
+use crate::signals::Signals;
+use crate::stderr;
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-Every setting can also be given as a variable (--peer-listen is QUORATE_PEER_LISTEN), or in the TOML file named by \
---config (peer-listen = \"127.0.0.1:2380\"). A flag wins over a variable, a variable over the file. Unknown and \
-contradictory settings are refused. SIGTERM and Ctrl-C stop the member after it has handed over leadership (exit \
-code 0).
+Every setting is also a variable (--peer-listen is QUORATE_PEER_LISTEN) and an entry of the TOML file of --config \
+(peer-listen = \"127.0.0.1:2380\"). A flag wins over a variable, and a variable over the file. Durations and sizes may \
+have units: 5s, 24h, 64MiB. Unknown and contradictory settings are refused. On SIGTERM and Ctrl-C, the member transfers \
+leadership and stops (exit code 0). SIGHUP does nothing.
 
 Examples:
   quorate serve                                   a single durable member on 127.0.0.1:2379
@@ -30,40 +33,26 @@ Examples:
       --cluster n1=127.0.0.1:12380,n2=127.0.0.1:22380,n3=127.0.0.1:32380
   quorate serve --name n4 --data-dir d4 --listen 127.0.0.1:42379 --peer-listen 127.0.0.1:42380 \\
       --join 127.0.0.1:12379
+  quorate serve --tls-dir certs/n1                with TLS on both ports; `quorate cert` makes the certificates
   quorate serve --name n1 --data-dir d1 --force-new-cluster   after losing a majority";
 
-/// That a member does not answer is said once, and not for each heartbeat and append.
-const LOG_DEFAULT: &str = "info,openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
-                           openraft::engine::handler::replication_handler=error";
-
-/// Flags of `serve`: those of the table of settings, and a few of its own.
 #[derive(Debug, Clone)]
 pub struct ServeArgs {
     given: Vec<(&'static str, String)>,
     own: OwnArgs,
 }
 
-/// Flags that are no settings of the member.
+/// Flags that are not settings.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Starting")]
 struct OwnArgs {
-    /// File with settings, in TOML: one `name = value` a line, names as those of the flags
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG", hide_env_values = true)]
+    /// TOML file with settings, whose names are those of the flags. `QUORATE_CONFIG` names the file too
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// What is logged to stderr: error, warn, info (when left out), or a filter such as `warn,quorate_server=info`
-    #[arg(
-        long,
-        value_name = "FILTER",
-        env = "QUORATE_LOG",
-        default_value = LOG_DEFAULT,
-        hide_default_value = true,
-        hide_env_values = true
-    )]
-    log: String,
-    /// After the loss of a majority: go on as a cluster of one with what this member has. Asks first
+    /// After the loss of a majority: continue as a cluster of one, with the data of this member. Asks first
     #[arg(long)]
     force_new_cluster: bool,
-    /// Answer yes to the question of --force-new-cluster
+    /// Do not ask before --force-new-cluster
     #[arg(long, requires = "force_new_cluster")]
     yes: bool,
 }
@@ -71,8 +60,10 @@ struct OwnArgs {
 impl FromArgMatches for ServeArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let given = SETTINGS.iter().filter_map(|setting| {
-            let value: Option<&String> = matches.get_one(setting.name);
-            Some((setting.name, value?.clone()))
+            // `tls-dir` is an option of client commands too, and may come from its variable.
+            let is_flag = matches.value_source(setting.name) == Some(ValueSource::CommandLine);
+            let value = matches.get_one::<String>(setting.name).filter(|_| is_flag)?;
+            Some((setting.name, value.clone()))
         });
         Ok(Self { given: given.collect(), own: OwnArgs::from_arg_matches(matches)? })
     }
@@ -101,7 +92,7 @@ impl Args for ServeArgs {
     }
 }
 
-/// What it is, its default, and its bounds.
+/// The description of a setting, with its default and its bounds.
 fn help_of(setting: &Setting) -> String {
     let mut facts = Vec::new();
     if !setting.default.is_empty() {
@@ -113,7 +104,7 @@ fn help_of(setting: &Setting) -> String {
     if facts.is_empty() { setting.about.to_owned() } else { format!("{} [{}]", setting.about, facts.join("; ")) }
 }
 
-/// The unit in words, for numbers.
+/// The unit of a number.
 fn unit(setting: &Setting) -> &'static str {
     match setting.value {
         "MS" => "ms",
@@ -123,53 +114,62 @@ fn unit(setting: &Setting) -> &'static str {
     }
 }
 
-/// Runs a member.
 pub fn run(args: &ServeArgs) -> Result<(), Failure> {
     let config = configuration(args, std::env::vars_os())?;
     if args.own.force_new_cluster && !args.own.yes {
         confirm_new_cluster(&config)?;
     }
-    log_to_stderr(&args.own.log)?;
-    // The allocator asks for huge pages, of which each thread touches some that it does not fill: 60 MiB at the start.
+    let repeats = log::start(&config.log)?;
+    quorate_server::open_files::raise_limit();
+    // With huge pages, a new member needs 60 MiB more, because each thread touches pages that it does not fill.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::info!(%error, "huge pages stay on; the member takes more memory than it needs");
+        tracing::info!(%error, "cannot turn off huge pages; the member uses more memory than it needs");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::io("cannot start", &error))?;
-    runtime.block_on(serve(config, args.own.force_new_cluster))
+    runtime.block_on(async {
+        tokio::select! {
+            served = serve(config, args.own.force_new_cluster) => served,
+            never = repeats.report() => match never {},
+        }
+    })
 }
 
-/// Flags, then the environment, then the file: a stronger source that has spoken is not overruled.
+/// Reads flags, environment and file, in this order. An earlier source wins.
 fn configuration(args: &ServeArgs, environment: impl Iterator<Item = (OsString, OsString)>) -> Result<Config, Failure> {
     let refused = |error: quorate_server::config::ConfigError| Failure::Usage(error.to_string());
     let mut settings = Settings::default();
     for (name, value) in &args.given {
         settings.set(name, value.clone(), Source::Flag).map_err(refused)?;
     }
-    let mut variables = Vec::new();
+    let (mut variables, mut file) = (Vec::new(), args.own.config.clone());
     for (name, value) in environment {
+        if name == "QUORATE_CONFIG" && !value.is_empty() {
+            file.get_or_insert(value.into());
+            continue;
+        }
         let Ok(name) = name.into_string() else { continue };
-        if !name.starts_with("QUORATE_") || is_of_kubernetes(&name) || is_of_a_hold(&name) {
+        if !name.starts_with("QUORATE_") || is_set_by_kubernetes(&name) || is_set_by_hold(&name) {
             continue;
         }
         let value = value.into_string().map_err(|_| Failure::Usage(format!("the value of {name} is not UTF-8")))?;
         variables.push((name, value));
     }
     settings.read_environment(variables).map_err(refused)?;
-    if let Some(file) = &args.own.config {
-        settings.read_file(file).map_err(refused)?;
+    if let Some(file) = file {
+        settings.read_file(&file).map_err(refused)?;
     }
     settings.resolve().map_err(refused)
 }
 
-/// A member may be started by `quorate lock` or `quorate elect`, which say so in variables.
-fn is_of_a_hold(name: &str) -> bool {
+/// `quorate lock` and `quorate elect` set these variables for the command that they run, which may be a member.
+fn is_set_by_hold(name: &str) -> bool {
     name.starts_with("QUORATE_LOCK_") || name.starts_with("QUORATE_ELECTION_")
 }
 
-/// Kubernetes gives every container variables named after every service; one named `quorate` makes `QUORATE_PORT` and
-/// its kin, which nobody meant as settings.
-fn is_of_kubernetes(name: &str) -> bool {
+/// Kubernetes gives every container variables for each service. A service named `quorate` leads to `QUORATE_PORT` and
+/// others, which are not settings.
+fn is_set_by_kubernetes(name: &str) -> bool {
     name.ends_with("_PORT")
         || name.contains("_PORT_")
         || name.contains("_SERVICE_HOST")
@@ -179,74 +179,68 @@ fn is_of_kubernetes(name: &str) -> bool {
 fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        let text = "--force-new-cluster asks first, and there is no terminal to ask; give --yes if you are sure";
+        let text = "--force-new-cluster asks for confirmation, but there is no terminal; add --yes if you are sure";
         return Err(Failure::Usage(text.to_owned()));
     }
-    eprintln!(
-        "The data in {} becomes a new cluster of this one member.\n\
-         What a lost majority acknowledged and this member never received stays lost, and no other member of the old \
-         cluster may ever be started again.",
-        config.data_dir.display()
-    );
-    eprint!("Type the name of this member ({}) to go on: ", config.name);
-    std::io::stderr().flush()?;
+    stderr::print(format_args!(
+        "This member becomes a new cluster of one, with the data in {}.\n\
+         Writes that this member never received are lost. No other member of the old cluster may ever start again.\n\
+         Type the name of this member ({}) to continue: ",
+        config.data_dir.display(),
+        config.name
+    ));
     let mut answer = String::new();
     stdin.read_line(&mut answer).map_err(|error| Failure::io("cannot read the answer", &error))?;
     if answer.trim() == config.name { Ok(()) } else { Err(Failure::Failed("nothing was changed".to_owned())) }
 }
 
-fn log_to_stderr(filter: &str) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(filter).map_err(|error| Failure::Usage(format!("--log {filter}: {error}")))?;
-    let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(ansi).with_writer(std::io::stderr);
-    subscriber.try_init().map_err(|error| Failure::Failed(format!("cannot log: {error}")))
-}
-
-/// Runs until asked to stop, or until the member cannot go on.
+/// Runs until a signal stops the member, or until the member fails.
 async fn serve(config: Config, force_new_cluster: bool) -> Result<(), Failure> {
-    let mut signals = StopSignals::listen()?;
+    let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
     if force_new_cluster {
-        let begun = quorate_server::restore::force_new_cluster(&config);
-        let begun = begun.map_err(|error| Failure::Failed(format!("cannot begin a new cluster: {error}")))?;
-        tracing::warn!(member = %begun.member, revision = %begun.revision, "this member is a new cluster of one");
+        let new = quorate_server::restore::force_new_cluster(&config);
+        let new = new.map_err(|error| Failure::Failed(format!("cannot start a new cluster: {error}")))?;
+        tracing::warn!(member = %new.member, revision = %new.revision, "this member is now a new cluster of one");
     }
     let server = tokio::select! {
         biased;
-        () = signals.next() => return Ok(()),
+        () = stop_signal(&mut signals) => return Ok(()),
         started = Server::start(config) => started.map_err(|error| Failure::Failed(error.to_string()))?,
     };
     let failed = tokio::select! {
         biased;
-        () = signals.next() => None,
+        () = stop_signal(&mut signals) => None,
         reason = server.failed() => Some(reason),
     };
-    // Whoever asks twice does not want to wait.
+    // A second signal ends the member at once.
     tokio::select! {
         () = server.stop() => {}
-        () = signals.next() => return Err(Failure::Interrupted),
+        () = stop_signal(&mut signals) => return Err(Failure::Interrupted),
     }
     failed.map_or(Ok(()), |reason| Err(Failure::Failed(reason)))
 }
 
-/// SIGTERM and Ctrl-C.
-struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    fn listen() -> Result<Self, Failure> {
-        let cannot = |error| Failure::io("cannot listen for signals", &error);
-        let terminate = signal(SignalKind::terminate()).map_err(cannot)?;
-        Ok(Self { terminate, interrupt: signal(SignalKind::interrupt()).map_err(cannot)? })
-    }
-
-    /// Completes when one comes. Safe to cancel.
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
+/// Waits until a signal stops the member. Safe to cancel.
+///
+/// | signal | sent by | reaction |
+/// |---|---|---|
+/// | SIGTERM, SIGINT | systemd, containers, Ctrl-C | stops cleanly; a second signal ends the member at once |
+/// | SIGQUIT | Ctrl-\\ | ends at once, with a core dump if they are enabled |
+/// | SIGHUP, SIGUSR1, SIGUSR2 | a closed terminal, logrotate, scripts that reload a service | logs the signal and continues |
+/// | SIGPIPE, SIGWINCH | a closed pipe, a resized terminal | continues; Rust and the kernel ignore these signals |
+async fn stop_signal(signals: &mut Signals) {
+    loop {
+        let signal = match signals.next().await {
+            Signal::HUP => "SIGHUP",
+            Signal::USR1 => "SIGUSR1",
+            Signal::USR2 => "SIGUSR2",
+            _ => return,
+        };
+        tracing::info!(
+            signal,
+            "ignored: the member reads its settings only at start, loads changed certificates by itself, and keeps no \
+             log file open"
+        );
     }
 }
 
@@ -270,6 +264,13 @@ mod tests {
     }
 
     #[test]
+    fn the_file_may_be_named_by_a_variable_that_is_not_empty() {
+        assert_eq!(configured(&[], &[("QUORATE_CONFIG", "")]).unwrap().name, "quorate");
+        let failure = configured(&[], &[("QUORATE_CONFIG", "/no/such.toml")]).unwrap_err();
+        assert!(failure.to_string().contains("/no/such.toml"), "{failure}");
+    }
+
+    #[test]
     fn what_kubernetes_adds_is_passed_over() {
         let variables = [
             ("QUORATE_PORT", "tcp://10.0.0.1:2379"),
@@ -285,7 +286,7 @@ mod tests {
     fn no_setting_looks_like_a_variable_of_kubernetes() {
         for setting in SETTINGS {
             let variable = format!("QUORATE_{}", setting.name.to_ascii_uppercase().replace('-', "_"));
-            assert!(!is_of_kubernetes(&variable), "{variable}");
+            assert!(!is_set_by_kubernetes(&variable), "{variable}");
         }
     }
 }

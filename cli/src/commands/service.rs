@@ -1,15 +1,17 @@
-//! `quorate service`: register, find, watch, take out of service, settings.
+//! `quorate service`: registers instances, finds and watches them, takes them out of service, and changes settings.
 //!
 //! Invariants:
-//! - What is registered by `register` is removed when that ends, in whatever way it can still do something about it.
+//! - `register` deregisters its instance before it ends, unless it is killed.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use futures::StreamExt as _;
-use quorate::{Client, Health, Instance, ServiceChange};
+use quorate::{Client, Health, Instance, ServiceChange, ServiceSummary};
 use serde_json::{Value as Json, json};
 
+use crate::candidates;
 use crate::failure::Failure;
-use crate::output::{Output, Style, printable};
+use crate::output::{Output, Style, note, printable};
 
 mod configure;
 mod register;
@@ -17,7 +19,6 @@ mod register;
 pub use configure::ConfigureArgs;
 pub use register::{RegisterArgs, run as register};
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
 Examples:
   quorate service register orders orders-1 --address 10.0.0.7 --port 8080 -- ./orders
@@ -27,16 +28,15 @@ Examples:
   quorate service maintenance on orders orders-1 --note 'new disk'
   quorate service configure orders --protect-share 0.7";
 
-/// What to do with services.
 #[derive(Debug, Subcommand)]
 pub enum ServiceCommand {
-    /// Register an instance and keep it registered until Ctrl-C, or while a command runs
+    /// Register an instance until Ctrl-C, or while a command runs
     #[command(after_help = register::EXAMPLES)]
     Register(Box<RegisterArgs>),
     /// List all services, or all instances of one
     #[command(after_help = "Examples:\n  quorate service list\n  quorate service list orders --output json")]
     List(ListArgs),
-    /// Show the instances of a service that can be called (exit code 3 if there is none)
+    /// Show the instances of a service that should get calls (exit code 3 if there are none)
     #[command(after_help = "Examples:\n  quorate service resolve orders\n  \
                             quorate service resolve orders --tag v2 --zone eu-1\n  \
                             quorate service resolve orders --all")]
@@ -44,14 +44,14 @@ pub enum ServiceCommand {
     /// Print the instances of a service, then each change
     #[command(after_help = "Examples:\n  quorate service watch orders\n  quorate service watch orders --all --count 1")]
     Watch(WatchArgs),
-    /// Remove an instance, whoever registered it
+    /// Remove an instance that any client has registered
     #[command(after_help = "Examples:\n  quorate service deregister orders orders-1")]
     Deregister(OneInstance),
-    /// Take an instance out of service, or back
+    /// Take an instance out of service, or back; this lasts even if its program restarts
     #[command(after_help = "Examples:\n  quorate service maintenance on orders orders-1 --note 'new disk'\n  \
                             quorate service maintenance off orders orders-1")]
     Maintenance(MaintenanceArgs),
-    /// Say how an instance is: the answer to its TTL check
+    /// Report the health of an instance, as its TTL check requires
     #[command(after_help = "Examples:\n  quorate service report orders orders-1 warning --note 'queue is long'")]
     Report(ReportArgs),
     /// Show or change the settings of a service
@@ -59,121 +59,100 @@ pub enum ServiceCommand {
     Configure(ConfigureArgs),
 }
 
-/// Flags of `service list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Service of which to list all instances
+    /// List all instances of this service
+    #[arg(add = candidates::services())]
     pub service: Option<String>,
 }
 
-/// Flags of `service resolve`.
 #[derive(Debug, Args)]
 pub struct ResolveArgs {
-    /// Service
+    /// Name of the service
+    #[arg(add = candidates::services())]
     pub service: String,
-    /// Which instances
     #[command(flatten)]
     pub filter: FilterArgs,
 }
 
-/// Flags of `service watch`.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// Service
+    /// Name of the service
+    #[arg(add = candidates::services())]
     pub service: String,
-    /// Which instances
     #[command(flatten)]
     pub filter: FilterArgs,
-    /// End after so many changes; the first are the instances as they are
+    /// End after this many changes; the current instances count as the first change
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
 }
 
-/// Which instances.
 #[derive(Debug, Clone, Args)]
 pub struct FilterArgs {
-    /// Only those with this tag; may be given more than once
+    /// Only instances with this tag; may be given more than once
     #[arg(long, value_name = "TAG")]
     pub tag: Vec<String>,
-    /// Only those of this zone
+    /// Only instances in this zone
     #[arg(long)]
     pub zone: Option<String>,
-    /// Also those that should not be called: critical, in maintenance, unreadable
+    /// Also instances that should not get calls: critical, in maintenance, unreadable
     #[arg(long)]
     pub all: bool,
 }
 
-/// An instance.
 #[derive(Debug, Args)]
 pub struct OneInstance {
-    /// Service
+    /// Name of the service
+    #[arg(add = candidates::services())]
     pub service: String,
     /// Id of the instance
     pub id: String,
 }
 
-/// Flags of `service maintenance`.
 #[derive(Debug, Args)]
 pub struct MaintenanceArgs {
-    /// Out of service, or back
+    /// on: out of service; off: back in service
     pub switch: Switch,
-    /// Which
     #[command(flatten)]
     pub instance: OneInstance,
-    /// Why, for people
+    /// Reason, shown with the instance
     #[arg(long, default_value = "")]
     pub note: String,
 }
 
-/// Flags of `service report`.
 #[derive(Debug, Args)]
 pub struct ReportArgs {
-    /// Which
     #[command(flatten)]
     pub instance: OneInstance,
-    /// How it is
-    pub health: Reported,
-    /// Why, for people
+    /// Health of the instance; a critical instance gets no calls
+    #[arg(value_parser = reported_health())]
+    pub health: Health,
+    /// Reason, shown with the instance
     #[arg(long, default_value = "")]
     pub note: String,
 }
 
-/// On or off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Switch {
-    /// Out of service.
     On,
-    /// Back.
     Off,
 }
 
-/// What an instance can say of itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Reported {
-    /// Serves.
-    Passing,
-    /// Serves, but something wants attention.
-    Warning,
-    /// Should get no calls.
-    Critical,
+/// Parses the health that an instance can report.
+fn reported_health() -> impl TypedValueParser<Value = Health> {
+    PossibleValuesParser::new(["passing", "warning", "critical"]).map(|name| match name.as_str() {
+        "passing" => Health::Passing,
+        "warning" => Health::Warning,
+        _ => Health::Critical,
+    })
 }
 
-impl From<Reported> for Health {
-    fn from(reported: Reported) -> Self {
-        match reported {
-            Reported::Passing => Self::Passing,
-            Reported::Warning => Self::Warning,
-            Reported::Critical => Self::Critical,
-        }
-    }
-}
-
-/// Runs it; `register` has a way of its own, because it cleans up at Ctrl-C.
 pub async fn run(command: ServiceCommand, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
+        // `commands::run` starts this one in two processes.
         ServiceCommand::Register(args) => register(*args, client, output).await,
         ServiceCommand::List(args) => list(args, client, output).await,
-        ServiceCommand::Resolve(args) => resolve(args, client, output).await,
+        ServiceCommand::Resolve(args) => show(&args.service, &args.filter, client, output).await,
         ServiceCommand::Watch(args) => watch(args, client, output).await,
         ServiceCommand::Deregister(args) => deregister(args, client, output).await,
         ServiceCommand::Maintenance(args) => maintenance(args, client, output).await,
@@ -188,11 +167,18 @@ async fn list(args: ListArgs, client: &Client, output: Output) -> Result<(), Fai
         return show(&service, &all, client, output).await;
     }
     let services = client.services().await?;
+    for each in services.iter().filter(|each| each.unreadable > 0) {
+        let (name, count) = (&each.name, each.unreadable);
+        note(&format!("{count} of the instances of {name} cannot be read; quorate service list {name} shows why"));
+    }
     if output.is_json() {
-        let services: Vec<Json> = services
-            .iter()
-            .map(|each| json!({"service": each.name, "instances": each.instances, "healthy": each.healthy}))
-            .collect();
+        let json_of = |each: &ServiceSummary| {
+            json!({
+                "service": each.name, "instances": each.instances, "healthy": each.healthy,
+                "unreadable": each.unreadable,
+            })
+        };
+        let services: Vec<Json> = services.iter().map(json_of).collect();
         return output.json(&json!({"services": services}));
     }
     let rows: Vec<Vec<String>> = services
@@ -202,19 +188,15 @@ async fn list(args: ListArgs, client: &Client, output: Output) -> Result<(), Fai
     output.table(&["SERVICE", "INSTANCES", "HEALTHY"], &rows)
 }
 
-async fn resolve(args: ResolveArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    show(&args.service, &args.filter, client, output).await
-}
-
 async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let resolved = filtered(service, filter, client).resolve().await?;
     if resolved.instances.is_empty() {
         return Err(Failure::NotFound(format!(
-            "no instance of {service} matches; `quorate service resolve {service} --all` shows also those that are ill"
+            "no instance of {service} matches; `quorate service resolve {service} --all` also shows unhealthy ones"
         )));
     }
     if resolved.protected {
-        eprintln!("quorate: more instances of {service} vanished at once than is plausible; they are shown as expired");
+        note(&format!("too many instances of {service} expired at once; they are kept, and marked as expired"));
     }
     if output.is_json() {
         let instances: Vec<Json> = resolved.instances.iter().map(json_of).collect();
@@ -237,10 +219,21 @@ fn filtered(service: &str, filter: &FilterArgs, client: &Client) -> quorate::Ser
 
 async fn watch(args: WatchArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let mut left = args.count;
-    // A watch waits for a member as long as it takes; who begins one is told when there is none.
+    // The watch would wait for a member without end. This request fails if no member answers.
     filtered(&args.service, &args.filter, client).resolve().await?;
     let mut changes = filtered(&args.service, &args.filter, client).watch();
-    while let Some(change) = changes.next().await {
+    let mut unreadable = client.service(&args.service).worst(Health::Maintenance).watch();
+    loop {
+        let change = tokio::select! {
+            biased;
+            change = changes.next() => change,
+            // With --all, `changes` has the unreadable instances too.
+            Some(Ok(change)) = unreadable.next(), if !args.filter.all => {
+                note_unreadable(&change);
+                continue;
+            }
+        };
+        let Some(change) = change else { break };
         print(&change?, output)?;
         left = left.map(|left| left - 1);
         if left == Some(0) {
@@ -248,6 +241,16 @@ async fn watch(args: WatchArgs, client: &Client, output: Output) -> Result<(), F
         }
     }
     Err(Failure::Failed("the watch ended by itself".to_owned()))
+}
+
+/// Prints a message about each instance that callers do not see because its document cannot be read.
+fn note_unreadable(change: &ServiceChange) {
+    for instance in &change.changed {
+        if let Some(reason) = &instance.malformed {
+            let id = printable(instance.id.as_bytes());
+            note(&format!("{id} cannot be read: {}", printable(reason.as_bytes())));
+        }
+    }
 }
 
 fn print(change: &ServiceChange, output: Output) -> Result<(), Failure> {
@@ -275,10 +278,11 @@ fn print(change: &ServiceChange, output: Output) -> Result<(), Failure> {
 async fn deregister(args: OneInstance, client: &Client, output: Output) -> Result<(), Failure> {
     let OneInstance { service, id } = args;
     if !client.deregister(&service, &id).await? {
-        return Err(Failure::NotFound(format!("{service}/{id} is not registered")));
+        let hint = format!("quorate service maintenance off {service} {id}");
+        return Err(Failure::NotFound(format!("{service}/{id} is not registered; to end its maintenance: {hint}")));
     }
-    // A registration that lives puts its instance back within seconds.
-    let hint = "if it comes back, its process still runs: see quorate service maintenance";
+    let hint = "if its process still runs, it registers again within seconds. Maintenance lasts until \
+                quorate service maintenance off";
     output.either(
         || format!("{service}/{id} is removed; {hint}"),
         || json!({"service": service, "id": id, "removed": true}),
@@ -288,16 +292,19 @@ async fn deregister(args: OneInstance, client: &Client, output: Output) -> Resul
 async fn maintenance(args: MaintenanceArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let OneInstance { service, id } = args.instance;
     let health = client.set_maintenance(&service, &id, args.switch == Switch::On, args.note).await?;
-    now(&service, &id, health, output)
+    if health == Health::Unspecified && !output.is_json() {
+        return output.line(&format!("the maintenance of {service}/{id} is over; it is not registered"));
+    }
+    print_health(&service, &id, health, output)
 }
 
 async fn report(args: ReportArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let OneInstance { service, id } = args.instance;
-    let health = client.report_health(&service, &id, args.health.into(), args.note).await?;
-    now(&service, &id, health, output)
+    let health = client.report_health(&service, &id, args.health, args.note).await?;
+    print_health(&service, &id, health, output)
 }
 
-fn now(service: &str, id: &str, health: Health, output: Output) -> Result<(), Failure> {
+fn print_health(service: &str, id: &str, health: Health, output: Output) -> Result<(), Failure> {
     output.either(
         || format!("{service}/{id} is {health}"),
         || json!({"service": service, "id": id, "health": health.to_string()}),
@@ -305,13 +312,15 @@ fn now(service: &str, id: &str, health: Health, output: Output) -> Result<(), Fa
 }
 
 fn row_of(instance: &Instance) -> Vec<String> {
-    let health = match (&instance.malformed, instance.expired) {
-        (Some(_), _) => "unreadable".to_owned(),
-        (None, true) => format!("{} (expired)", instance.health),
-        (None, false) => instance.health.to_string(),
+    let health = match instance {
+        Instance { malformed: Some(_), .. } => "unreadable".to_owned(),
+        Instance { absent: true, .. } => format!("{} (not registered)", instance.health),
+        Instance { expired: true, .. } => format!("{} (expired)", instance.health),
+        _ => instance.health.to_string(),
     };
     let note = instance.malformed.as_ref().unwrap_or(&instance.health_note);
-    let address = if instance.malformed.is_some() { String::new() } else { instance.authority() };
+    let has_address = instance.malformed.is_none() && !instance.absent;
+    let address = if has_address { instance.authority() } else { String::new() };
     [&instance.id, &address, &health, &instance.weight.to_string(), &instance.zone, &instance.tags.join(","), note]
         .map(|text| printable(text.as_bytes()))
         .to_vec()
@@ -324,6 +333,6 @@ fn json_of(instance: &Instance) -> Json {
         "health": instance.health.to_string(), "health_note": instance.health_note,
         "create_revision": instance.create_revision.get(), "mod_revision": instance.mod_revision.get(),
         "lease": instance.lease.map(|lease| lease.to_string()), "malformed": instance.malformed,
-        "expired": instance.expired,
+        "expired": instance.expired, "absent": instance.absent,
     })
 }

@@ -1,9 +1,10 @@
-//! `quorate status`: every member's own view, side by side.
+//! `quorate status`: shows the cluster as each member sees it.
 //!
 //! Invariants:
-//! - A member that does not answer has a row all the same, which says so.
+//! - A member that does not answer has a row too, which says so.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
@@ -14,10 +15,9 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, byte_count};
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-Asks every member of the cluster, found through --endpoints. Needs no quorum. Exit code 5 when no member answers, \
-or none knows a leader. The digest sums up all that was ever written: members with the same applied index have the \
+Finds all members through --endpoints, and asks each of them. Needs no quorum. Exit code 5 if no member answers, or no \
+member knows a leader. The digest is a checksum of all writes so far: members with the same applied index must have the \
 same digest.
 
 Examples:
@@ -25,27 +25,25 @@ Examples:
   quorate status --output json
   quorate status --endpoints 10.0.0.1:2379,10.0.0.2:2379";
 
-/// Flags of `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Ask only the members named in --endpoints
+    /// Ask only the members in --endpoints
     #[arg(long)]
     pub only_endpoints: bool,
 }
 
-/// One member's answer, or why there is none.
 struct Row {
     endpoint: String,
     name: Option<String>,
     status: Result<Status, Failure>,
 }
 
-/// Asks all members at once.
 pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let client = connection.open_for_questions()?;
-    let mut rows = ask(&client, connection.endpoints.iter().map(|endpoint| (None, endpoint.clone())).collect()).await;
+    let connection = connection.within(connection.timeout.min(PATIENCE));
+    let client = connection.client()?;
+    let mut rows = ask_endpoints(&client, &connection).await;
     if !args.only_endpoints && rows.iter().any(|row| row.status.is_ok()) {
-        let others = others(&client, &mut rows).await;
+        let others = other_members(&client, &mut rows).await;
         rows.extend(ask(&client, others).await);
     }
     rows.sort_by_key(Row::order);
@@ -54,16 +52,45 @@ pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> R
     verdict(&rows)
 }
 
+/// A single member answers at once or not at all, so this wait is shorter than that for a quorum.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// A verb that takes this long asks the members for their status, with the same time limit. So the user learns after a
+/// second why nothing happens.
+pub const SOON: Duration = Duration::from_millis(500);
+
+/// Explains why the cluster does not answer: one sentence for each silent endpoint, or for a missing leader.
+pub async fn silent_members(connection: &Connection) -> Vec<String> {
+    let connection = connection.within(SOON);
+    let Ok(client) = connection.client() else { return Vec::new() };
+    let rows = ask_endpoints(&client, &connection).await;
+    let errors = rows.iter().filter_map(|row| row.status.as_ref().err());
+    let mut sentences: Vec<String> = errors.map(|failure| format!("{failure}; trying again")).collect();
+    let mut answers = rows.iter().filter_map(|row| row.status.as_ref().ok()).peekable();
+    if answers.peek().is_some() && answers.all(|status| status.leader.is_none()) {
+        sentences.push("no member knows a leader yet".to_owned());
+    }
+    sentences
+}
+
+async fn ask_endpoints(client: &Client, connection: &Connection) -> Vec<Row> {
+    ask(client, connection.endpoints.iter().map(|endpoint| (None, endpoint.clone())).collect()).await
+}
+
 async fn ask(client: &Client, endpoints: Vec<(Option<String>, String)>) -> Vec<Row> {
     join_all(endpoints.into_iter().map(async |(name, endpoint)| {
-        let status = client.status_of(&endpoint).await.map_err(Failure::from);
+        let status = if endpoint.is_empty() {
+            Err(Failure::Unavailable("listed in --cluster, but not started yet".to_owned()))
+        } else {
+            client.status_of(&endpoint).await.map_err(Failure::from)
+        };
         Row { endpoint, name, status }
     }))
     .await
 }
 
-/// Members that have not been asked; those that were asked in vain get their names.
-async fn others(client: &Client, asked: &mut [Row]) -> Vec<(Option<String>, String)> {
+/// Finds members that have not been asked yet. Also adds names to the rows without an answer.
+async fn other_members(client: &Client, asked: &mut [Row]) -> Vec<(Option<String>, String)> {
     let Ok(found) = client.members_serializable().await else { return Vec::new() };
     for row in asked.iter_mut().filter(|row| row.status.is_err()) {
         let member = found.members.iter().find(|member| member.client_address == row.endpoint);
@@ -75,7 +102,6 @@ async fn others(client: &Client, asked: &mut [Row]) -> Vec<(Option<String>, Stri
     found.members.into_iter().filter(unknown).map(|member| (Some(member.name), member.client_address)).collect()
 }
 
-/// 5 when nobody answers, or nobody knows a leader.
 fn verdict(rows: &[Row]) -> Result<(), Failure> {
     let mut answers = rows.iter().filter_map(|row| row.status.as_ref().ok()).peekable();
     if answers.peek().is_none() {
@@ -108,7 +134,8 @@ impl Row {
     fn cells(&self) -> Vec<String> {
         let Ok(status) = &self.status else {
             let name = self.name.clone().unwrap_or_else(|| "?".to_owned());
-            return vec![name, "?".to_owned(), self.endpoint.clone(), "no answer".to_owned()];
+            let why = if self.endpoint.is_empty() { "not started" } else { "no answer" };
+            return vec![name, "?".to_owned(), self.endpoint.clone(), why.to_owned()];
         };
         vec![
             status.member.name.clone(),
@@ -120,7 +147,8 @@ impl Row {
             status.applied_index.to_string(),
             format!("{:016x}@{}", status.digest, status.digest_index),
             byte_count(status.store_bytes),
-            if status.alarms.is_empty() { "-".to_owned() } else { status.alarms.join("; ") },
+            byte_count(status.disk_free_bytes),
+            if status.alarms.is_empty() { "-".to_owned() } else { status.alarms.len().to_string() },
         ]
     }
 
@@ -148,9 +176,13 @@ impl Row {
 }
 
 fn print_table(rows: &[Row], output: Output) -> Result<(), Failure> {
-    let headers = ["NAME", "ID", "ENDPOINT", "ROLE", "TERM", "REVISION", "APPLIED", "DIGEST@INDEX", "STORE", "ALARMS"];
+    let headers =
+        ["NAME", "ID", "ENDPOINT", "ROLE", "TERM", "REVISION", "APPLIED", "DIGEST@INDEX", "STORE", "FREE", "ALARMS"];
     let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
-    output.table(&headers, &cells)
+    output.table(&headers, &cells)?;
+    let answers = rows.iter().filter_map(|row| row.status.as_ref().ok());
+    let mut alarms = answers.flat_map(|status| status.alarms.iter().map(move |alarm| (&status.member.name, alarm)));
+    alarms.try_for_each(|(name, alarm)| output.line(&format!("{name}: {alarm}")))
 }
 
 fn print_json(rows: &[Row], output: Output) -> Result<(), Failure> {

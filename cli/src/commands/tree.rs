@@ -1,215 +1,200 @@
 //! `ls`, `tree`, `stat`, `cp` and `mv`: the key space as a tree of paths.
 //!
 //! Invariants:
-//! - What is listed over several pages is of one revision.
+//! - All pages of a listing are read at the same revision.
 
 use clap::Args;
-use quorate::{Child, Client, Revision};
+use quorate::{Child, Client, Revision, StatResponse};
 use serde_json::{Value as Json, json};
 
+use super::kv::ReadArgs;
+use super::paged::{self, Changed, Transfer};
+use crate::candidates;
+use crate::drawing::{DrawingOptions, KeyTree};
 use crate::failure::Failure;
-use crate::input;
-use crate::output::{Output, Style, printable};
-use crate::pages::{Pages, Span};
-use crate::picture::{Node, Shown};
+use crate::input::{self, prefix_below};
+use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
 
-/// Children of a page.
+/// Children in one page of `ls`.
 const PAGE: u32 = 1000;
 
-/// Examples for the help.
 pub const LS_EXAMPLES: &str = "\
-A name with a / after it has children. Exit code 3 when neither a key nor a directory stands there.
+A / after a name means that the path has children. Exit code 3 if the path does not exist.
 
 Examples:
   quorate ls
   quorate ls /config
   quorate ls /config --long               with values, revisions and leases
-  quorate ls /config --revision 42        as it was at revision 42";
+  quorate ls /config --revision 42        the children at revision 42";
 
-/// Flags of `ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
-    /// Directory
-    #[arg(default_value = "/", value_parser = input::directory)]
+    /// Directory to list
+    #[arg(default_value = "/", value_parser = input::directory, add = candidates::keys())]
     pub path: String,
-    /// With value, version, revision and lease of each child that is a key
+    /// Also show value, version, revision and lease of each child that is a key
     #[arg(long, short)]
     pub long: bool,
-    /// List as of this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub revision: Option<i64>,
-    /// At most so many children
+    #[command(flatten)]
+    pub read: ReadArgs,
+    /// List at most this many children
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
-    /// Answer from the member's own state, which may be behind, but needs no quorum
-    #[arg(long)]
-    pub serializable: bool,
 }
 
-/// Examples for the help.
 pub const TREE_EXAMPLES: &str = "\
 Examples:
   quorate tree
   quorate tree /config --values
   quorate tree / --depth 2
-  quorate tree /config --revision 42      as it was at revision 42";
+  quorate tree /config --revision 42      the tree at revision 42";
 
-/// Flags of `tree`.
 #[derive(Debug, Args)]
 pub struct TreeArgs {
-    /// Directory
-    #[arg(default_value = "/", value_parser = input::directory)]
+    /// Directory to draw
+    #[arg(default_value = "/", value_parser = input::directory, add = candidates::keys())]
     pub path: String,
-    /// With values
+    /// Also show values
     #[arg(long, short)]
     pub values: bool,
-    /// At most so many levels
+    /// Show at most this many levels
     #[arg(long, short, value_name = "LEVELS", value_parser = clap::value_parser!(u64).range(1..))]
     pub depth: Option<u64>,
-    /// At most so many keys are read
+    /// Read at most this many keys
     #[arg(long, value_name = "COUNT", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: u64,
-    /// As of this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub revision: Option<i64>,
-    /// Answer from the member's own state, which may be behind, but needs no quorum
-    #[arg(long)]
-    pub serializable: bool,
+    #[command(flatten)]
+    pub read: ReadArgs,
 }
 
-/// Examples for the help.
 pub const STAT_EXAMPLES: &str = "\
-Exit code 3 when neither a key nor a directory stands there.
+Exit code 3 if the path does not exist.
 
 Examples:
   quorate stat /config
   quorate stat /config/db/url --output json";
 
-/// Flags of `stat`.
 #[derive(Debug, Args)]
 pub struct StatArgs {
-    /// Path
-    #[arg(value_parser = input::directory)]
+    /// Path to look at
+    #[arg(value_parser = input::directory, add = candidates::keys())]
     pub path: String,
 }
 
-/// Examples for the help.
 pub const CP_EXAMPLES: &str = "\
-Copies are new keys (version 1). Exit code 3 when nothing stands at FROM, 4 when something stands at TO.
+The copies are new keys (version 1). Exit code 3 if FROM does not exist, 4 if TO exists.
+Up to 10000 keys are copied in one revision. More keys are copied in pages, with their values from the beginning of the
+command; other clients may see a part of them. If the command is interrupted, repeat it with --resume.
 
 Examples:
   quorate cp /config/db /config/db-old
   quorate cp /services/web /services/web2 --keep-leases";
 
-/// Examples for the help.
 pub const MV_EXAMPLES: &str = "\
-What is moved are new keys (version 1). Exit code 3 when nothing stands at FROM, 4 when something stands at TO.
+The moved keys are new keys (version 1). Exit code 3 if FROM does not exist, 4 if TO exists.
+Up to 10000 keys are moved in one revision. More keys are moved in pages; other clients may see some keys at FROM and
+others at TO, but never a key at both. If the command is interrupted, repeat it with --resume.
 
 Examples:
   quorate mv /config/db /config/database
   quorate mv /services/web /services/web2 --keep-leases";
 
-/// Flags of `cp` and `mv`.
 #[derive(Debug, Args)]
 pub struct CopyArgs {
-    /// Path to take
-    #[arg(value_parser = input::path)]
+    /// Path to copy or move, with everything below it
+    #[arg(value_parser = input::path, add = candidates::keys())]
     pub from: String,
-    /// Path to make
-    #[arg(value_parser = input::path)]
+    /// New path
+    #[arg(value_parser = input::path, add = candidates::keys())]
     pub to: String,
-    /// Each key keeps its lease; else the new keys have none
+    /// Give the new keys the leases of the old ones; without this they have none
     #[arg(long)]
     pub keep_leases: bool,
+    /// Continue an interrupted run: TO may exist, but its keys are not overwritten
+    #[arg(long)]
+    pub resume: bool,
 }
 
-/// Lists direct children, page by page.
 pub async fn ls(args: LsArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    // Names alone are printed while they arrive. A table and a JSON document need all children first.
+    let names_only = !args.long && !output.is_json();
+    let mut list = client.list(&*args.path);
+    if !names_only {
+        list = list.with_values();
+    }
+    if let Some(revision) = args.read.revision {
+        list = list.at(Revision(revision));
+    }
+    if args.read.serializable {
+        list = list.serializable();
+    }
     let mut left = args.limit.unwrap_or(u64::MAX);
-    let mut listing = Listing { children: Vec::new(), revision: 0 };
-    let mut cursor = None;
-    let mut printed_any = false;
-    loop {
-        let mut call = client.list(&*args.path).page_size(u32::try_from(left).unwrap_or(PAGE).min(PAGE));
-        if args.long || output.is_json() {
-            call = call.with_values();
-        }
-        if let Some(revision) = args.revision {
-            call = call.at(Revision(revision));
-        }
-        if args.serializable {
-            call = call.serializable();
-        }
-        if let Some(cursor) = cursor {
-            call = call.after(cursor);
-        }
-        let page = call.page().await?;
+    let mut children = Vec::new();
+    let mut is_empty = true;
+    let revision = loop {
+        let page = list.clone().page_size(u32::try_from(left).unwrap_or(PAGE).min(PAGE)).page().await?;
         left = left.saturating_sub(page.children.len() as u64);
-        printed_any |= !page.children.is_empty();
-        listing.revision = page.header.revision.get();
-        if args.long || output.is_json() {
-            listing.children.extend(page.children);
-        } else {
+        is_empty &= page.children.is_empty();
+        if names_only {
             page.children.iter().try_for_each(|child| output.line(&child_name(child, output)))?;
+        } else {
+            children.extend(page.children);
         }
-        cursor = page.next;
-        if cursor.is_none() || left == 0 {
-            break;
+        match page.next {
+            Some(cursor) if left > 0 => list = list.after(cursor),
+            _ => break page.header.revision,
         }
+    };
+    if is_empty {
+        // An empty directory may not exist. The root always does.
+        if args.path != "/" && args.read.revision.is_none() {
+            look_up(&args.path, client).await?;
+        }
+        note_hidden_keys(&args.path, client, output).await?;
     }
-    if !printed_any {
-        must_exist(&args, client).await?;
+    if output.is_json() {
+        let children: Vec<Json> = children.iter().map(child_json).collect();
+        return output.json(&json!({"path": args.path, "revision": revision.get(), "children": children}));
     }
-    listing.print(&args, output)
+    if args.long { print_table(&children, output) } else { Ok(()) }
 }
 
-/// An empty listing is right for a key without children, and for the root.
-async fn must_exist(args: &LsArgs, client: &Client) -> Result<(), Failure> {
-    if args.path == "/" || args.revision.is_some() {
-        return Ok(());
-    }
-    let found = client.stat(&*args.path).await?;
+async fn look_up(path: &str, client: &Client) -> Result<StatResponse, Failure> {
+    let found = client.stat(path).await?;
     if found.kv.is_none() && found.directory.is_none() {
-        return Err(Failure::NotFound(format!("{} does not exist", args.path)));
+        return Err(Failure::NotFound(format!("{path} does not exist")));
+    }
+    Ok(found)
+}
+
+/// If the tree is empty, says whether the cluster has keys that are not paths.
+async fn note_hidden_keys(path: &str, client: &Client, output: Output) -> Result<(), Failure> {
+    if path == "/" && !output.is_json() && !client.prefix("").limit(1).keys_only().await?.kvs.is_empty() {
+        note("there are keys, but none of them is a path; quorate get '' --prefix prints them");
     }
     Ok(())
 }
 
-struct Listing {
-    children: Vec<Child>,
-    revision: i64,
-}
-
-impl Listing {
-    /// What was not printed while it came.
-    fn print(&self, args: &LsArgs, output: Output) -> Result<(), Failure> {
-        if output.is_json() {
-            let children: Vec<Json> = self.children.iter().map(child_json).collect();
-            return output.json(&json!({"path": args.path, "revision": self.revision, "children": children}));
+fn print_table(children: &[Child], output: Output) -> Result<(), Failure> {
+    let row = |child: &Child| {
+        // The name has no colours, because the table counts characters.
+        let slash = if child.is_directory { "/" } else { "" };
+        let name = format!("{}{slash}", printable(child.name.as_bytes()));
+        match &child.kv {
+            Some(kv) => vec![
+                name,
+                kv.version.to_string(),
+                kv.mod_revision.to_string(),
+                render::lease_text(kv.lease),
+                render::time(kv.modified_unix_ms),
+                short_value(&kv.value),
+            ],
+            None => vec![name],
         }
-        if !args.long {
-            return Ok(());
-        }
-        let row = |child: &Child| {
-            // Without colours: a table counts characters.
-            let mark = if child.is_directory { "/" } else { "" };
-            let name = format!("{}{mark}", printable(child.name.as_bytes()));
-            match &child.kv {
-                Some(kv) => vec![
-                    name,
-                    kv.version.to_string(),
-                    kv.mod_revision.to_string(),
-                    render::lease_text(kv.lease),
-                    render::time(kv.modified_unix_ms),
-                    short_value(&kv.value),
-                ],
-                None => vec![name],
-            }
-        };
-        let rows: Vec<Vec<String>> = self.children.iter().map(row).collect();
-        output.table(&["NAME", "VERSION", "REVISION", "LEASE", "MODIFIED", "VALUE"], &rows)
-    }
+    };
+    let rows: Vec<Vec<String>> = children.iter().map(row).collect();
+    output.table(&["NAME", "VERSION", "REVISION", "LEASE", "MODIFIED", "VALUE"], &rows)
 }
 
 fn child_name(child: &Child, output: Output) -> String {
@@ -222,47 +207,36 @@ fn child_json(child: &Child) -> Json {
     json!({"name": child.name, "is_key": child.is_key, "is_directory": child.is_directory, "kv": kv})
 }
 
-/// Draws everything below a directory.
 pub async fn tree(args: TreeArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let depth = args.depth.map_or(usize::MAX, |depth| usize::try_from(depth).unwrap_or(usize::MAX));
-    let (root, cut) = read_tree(&args, client).await?;
+    // One key more than the limit shows whether some are missing.
+    let range = args.read.range(&prefix_below(&args.path), !args.values, client);
+    let mut kvs = range.limit(args.limit.saturating_add(1)).await?.kvs;
+    let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
+    let is_cut = kvs.len() > limit;
+    kvs.truncate(limit);
+    let root = KeyTree::new(&args.path, kvs);
     if root.is_empty() && args.path != "/" {
-        return Err(Failure::NotFound(format!("nothing stands below {}", args.path)));
+        return Err(Failure::NotFound(format!("there are no keys below {}", args.path)));
     }
-    if cut {
-        eprintln!("quorate: only the first {} keys are shown; see --limit", args.limit);
+    if is_cut {
+        note(&format!("only the first {} keys are shown; --limit changes that", args.limit));
+    }
+    if root.is_empty() {
+        note_hidden_keys(&args.path, client, output).await?;
     }
     if output.is_json() {
         return output.json(&root.json(&args.path, depth, args.values));
     }
     output.line(&output.paint.paint(Style::Bold, &args.path))?;
-    let shown = Shown { depth, values: args.values, paint: output.paint };
-    root.lines(shown).iter().try_for_each(|line| output.line(line))?;
+    let options = DrawingOptions { depth, values: args.values, paint: output.paint };
+    root.lines(options).iter().try_for_each(|line| output.line(line))?;
     let (directories, keys) = root.count();
     output.line(&output.paint.paint(Style::Dim, &format!("\ndirectories: {directories}, keys: {keys}")))
 }
 
-async fn read_tree(args: &TreeArgs, client: &Client) -> Result<(Node, bool), Failure> {
-    let span = Span::below(&args.path);
-    let skipped = span.start.len();
-    let mut pages = Pages::new(span, args.revision, Some(args.limit));
-    pages.keys_only = !args.values;
-    pages.serializable = args.serializable;
-    let mut root = Node::default();
-    while let Some(page) = pages.next(client).await? {
-        for kv in page {
-            root.insert(&kv.key[skipped..], kv.value);
-        }
-    }
-    Ok((root, pages.is_cut()))
-}
-
-/// Shows what stands at a path.
 pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let found = client.stat(&*args.path).await?;
-    if found.kv.is_none() && found.directory.is_none() {
-        return Err(Failure::NotFound(format!("{} does not exist", args.path)));
-    }
+    let found = look_up(&args.path, client).await?;
     if output.is_json() {
         let key = found.kv.as_ref().map(|kv| render::key_value(kv, false));
         let directory = found.directory.as_ref().map(|directory| {
@@ -277,8 +251,8 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         }));
     }
     output.line(&output.paint.paint(Style::Bold, &args.path))?;
+    let field = |name: &str, text: String| output.line(&format!("  {name:<18}{text}"));
     if let Some(kv) = &found.kv {
-        let field = |name: &str, text: String| output.line(&format!("  {name:<18}{text}"));
         field("value", format!("{} bytes", found.value_bytes))?;
         field("version", kv.version.to_string())?;
         field("created", format!("revision {}, {}", kv.create_revision, render::time(kv.created_unix_ms)))?;
@@ -286,7 +260,6 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         field("lease", render::lease_text(kv.lease))?;
     }
     if let Some(directory) = &found.directory {
-        let field = |name: &str, text: String| output.line(&format!("  {name:<18}{text}"));
         field("children", directory.children.to_string())?;
         field("children changed", format!("revision {}", directory.children_revision))?;
         field("next sequence", directory.next_sequence.to_string())?;
@@ -294,27 +267,41 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
     Ok(())
 }
 
-/// Copies a subtree.
 pub async fn copy(args: CopyArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let mut call = client.copy(&*args.from, &*args.to);
-    if args.keep_leases {
-        call = call.keep_leases();
-    }
-    let copied = call.await?;
-    report_copy("copied", &args, copied.keys, copied.header.revision.get(), output)
+    let copied = transfer(&args, false, client).await?;
+    report_copy("copied", &args, copied, output)
 }
 
-/// Moves a subtree.
 pub async fn rename(args: CopyArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let mut call = client.rename(&*args.from, &*args.to);
-    if args.keep_leases {
-        call = call.keep_leases();
-    }
-    let moved = call.await?;
-    report_copy("moved", &args, moved.keys, moved.header.revision.get(), output)
+    let moved = transfer(&args, true, client).await?;
+    report_copy("moved", &args, moved, output)
 }
 
-fn report_copy(verb: &str, args: &CopyArgs, count: u64, revision: i64, output: Output) -> Result<(), Failure> {
+/// Copies or moves in one transaction if that is possible, otherwise in pages.
+async fn transfer(args: &CopyArgs, remove_source: bool, client: &Client) -> Result<Changed, Failure> {
+    let (from, to, keep_leases) = (&*args.from, &*args.to, args.keep_leases);
+    let paged = Transfer { client, from, to, keep_leases, remove_source };
+    if args.resume {
+        return paged.run().await;
+    }
+    let mut call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
+    if keep_leases {
+        call = call.keep_leases();
+    }
+    match call.await {
+        Err(error) if paged::is_too_large(&error) => {}
+        answer => return Ok(answer.map(|answer| Changed { keys: answer.keys, revision: answer.header.revision })?),
+    }
+    let existing = client.stat(to).await?;
+    if existing.kv.is_some() || existing.directory.is_some_and(|directory| directory.children > 0) {
+        return Err(Failure::Precondition(format!("{to} exists; --resume continues an interrupted run")));
+    }
+    note("there are too many keys for one transaction: working in pages; after an interruption, repeat with --resume");
+    paged.run().await
+}
+
+fn report_copy(verb: &str, args: &CopyArgs, changed: Changed, output: Output) -> Result<(), Failure> {
+    let (count, revision) = (changed.keys, changed.revision.get());
     output.either(
         || format!("{count} {} {verb} to {} at revision {revision}", if count == 1 { "key" } else { "keys" }, args.to),
         || json!({"from": args.from, "to": args.to, verb: count, "revision": revision}),

@@ -1,68 +1,72 @@
-//! `quorate watch`: changes as they happen.
+//! `quorate watch`: prints changes as they happen.
 //!
 //! Invariants:
-//! - One line an event, flushed at once; a change is printed once, also over broken connections and lost members.
+//! - Each event is one line, which is flushed at once.
+//! - Each change is printed exactly once, even if connections break or members fail.
 
+use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
-use quorate::{Client, Event, EventKind, Key, Revision, Watch};
+use quorate::{Client, Event, EventKind, Revision, Watch};
 use serde_json::{Value as Json, json};
 
+use crate::candidates;
 use crate::failure::Failure;
 use crate::input;
-use crate::output::{Output, Style, printable};
+use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-Goes on until Ctrl-C (exit code 130), through the loss of members; what happened meanwhile is not \
-missed.
-With --output json each event is one JSON object on a line.
+Runs until Ctrl-C (exit code 130). If a member fails, the watch continues at another one and misses no change.
+If the cluster is emptied or restored from a snapshot, the watch ends with a message (exit code 1).
+With --output json, each event is a JSON object on its own line.
 
 Examples:
   quorate watch /config/db/url
   quorate watch --subtree /config
-  quorate watch --subtree / --from 1                  all since the beginning, and what comes
+  quorate watch --subtree / --from 1                  all changes since the beginning, and new ones
   quorate watch --children /services/web --count 1    wait for one change
-  quorate watch --prefix user: --previous             keys that start so, and what stood there";
+  quorate watch --prefix user: --previous             keys that start with user:, with previous values
+  quorate watch --prefix ''                           all keys, including those that are not paths";
 
-/// Flags of `watch`.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct WatchArgs {
-    /// Key, or path with --children or --subtree
-    #[arg(value_parser = input::key_parser())]
-    pub key: Key,
-    /// The direct children of the path
+    /// Key to watch, or a path with --children or --subtree
+    #[arg(value_parser = input::prefix_parser(), add = candidates::keys())]
+    pub key: Bytes,
+    /// Watch the direct children of the path
     #[arg(long, group = "scope")]
     pub children: bool,
-    /// The path and everything below it; / for all paths
+    /// Watch the path and everything below it; / for all paths
     #[arg(long, group = "scope")]
     pub subtree: bool,
-    /// All keys that start with KEY
+    /// Watch all keys that start with KEY
     #[arg(long, group = "scope")]
     pub prefix: bool,
-    /// First revision wanted; what happened since is printed first
+    /// Begin with the changes of this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     pub from: Option<i64>,
-    /// With what stood there before
+    /// Also print previous values
     #[arg(long, visible_alias = "prev")]
     pub previous: bool,
-    /// Without puts
+    /// Leave out puts
     #[arg(long, conflicts_with = "no_deletes")]
     pub no_puts: bool,
-    /// Without deletes
+    /// Leave out deletes
     #[arg(long)]
     pub no_deletes: bool,
-    /// End after so many events
+    /// End after this many events
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
 }
 
-/// Prints events until Ctrl-C, or until `--count`.
 pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let mut left = args.count;
     let mut stream = builder(&args, client)?.start().await?;
+    if let (Some(from), false) = (args.from, output.is_json()) {
+        note_if_future(from, client).await?;
+    }
     while let Some(changes) = stream.next().await {
         for event in changes?.events {
             print(&event, output)?;
@@ -75,15 +79,25 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<(),
     Err(Failure::Failed("the watch ended by itself".to_owned()))
 }
 
+/// Warns about a revision that is still far away, for example one from before the cluster was emptied.
+async fn note_if_future(from: i64, client: &Client) -> Result<(), Failure> {
+    let newest = client.get("/").await?.header.revision.get();
+    if from > newest + 1 {
+        note(&format!("changes are shown from revision {from} on; the newest revision is {newest}"));
+    }
+    Ok(())
+}
+
 fn builder(args: &WatchArgs, client: &Client) -> Result<Watch, Failure> {
-    let mut watch = client.watch(&args.key);
-    if args.children || args.subtree {
-        must_be_directory(&args.key)?;
-        watch = if args.children { watch.children() } else { watch.subtree() };
-    }
-    if args.prefix {
-        watch = watch.prefix();
-    }
+    let mut watch = if args.prefix {
+        client.watch(&args.key).prefix()
+    } else if args.children {
+        client.watch(directory(&args.key)?).children()
+    } else if args.subtree {
+        client.watch(directory(&args.key)?).subtree()
+    } else {
+        client.watch(input::key(&args.key)?)
+    };
     if let Some(revision) = args.from {
         watch = watch.from(Revision(revision));
     }
@@ -99,17 +113,15 @@ fn builder(args: &WatchArgs, client: &Client) -> Result<Watch, Failure> {
     Ok(watch)
 }
 
-/// Children and subtrees are those of a path.
-fn must_be_directory(key: &Key) -> Result<(), Failure> {
-    let text = std::str::from_utf8(key.as_bytes()).map_err(|_| Failure::Usage(format!("{key} is not a path")))?;
-    input::directory(text).map(|_| ()).map_err(Failure::Usage)
+fn directory(name: &[u8]) -> Result<String, Failure> {
+    let not_a_path = |_| Failure::Usage(format!("{} is not a path", printable(name)));
+    input::directory(std::str::from_utf8(name).map_err(not_a_path)?).map_err(Failure::Usage)
 }
 
 fn print(event: &Event, output: Output) -> Result<(), Failure> {
     if output.is_json() { output.json_line(&json_of(event)) } else { output.line(&line_of(event, output)) }
 }
 
-/// An event as one line of text.
 pub fn line_of(event: &Event, output: Output) -> String {
     let key = printable(&event.kv.key);
     let before = match &event.previous {
@@ -136,7 +148,7 @@ fn json_of(event: &Event) -> Json {
         EventKind::Put => json!({"event": "put", "kv": render::key_value(&event.kv, true), "previous": previous}),
         EventKind::Delete => {
             let revision = event.kv.mod_revision.get();
-            let kv = render::with_key(&event.kv.key, json!({"mod_revision": revision}));
+            let kv = render::with_bytes([("key", &event.kv.key[..])], json!({"mod_revision": revision}));
             json!({"event": "delete", "kv": kv, "lease_ended": event.lease_ended, "previous": previous})
         }
     }

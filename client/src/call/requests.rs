@@ -1,8 +1,9 @@
-//! Every request of the API as a [`Call`]: how it is sent, and what sending it twice would do.
+//! Implements [`Call`] for every request of the API: how to send it, and whether it may be repeated.
 //!
 //! Invariants:
-//! - A request with an id slot is [`Safety::Id`]; of the others, those that change nothing are [`Safety::Read`].
-//! - Only what ends in the same state however often it is sent is [`Safety::Same`].
+//! - A request with a field for a write id is [`Safety::Id`]. Of the others, those that change nothing are
+//!   [`Safety::Read`].
+//! - A request is [`Safety::Same`] only if repeating it gives the same state.
 
 use std::sync::Arc;
 
@@ -16,41 +17,41 @@ use tokio::time::Instant;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Reason, Result};
 
-/// What is larger gets a request of its own, so that it does not hold up others.
+/// A larger request is sent by itself, so that it does not delay others in a batch.
 const BATCHED_BYTES_MAX: usize = 256 << 10;
 
-/// What sending a request twice does.
+/// The effect of sending a request twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Safety {
-    /// Nothing: it is a read.
+    /// No effect: the request only reads.
     Read,
-    /// Nothing, because the cluster knows its id.
+    /// No effect: the cluster recognises the write id.
     Id,
-    /// Nothing more than sending it once does, although it writes and has no id.
+    /// No further effect: the write has no id but is idempotent.
     Same,
-    /// It may do its work twice.
+    /// The request may be executed twice.
     Once,
 }
 
-/// A request that is answered by one message.
+/// A request with a single response message.
 pub(crate) trait Call: Clone + Send + Sync + 'static {
     /// The answer.
     type Answer: Send + 'static;
 
-    /// What sending it twice does.
+    /// The effect of sending the request twice.
     fn safety(&self) -> Safety;
 
-    /// Where the write id goes.
+    /// The field for the write id, if the request has one.
     fn id_slot(&mut self) -> Option<&mut Option<v1::WriteId>> {
         None
     }
 
-    /// The log index that an answer carries; 0 for none.
+    /// The log index in the answer; 0 for none.
     fn log_index(_: &Self::Answer) -> u64 {
         0
     }
 
-    /// One attempt.
+    /// Sends the request once.
     fn send(
         self,
         endpoint: Arc<Endpoint>,
@@ -59,8 +60,8 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Self::Answer>>;
 }
 
-/// A request with the time that the member has for it.
-fn timed<T>(message: T, deadline: Instant) -> tonic::Request<T> {
+/// A request that tells the member how much time is left.
+pub(crate) fn timed<T>(message: T, deadline: Instant) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     request
@@ -71,7 +72,7 @@ macro_rules! send {
         fn send(self, endpoint: Arc<Endpoint>, deadline: Instant, _: bool) -> BoxFuture<'static, Result<Self::Answer>> {
             Box::pin(async move {
                 let answer = endpoint.$service().$method(timed(self, deadline)).await;
-                answer.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status, &endpoint.address))
+                answer.map(tonic::Response::into_inner).map_err(|status| endpoint.error(&status))
             })
         }
     };
@@ -84,15 +85,15 @@ macro_rules! send {
         ) -> BoxFuture<'static, Result<Self::Answer>> {
             Box::pin(async move {
                 if batching && self.encoded_len() <= BATCHED_BYTES_MAX {
-                    match endpoint.lane().call(Request::$kind(self.clone()), deadline).await {
+                    match endpoint.batch_stream().call(Request::$kind(self.clone()), deadline).await {
                         Ok(Answer::$kind(answer)) => return Ok(answer),
-                        Ok(_) => return Err(Error::protocol(&endpoint.address, "an answer is of another kind")),
+                        Ok(_) => return Err(Error::protocol(&endpoint.address, "an answer has the wrong type")),
                         Err(error) if error.reason() == Some(Reason::Unimplemented) => {}
                         Err(error) => return Err(error),
                     }
                 }
                 let answer = endpoint.$service().$method(timed(self, deadline)).await;
-                answer.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status, &endpoint.address))
+                answer.map(tonic::Response::into_inner).map_err(|status| endpoint.error(&status))
             })
         }
     };
@@ -155,6 +156,25 @@ calls! {
     discovery.set_maintenance, SetMaintenanceRequest => SetMaintenanceResponse, Same;
     admin.status, StatusRequest => StatusResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
+    auth.login, LoginRequest => LoginResponse, Read;
+    auth.status, AuthStatusRequest => AuthStatusResponse, Read;
+    auth.enable, AuthEnableRequest => AuthEnableResponse, Id, write;
+    auth.disable, AuthDisableRequest => AuthDisableResponse, Id, write;
+    auth.user_add, UserAddRequest => UserAddResponse, Id, write;
+    auth.user_delete, UserDeleteRequest => UserDeleteResponse, Id, write;
+    auth.user_list, UserListRequest => UserListResponse, Read;
+    auth.set_password, SetPasswordRequest => SetPasswordResponse, Id, write;
+    auth.grant_role, GrantRoleRequest => GrantRoleResponse, Id, write;
+    auth.revoke_role, RevokeRoleRequest => RevokeRoleResponse, Id, write;
+    auth.role_add, RoleAddRequest => RoleAddResponse, Id, write;
+    auth.role_delete, RoleDeleteRequest => RoleDeleteResponse, Id, write;
+    auth.role_list, RoleListRequest => RoleListResponse, Read;
+    auth.grant, RoleGrantRequest => RoleGrantResponse, Id, write;
+    auth.revoke, RoleRevokeRequest => RoleRevokeResponse, Id, write;
+    auth.token_create, TokenCreateRequest => TokenCreateResponse, Once;
+    auth.token_list, TokenListRequest => TokenListResponse, Read;
+    auth.token_revoke, TokenRevokeRequest => TokenRevokeResponse, Id, write;
+    auth.can, CanRequest => CanResponse, Read;
 }
 
 impl Call for v1::TxnRequest {

@@ -1,7 +1,7 @@
 //! Calls against fakes: failover, retries, request ids, deadlines.
 //!
 //! Invariants:
-//! - Every test names in its story what the member does and what the caller must see.
+//! - Every test states what the member does and what the caller must see.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ async fn a_dead_endpoint_is_passed_over() {
     let dead = Script::default().start();
     let dead_address = dead.address.clone();
     drop(dead);
-    // Whichever the client begins with.
+    // The client starts with a random endpoint.
     for _ in 0..8 {
         let client = client_of(&[&dead_address, &alive.address]);
         client.put("/a", "1").await.unwrap();
@@ -92,6 +92,7 @@ async fn what_cannot_succeed_is_not_retried() {
     for (kind, next) in [
         (WireKind::Precondition, ErrorKind::FixRequest),
         (WireKind::InvalidArgument, ErrorKind::FixRequest),
+        (WireKind::PermissionDenied, ErrorKind::FixRequest),
         (WireKind::LeaseNotFound, ErrorKind::Reacquire),
         (WireKind::RequestExpired, ErrorKind::GiveUp),
         (WireKind::DiskSpace, ErrorKind::Retry),

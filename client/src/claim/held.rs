@@ -1,224 +1,188 @@
-//! A claim that was granted, for as long as its guard is there.
+//! A granted claim, which exists as long as its guard.
 //!
 //! Invariants:
-//! - Once lost, it stays lost.
-//! - It counts as lost no later than its lease may be over, and as soon as its key is seen to be deleted.
-//! - A lease for a lock delay is never revoked for a lock that was lost: that is what it is there for.
+//! - A lost claim stays lost.
+//! - A claim counts as lost before its lease can have ended, and as soon as its key is seen to be deleted.
+//! - After a lock was lost, the lease of its lock delay is never revoked: the delay must take effect.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::{LeaseId, Token};
+use quorate_proto::{Revision, Token, v1};
+use tokio::sync::SetOnce;
 
-use super::Place;
-use super::place::Gone;
-use super::session::{Session, Wanted};
-use super::waiting::Granted;
-use super::watch::Watched;
+use super::{Claim, Released};
 use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Lost, Result};
-use crate::lease::{Hold, LeaseGuard};
+use crate::lease::{LeaseGuard, LeaseState};
 use crate::tasks::{self, Task};
 use crate::txn::{Compare, Relation};
+use crate::types::Header;
 
-/// Longest pause between attempts to give a claim up.
+/// The longest pause between attempts to release a claim.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What a guard has.
+/// A held lock or leadership. Dropping it releases the claim in the background.
 pub(crate) struct Held {
-    client: Client,
-    place: Place,
-    key: Bytes,
-    token: Token,
-    lease: Arc<Hold>,
-    /// `None` once it is given up.
-    session: Option<Session>,
-    delay: Delay,
-    watched: Arc<Watched>,
+    pub(crate) client: Client,
+    pub(crate) claim: Claim,
+    pub(crate) key: Bytes,
+    pub(crate) token: Token,
+    pub(crate) lease: Arc<LeaseState>,
+    /// The guard of the lease, if the lease belongs to this claim alone.
+    own_session: Option<LeaseGuard>,
+    /// Keeps the lease of a lock delay alive. Dropping this stops the renewal, so that the lease expires.
+    delay: Option<LeaseGuard>,
+    /// Set when the key of the claim is deleted. The first reason counts.
+    lost: Arc<SetOnce<Lost>>,
+    released: bool,
 }
 
 impl Held {
-    pub(super) fn new(client: &Client, place: Place, granted: Granted, session: Session, delay: Delay) -> Self {
-        let Granted { key, token, revision, .. } = granted;
-        let watched = client.shared().hold_watch.watch(client.shared(), key.clone(), token, revision);
-        let lease = session.hold.clone();
-        Self { client: client.clone(), place, key, token, lease, session: Some(session), delay, watched }
+    pub(super) fn new(
+        client: &Client,
+        claim: Claim,
+        granted: v1::AcquireResponse,
+        (lease, own_session): (Arc<LeaseState>, Option<LeaseGuard>),
+        delay: Option<LeaseGuard>,
+    ) -> Self {
+        let delay = delay.map(|lease| lease.revoke_on_drop(false));
+        let (key, token, header) = (granted.key, Token(granted.token), Header::from(granted.header));
+        let lost = client.state().hold_watch.watch(client.state(), key.clone(), token, &header);
+        Self { client: client.clone(), claim, key, token, lease, own_session, delay, lost, released: false }
     }
 
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
-    }
-
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
-    }
-
-    pub(crate) fn key(&self) -> &Bytes {
-        &self.key
-    }
-
-    pub(crate) fn token(&self) -> Token {
-        self.token
-    }
-
-    pub(crate) fn lease(&self) -> LeaseId {
-        self.lease.id
-    }
-
-    /// An error if it is lost, by the clock or by what was heard.
+    /// Returns an error if the claim is lost, according to the cluster or to the clock.
     pub(crate) fn check(&self) -> Result<()> {
-        match self.watched.lost().or_else(|| self.lease.lost()) {
+        match self.lost.get().copied().or_else(|| self.lease.lost()) {
             Some(reason) => Err(self.lost_by(reason)),
             None => Ok(()),
         }
     }
 
-    /// Completes when it is lost.
+    /// Completes when the claim is lost.
     pub(crate) async fn until_lost(&self) -> Lost {
         tokio::select! {
             biased;
-            reason = self.watched.until_lost() => reason,
+            reason = self.lost.wait() => *reason,
             reason = self.lease.until_lost() => reason,
         }
     }
 
-    /// The member says that it is gone.
-    pub(crate) fn lose(&self, reason: Lost) {
-        self.watched.lose(reason);
+    /// Records that a member no longer knows the claim, and returns the resulting error.
+    pub(crate) fn gone(&self) -> Result<()> {
+        let _ = self.lost.set(Lost::Gone);
+        self.check()
     }
 
-    /// What a transaction must compare in order to depend on it.
+    /// The conditions that make a transaction depend on this claim.
     pub(crate) fn fence(&self, exclusive: bool) -> Vec<Compare> {
-        let revision = quorate_proto::Revision(self.token.0);
-        let mut compares = vec![Compare::create_revision(self.key.clone(), Relation::Equal, revision)];
+        let mut compares = vec![Compare::create_revision(self.key.clone(), Relation::Equal, Revision(self.token.0))];
         if exclusive {
-            let mut queue = self.place.name.to_vec();
-            queue.push(b'/');
-            let before = quorate_proto::Revision(self.token.0 - 1);
+            let queue = [&self.claim.name[..], b"/"].concat();
+            let before = Revision(self.token.0 - 1);
             compares.push(Compare::create_revision(queue, Relation::Greater, before).for_prefix());
         }
         compares
     }
 
-    /// Gives it up. An error of kind [`ErrorKind::Reacquire`]: it was lost before.
+    /// Releases the claim. An error of kind [`ErrorKind::Reacquire`] means that it was lost earlier.
     pub(crate) async fn release(mut self) -> Result<()> {
-        // Given up in the background, when it is lost and when this fails.
+        // After an error, `drop` releases the claim in the background.
         self.check()?;
-        let gone = match &self.session {
-            // Its own session ends with it, which deletes the key: one write less, and one that is applied once.
-            Some(Session { own: Some(own), .. }) if !self.place.delayed => {
-                match self.client.lease_revoke(own.id()).await {
-                    Ok(0) => Gone::Before,
-                    Ok(_) => Gone::Now,
-                    Err(error) if error.kind() == ErrorKind::Reacquire => Gone::Before,
-                    Err(error) => return Err(error),
-                }
-            }
-            _ => self.place.release(&self.client, Some(self.token)).await?,
+        let released = match &self.own_session {
+            // Revoking the claim's own session also deletes its key. This is one write, and it has a write id.
+            Some(own) if !self.claim.delayed => match self.client.lease_revoke(own.id()).await {
+                Ok(0) => Released::Earlier,
+                Ok(_) => Released::Now,
+                Err(error) if error.kind() == ErrorKind::Reacquire => Released::Earlier,
+                Err(error) => return Err(error),
+            },
+            _ => self.claim.release(&self.client, Some(self.token)).await?,
         };
-        let lost = match gone {
-            Gone::Now => None,
-            Gone::Before => Some(self.watched.lost().unwrap_or(Lost::Gone)),
-            Gone::Either => self.lease.lost(),
+        let lost = match released {
+            Released::Now => None,
+            Released::Earlier => Some(self.lost.get().copied().unwrap_or(Lost::Gone)),
+            Released::NowOrEarlier => self.lease.lost(),
         };
-        if gone == Gone::Now {
-            self.delay.end(&self.client);
+        if released == Released::Now {
+            end_delay(self.delay.take());
         }
-        if let Some(own) = self.session.take().and_then(|session| session.own).filter(|_| !self.place.delayed) {
-            // It is revoked already.
-            own.leave();
+        self.released = true;
+        if let Some(revoked) = self.own_session.take().filter(|_| !self.claim.delayed) {
+            revoked.leave();
         }
         lost.map_or(Ok(()), |reason| Err(self.lost_by(reason)))
     }
 
-    /// Its session has ended, and the claim with it: there is nothing to give up.
+    /// The session was already revoked, and the claim with it: nothing is left to release.
     pub(crate) fn ended(mut self) {
-        self.session = None;
+        self.released = true;
     }
 
     fn lost_by(&self, reason: Lost) -> Error {
-        Error::HoldLost { name: self.place.label(), reason }
+        Error::HoldLost { name: self.claim.label(), reason }
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // What is delayed after a loss stays so: to give it up now would end the delay as well.
-        let stays_delayed = self.place.delayed && self.check().is_err();
-        if self.session.is_some() && !stays_delayed {
-            let delay = std::mem::replace(&mut self.delay, Delay(None));
-            let over = Wanted::Shared(self.lease.clone()).over();
-            release_later(&self.client, &self.place, self.session.take(), delay, over);
+        // After a loss, a release would also end the lock delay.
+        let stays_delayed = self.claim.delayed && self.check().is_err();
+        if !self.released && !stays_delayed {
+            let lease = self.lease.clone();
+            let over = async move {
+                lease.until_lost().await;
+            };
+            release_later(&self.client, &self.claim, self.own_session.take(), self.delay.take(), over);
         }
     }
 }
 
 impl std::fmt::Debug for Held {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} with token {}", self.place.label(), self.token)
+        write!(f, "{} with token {}", self.claim.label(), self.token)
     }
 }
 
-/// Keeps the lease of a lock delay alive; dropped, it leaves the lease to its time.
-pub(super) struct Delay(Option<LeaseGuard>);
-
-impl Delay {
-    pub(super) fn new(guard: Option<LeaseGuard>) -> Self {
-        Self(guard)
-    }
-
-    /// The lock was released in good order: there is nothing to delay.
-    fn end(&mut self, client: &Client) {
-        let Some(lease) = self.0.take().map(LeaseGuard::leave) else { return };
-        let (client, runtime) = (client.clone(), client.shared().runtime.clone());
-        tasks::spawn_detached(&runtime, Task::Release, async move {
-            if let Err(error) = client.lease_revoke(lease).await {
-                tracing::debug!(%lease, %error, "the lease of a lock delay ends by itself");
-            }
-        });
-    }
+/// The lock was released normally, so no delay is needed.
+fn end_delay(delay: Option<LeaseGuard>) {
+    drop(delay.map(|lease| lease.revoke_on_drop(true)));
 }
 
-impl Drop for Delay {
-    fn drop(&mut self) {
-        if let Some(guard) = self.0.take() {
-            guard.leave();
-        }
-    }
-}
-
-/// Gives a claim up in the background. Where the cluster cannot be reached it is tried again until that is done, or until
-/// `over`: then the claim's session is gone, and the claim with it.
+/// Releases a claim in the background. If the cluster is unreachable, it tries again until the release succeeds or until
+/// `over` completes. Then the session has ended, and the claim with it.
 pub(super) fn release_later(
     client: &Client,
-    place: &Place,
-    session: Option<Session>,
-    mut delay: Delay,
+    claim: &Claim,
+    own_session: Option<LeaseGuard>,
+    delay: Option<LeaseGuard>,
     over: impl Future<Output = ()> + Send + 'static,
 ) {
-    let own = session.as_ref().is_some_and(|session| session.own.is_some());
-    if own && !place.delayed {
-        // The end of the session, which is dropped here, suffices.
+    if own_session.is_some() && !claim.delayed {
+        // Dropping the session revokes it, which releases the claim.
         return;
     }
-    let (client, place, runtime) = (client.clone(), place.clone(), client.shared().runtime.clone());
+    let (client, claim, runtime) = (client.clone(), claim.clone(), client.state().runtime.clone());
     tasks::spawn_detached(&runtime, Task::Release, async move {
-        match insist(&client, &place, over).await {
-            Ok(Gone::Now) => delay.end(&client),
-            Ok(Gone::Before | Gone::Either) => {}
-            Err(error) => tracing::debug!(claim = %place.label(), %error, "not given back; it ends with its session"),
+        match release_until(&client, &claim, over).await {
+            Ok(Released::Now) => end_delay(delay),
+            Ok(Released::Earlier | Released::NowOrEarlier) => {}
+            Err(error) => {
+                tracing::debug!(claim = %claim.label(), %error, "the claim was not released; it ends with its session");
+            }
         }
-        drop(session);
+        drop(own_session);
     });
 }
 
-/// Tries at least once.
-async fn insist(client: &Client, place: &Place, over: impl Future<Output = ()>) -> Result<Gone> {
+/// Tries to release the claim at least once, and then until `over` completes.
+async fn release_until(client: &Client, claim: &Claim, over: impl Future<Output = ()>) -> Result<Released> {
     let (mut over, mut failures) = (std::pin::pin!(over), 0);
     loop {
-        let error = match place.release(client, None).await {
+        let error = match claim.release(client, None).await {
             Err(error) if matches!(error.kind(), ErrorKind::Retry | ErrorKind::RetrySameId) => error,
             done => return done,
         };

@@ -1,8 +1,8 @@
-//! The lease that a claim depends on: its own, or one that it shares.
+//! The session of a claim: a lease of its own, or one that it shares.
 //!
 //! Invariants:
-//! - A session that is the claim's own is made with it, in one write, and ends with it.
-//! - While the claim waits, the member that serves it keeps its own session alive; then the client does.
+//! - A claim's own session is created in the same write as the claim, and ends with it.
+//! - While a claim waits, the member that serves it renews its own session. After the grant, the client does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,81 +11,86 @@ use quorate_proto::LeaseId;
 
 use crate::client::Client;
 use crate::error::{Error, Lost, Reason, Result};
-use crate::lease::{BootInstant, Hold, LeaseGuard};
-use crate::lock::milliseconds;
+use crate::lease::{BootInstant, LeaseGuard, LeaseState};
+use crate::types::milliseconds;
 
-/// Part of a time to live after which a session is renewed before it is relied on.
+/// The default time to live of a session.
+pub(crate) const TTL_DEFAULT: Duration = Duration::from_secs(10);
+/// A session is renewed before use if more than this part of its time to live has passed.
 const FRESH_PART: u32 = 4;
 
-/// Which session a claim is to have.
-pub(crate) enum Wanted {
-    /// One that is there already.
-    Shared(Arc<Hold>),
-    /// One of its own, with this time to live.
+/// The session that a caller wants for its claim.
+#[derive(Clone)]
+pub(crate) enum Session {
+    /// An existing one.
+    Shared(Arc<LeaseState>),
+    /// A new one with this time to live, for this claim alone.
     Own(Duration),
 }
 
-/// A lease, and who keeps it.
-pub(crate) struct Session {
-    pub(super) hold: Arc<Hold>,
-    /// The claim's own.
-    pub(super) own: Option<LeaseGuard>,
+impl Default for Session {
+    fn default() -> Self {
+        Self::Own(TTL_DEFAULT)
+    }
 }
 
-impl Wanted {
-    /// The one given, or one of the claim's own.
-    pub(crate) fn new(shared: Option<Arc<Hold>>, ttl: Duration) -> Self {
-        shared.map_or(Self::Own(ttl), Self::Shared)
+impl Session {
+    pub(crate) fn shared(session: &LeaseGuard) -> Self {
+        Self::Shared(session.state().clone())
     }
 
-    /// What a request for the claim says of it: `lease_id` and `ttl_ms`.
-    pub(crate) fn on_the_wire(&self) -> (i64, u64) {
+    /// The `lease_id` and `ttl_ms` for a request.
+    pub(crate) fn wire(&self) -> (i64, u64) {
         match self {
-            Self::Shared(hold) => (hold.id.get(), 0),
-            // A member takes 0 for its default.
+            Self::Shared(lease) => (lease.id.get(), 0),
+            // A member takes 0 as a request for its default.
             Self::Own(ttl) => (0, milliseconds(*ttl).max(1)),
         }
     }
 
-    /// An error if it was there already and is lost.
+    /// Returns an error if an existing session is lost.
     pub(super) fn check(&self) -> Result<()> {
         match self {
-            Self::Shared(hold) => hold.lost().map_or(Ok(()), |reason| Err(lost(hold, reason))),
+            Self::Shared(lease) => lease.check(),
             Self::Own(_) => Ok(()),
         }
     }
 
-    /// Completes when one that was there already is lost.
+    /// Completes when an existing session is lost.
     pub(super) async fn until_lost(&self) -> Error {
         match self {
-            Self::Shared(hold) => lost(hold, hold.until_lost().await),
+            Self::Shared(lease) => Error::LeaseLost { reason: lease.until_lost().await, lease: lease.id },
             Self::Own(_) => std::future::pending().await,
         }
     }
 
-    /// Completes when it is lost, or has ended by itself: nobody keeps one of the claim's own that was never granted.
+    /// Completes when an existing session is lost, or when a new session that was never granted has expired.
     pub(super) fn over(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (shared, own) = match self {
-            Self::Shared(hold) => (Some(hold.clone()), Duration::ZERO),
-            Self::Own(ttl) => (None, *ttl),
-        };
+        let session = self.clone();
         async move {
-            if let Some(hold) = shared {
-                hold.until_lost().await;
-            } else {
-                tokio::time::sleep(own).await;
+            match session {
+                Self::Shared(lease) => {
+                    lease.until_lost().await;
+                }
+                Self::Own(ttl) => tokio::time::sleep(ttl).await,
             }
         }
     }
 
-    /// The session of a claim that was granted with `lease`, and first asked for at `asked`.
-    pub(super) async fn begin(&self, client: &Client, lease: LeaseId, asked: BootInstant) -> Result<Session> {
+    /// The lease of a claim that was granted with `lease`, and its guard if the claim owns it. The first request was sent
+    /// at `asked`.
+    pub(super) async fn begin(
+        &self,
+        client: &Client,
+        lease: LeaseId,
+        asked: BootInstant,
+    ) -> Result<(Arc<LeaseState>, Option<LeaseGuard>)> {
         self.check()?;
         let ttl = match self {
-            Self::Shared(hold) => return Ok(Session { hold: hold.clone(), own: None }),
+            Self::Shared(lease) => return Ok((lease.clone(), None)),
             Self::Own(ttl) => *ttl,
         };
-        // It was made after it was asked for. If that was long ago, only a renewal says how long it is surely there.
+        // The lease is younger than the first request. After a long wait, only a renewal shows how long it will last.
         let own = if asked.elapsed() < ttl / FRESH_PART {
             LeaseGuard::new(client, lease, ttl, asked)
         } else {
@@ -94,10 +99,6 @@ impl Wanted {
                 _ => error,
             })?
         };
-        Ok(Session { hold: own.hold().clone(), own: Some(own) })
+        Ok((own.state().clone(), Some(own)))
     }
-}
-
-fn lost(hold: &Hold, reason: Lost) -> Error {
-    Error::LeaseLost { lease: hold.id, reason }
 }

@@ -1,82 +1,67 @@
-//! Waiting until a claim is granted, at whatever member serves it.
+//! Waits until a claim is granted, at any member.
 //!
 //! Invariants:
-//! - A wait ends by its grant, by the loss of its session, by a refusal, or by the limit that the caller set; no time-out
-//!   of an attempt cuts it.
-//! - A grant that arrives after its session was lost is no success.
-//! - While an attempt may have left a claim, dropping the wait gives that claim up in the background.
+//! - A wait ends by the grant, the loss of the session, a refusal, or the caller's limit. No timeout of an attempt ends
+//!   it.
+//! - A grant that arrives after the session was lost is an error.
+//! - If an attempt may have left a claim, dropping the wait releases that claim in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
-use quorate_proto::{LeaseId, Revision, Token};
+use quorate_proto::{LeaseId, v1};
 use tokio::time::Instant;
 
-use super::Place;
-use super::held::{self, Held};
-use super::session::Wanted;
-use crate::call::backoff;
+use super::held::{Held, release_later};
+use super::{Claim, Session};
+use crate::call::{ATTEMPT_PART, TIMED_OUT, backoff};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Result};
 use crate::lease::BootInstant;
 
-/// Longest pause between attempts.
+/// The longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// How much later than the limit of a wait the member's answer to it may come.
+/// A member's answer to a limited wait may arrive this much later than the limit.
 const ANSWER_SLACK: Duration = Duration::from_secs(1);
-/// With other members to turn to, an attempt that waits for nobody gets this part of the time.
-const ATTEMPT_PART: f64 = 0.4;
 
-/// How long a claim is waited for.
+/// How long a caller wants to wait for a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Patience {
-    /// Not at all.
-    None,
-    /// So long.
+pub(crate) enum WaitLimit {
+    /// The caller does not wait in the queue.
+    Zero,
+    /// The caller waits for at most this time.
     For(Duration),
-    /// Until it is granted.
-    Forever,
+    /// The caller waits until the claim is granted.
+    Unlimited,
 }
 
 /// A request for a claim.
-pub(crate) trait Ask: Clone + Send + Sync + 'static {
-    /// Once, with what is left of the caller's patience, at a member.
-    fn send(self, wait: Patience, endpoint: Arc<Endpoint>) -> BoxFuture<'static, Result<Granted>>;
-}
-
-/// What a member granted.
-#[derive(Debug, Clone)]
-pub(crate) struct Granted {
-    pub(crate) key: Bytes,
-    pub(crate) token: Token,
-    /// The key existed then.
-    pub(crate) revision: Revision,
-    pub(crate) lease: LeaseId,
-    pub(crate) delay_lease: Option<LeaseId>,
+pub(crate) trait ClaimRequest: Clone + Send + Sync + 'static {
+    /// Sends one attempt to a member, with the rest of the waiting time.
+    fn send(self, limit: WaitLimit, endpoint: Arc<Endpoint>) -> BoxFuture<'static, Result<v1::AcquireResponse>>;
 }
 
 /// Waits until the claim is granted.
 pub(crate) async fn wait(
     client: &Client,
-    session: Wanted,
-    place: Place,
-    ask: impl Ask,
-    patience: Patience,
+    session: Session,
+    claim: Claim,
+    request: impl ClaimRequest,
+    limit: WaitLimit,
 ) -> Result<Held> {
     let (since, asked) = (Instant::now(), BootInstant::now());
-    let mut waiting = Waiting { client, place, session, patience, since, asked, out: false, failures: 0 };
+    let mut waiting = Waiting { client, claim, session, limit, since, asked, may_exist: false, failures: 0 };
     loop {
-        let endpoint = client.shared().endpoints.pick();
-        match waiting.attempt(&endpoint, ask.clone()).await {
-            Ok(granted) => {
-                client.shared().endpoints.succeeded(&endpoint);
-                return waiting.granted(granted).await;
+        let endpoint = client.state().endpoints.pick();
+        match waiting.attempt(&endpoint, request.clone()).await {
+            Ok(answer) => {
+                client.state().endpoints.succeeded(&endpoint);
+                return waiting.granted(answer, &endpoint).await;
             }
             Err(error) => {
-                client.shared().endpoints.failed(&endpoint, &error);
+                client.state().endpoints.failed(&endpoint, &error);
                 waiting.failed(error).await?;
             }
         }
@@ -85,53 +70,48 @@ pub(crate) async fn wait(
 
 struct Waiting<'a> {
     client: &'a Client,
-    place: Place,
-    session: Wanted,
-    patience: Patience,
+    claim: Claim,
+    session: Session,
+    limit: WaitLimit,
     since: Instant,
-    /// The same moment, on the clock of leases.
+    /// The same moment as `since`, on the clock of leases.
     asked: BootInstant,
-    /// An attempt may have left a claim.
-    out: bool,
+    /// An attempt may have created the claim at the cluster.
+    may_exist: bool,
     failures: u32,
 }
 
 impl Waiting<'_> {
     fn deadline(&self) -> Option<Instant> {
-        match self.patience {
-            Patience::None => Some(self.since + self.client.shared().config.deadline),
-            Patience::For(limit) => self.since.checked_add(limit.saturating_add(ANSWER_SLACK)),
-            Patience::Forever => None,
+        match self.limit {
+            WaitLimit::Zero => Some(self.since + self.client.state().config.deadline),
+            WaitLimit::For(limit) => self.since.checked_add(limit.saturating_add(ANSWER_SLACK)),
+            WaitLimit::Unlimited => None,
         }
     }
 
-    fn patience_left(&self) -> Patience {
-        match self.patience {
-            // A member takes 0 for no limit.
-            Patience::For(limit) => {
-                Patience::For(limit.saturating_sub(self.since.elapsed()).max(Duration::from_millis(1)))
+    fn limit_left(&self) -> WaitLimit {
+        match self.limit {
+            // A member takes 0 as no limit.
+            WaitLimit::For(limit) => {
+                WaitLimit::For(limit.saturating_sub(self.since.elapsed()).max(Duration::from_millis(1)))
             }
             other => other,
         }
     }
 
-    async fn attempt(&mut self, endpoint: &Arc<Endpoint>, ask: impl Ask) -> Result<Granted> {
+    async fn attempt(&mut self, endpoint: &Arc<Endpoint>, request: impl ClaimRequest) -> Result<v1::AcquireResponse> {
         self.session.check()?;
-        let answer = ask.send(self.patience_left(), endpoint.clone());
-        let ambiguous = std::mem::replace(&mut self.out, true);
+        let answer = request.send(self.limit_left(), endpoint.clone());
+        let ambiguous = std::mem::replace(&mut self.may_exist, true);
         let until = OptionFuture::from(self.attempt_deadline().map(tokio::time::sleep_until));
         let answer = tokio::select! {
             biased;
             lost = self.session.until_lost() => return Err(lost),
             answer = answer => answer,
-            Some(()) = until => Err(Error::Unreachable {
-                endpoint: endpoint.address.clone(),
-                message: "nothing came in time".to_owned(),
-                happened: Happened::Unknown,
-                write_id: None,
-            }),
+            Some(()) = until => Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::Unknown)),
         };
-        self.out = match &answer {
+        self.may_exist = match &answer {
             Ok(_) => true,
             Err(error) => ambiguous || error.happened() != Happened::No,
         };
@@ -139,21 +119,21 @@ impl Waiting<'_> {
     }
 
     fn attempt_deadline(&self) -> Option<Instant> {
-        let shared = self.client.shared();
-        if self.patience == Patience::None && shared.endpoints.all().len() > 1 {
+        let shared = self.client.state();
+        if self.limit == WaitLimit::Zero && shared.endpoints.all().len() > 1 {
             let part = Instant::now() + shared.config.deadline.mul_f64(ATTEMPT_PART);
             return Some(self.deadline().map_or(part, |deadline| deadline.min(part)));
         }
         self.deadline()
     }
 
-    /// Pauses before the next attempt, or says that there is none.
+    /// Pauses before the next attempt, or returns the final error.
     async fn failed(&mut self, error: Error) -> Result<()> {
-        if !error.is_passing() {
+        if !error.is_temporary() {
             return Err(error);
         }
-        tracing::debug!(claim = %self.place.label(), %error, "the wait goes on elsewhere");
-        // The place in the queue is kept for a moment only, so the first time there is no pause.
+        tracing::debug!(claim = %self.claim.label(), %error, "the wait continues at another member");
+        // A member keeps the place in the queue only for a moment, so the first retry does not pause.
         let pause = match (error.retry_after(), self.failures) {
             (Some(asked), _) => asked,
             (None, 0) => Duration::ZERO,
@@ -163,21 +143,24 @@ impl Waiting<'_> {
         let now = Instant::now();
         if self.deadline().is_some_and(|deadline| deadline.saturating_duration_since(now) <= pause) {
             let after = self.since.elapsed();
-            // What an attempt may have left is given up.
+            // Dropping the wait releases a claim that an attempt may have left.
             return Err(Error::Deadline { after, happened: Happened::No, write_id: None, last: Some(Box::new(error)) });
         }
         tokio::time::sleep(pause).await;
         Ok(())
     }
 
-    async fn granted(&mut self, granted: Granted) -> Result<Held> {
-        let delay = match granted.delay_lease {
+    async fn granted(&mut self, answer: v1::AcquireResponse, endpoint: &Endpoint) -> Result<Held> {
+        let lease = LeaseId::new(answer.lease_id).filter(|_| !answer.key.is_empty() && answer.token > 0);
+        let incomplete = || Error::protocol(&endpoint.address, "a grant without a key, a token or a lease");
+        let lease = lease.ok_or_else(incomplete)?;
+        let delay = match LeaseId::new(answer.delay_lease_id) {
             Some(lease) => Some(self.client.lease_attend(lease).await?),
             None => None,
         };
-        let session = self.session.begin(self.client, granted.lease, self.asked).await?;
-        self.out = false;
-        let held = Held::new(self.client, self.place.clone(), granted, session, held::Delay::new(delay));
+        let session = self.session.begin(self.client, lease, self.asked).await?;
+        self.may_exist = false;
+        let held = Held::new(self.client, self.claim.clone(), answer, session, delay);
         held.check()?;
         Ok(held)
     }
@@ -185,8 +168,8 @@ impl Waiting<'_> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if self.out {
-            held::release_later(self.client, &self.place, None, held::Delay::new(None), self.session.over());
+        if self.may_exist {
+            release_later(self.client, &self.claim, None, None, self.session.over());
         }
     }
 }

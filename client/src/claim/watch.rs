@@ -1,322 +1,264 @@
-//! Watches the keys of everything that a client holds: one task, one stream, to whatever member answers.
+//! Watches the contender keys of all locks and leaderships that a client holds, with one task and one stream.
 //!
 //! Invariants:
-//! - A deletion is seen whenever it happened after the revision at which the key was last known to exist, also over
-//!   broken streams and compacted history.
-//! - The stream is there only while something is held for longer than a moment.
+//! - Every deletion after the revision at which the key was last known to exist is noticed, even if the stream breaks
+//!   or the history is compacted.
+//! - The stream is only open while a claim is held for longer than a moment.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Weak};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use parking_lot::Mutex;
 use quorate_proto::{Revision, Token, v1};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{SetOnce, mpsc};
 use tokio::time::{Instant, sleep_until};
-use tokio_stream::wrappers::ReceiverStream;
 
-use crate::call::backoff;
-use crate::client::{Client, Shared};
-use crate::endpoints::Endpoint;
-use crate::error::{Error, Happened, Lost, Reason};
+use crate::client::{Client, ClientState};
+use crate::error::{Error, Lost, Result};
+use crate::member_stream::MemberStream;
 use crate::tasks::{self, Task, TaskGuard};
+use crate::types::Header;
 
-/// Requests that may wait to be written to the stream.
+/// The number of requests that may wait to be written to the stream.
 const QUEUE: usize = 64;
-/// How long a member may take to open the stream.
-const OPEN_WITHIN: Duration = Duration::from_secs(2);
-/// What is given back sooner is not watched: the watch would cost as much as the lock. What happens to it meanwhile is
-/// seen when the watch begins, which is where the key was last known to exist.
+/// A claim that is released sooner is not watched, because the watch would cost as much as the lock. The watch starts
+/// at the revision of the grant, so it also reports earlier deletions.
 const UNWATCHED: Duration = Duration::from_millis(20);
-/// Longest pause between attempts to open it.
+/// The longest pause between attempts to open the stream.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// What a guard and the task share of one key.
-pub(crate) struct Watched {
-    id: u64,
-    lost: watch::Sender<Option<Lost>>,
-    orders: mpsc::UnboundedSender<Order>,
-}
-
-impl Watched {
-    pub(super) fn lose(&self, reason: Lost) {
-        self.lost.send_if_modified(|lost| {
-            let first = lost.is_none();
-            if first {
-                *lost = Some(reason);
-            }
-            first
-        });
-    }
-
-    pub(super) fn lost(&self) -> Option<Lost> {
-        *self.lost.borrow()
-    }
-
-    pub(super) async fn until_lost(&self) -> Lost {
-        let mut heard = self.lost.subscribe();
-        match heard.wait_for(Option::is_some).await.map(|lost| *lost) {
-            Ok(Some(reason)) => reason,
-            // Neither can be: the sender is in `self`, and it was waited for.
-            Ok(None) | Err(_) => std::future::pending().await,
-        }
-    }
-}
-
-impl Drop for Watched {
-    fn drop(&mut self) {
-        // The task may have ended.
-        let _ = self.orders.send(Order::Forget(self.id));
-    }
-}
-
-enum Order {
-    Watch(u64, Entry),
-    Forget(u64),
-}
-
-struct Entry {
+struct KeyWatch {
     key: Bytes,
     token: Token,
-    watched: Weak<Watched>,
-    /// First revision of which nothing was seen.
+    /// The flag of the guard. When the guard is gone, the key need not be watched.
+    lost: Weak<SetOnce<Lost>>,
+    /// The first revision whose changes were not seen.
     next: Revision,
-    /// Whether it existed just before that is not certain.
-    doubted: bool,
+    /// The key may not have existed before that revision.
+    uncertain: bool,
 }
 
-/// The client's end; its task runs once something is held.
+/// The client's handle of the task. The task starts with the first held claim.
 #[derive(Default)]
-pub(crate) struct HoldWatch(Mutex<Option<Running>>);
-
-struct Running {
-    orders: mpsc::UnboundedSender<Order>,
-    last_id: u64,
-    _task: TaskGuard,
-}
+pub(crate) struct HoldWatch(OnceLock<(mpsc::UnboundedSender<KeyWatch>, TaskGuard)>);
 
 impl HoldWatch {
-    /// Watches `key`, which was created at `token` and existed at `revision`.
-    pub(super) fn watch(&self, shared: &Arc<Shared>, key: Bytes, token: Token, revision: Revision) -> Arc<Watched> {
-        let mut running = self.0.lock();
-        let running = running.get_or_insert_with(|| {
-            let (orders, queue) = mpsc::unbounded_channel();
-            let rounds = Rounds::new(Arc::downgrade(shared), queue);
-            Running { orders, last_id: 0, _task: tasks::spawn(&shared.runtime, Task::HoldWatch, rounds.run()) }
+    /// Watches `key`, which was created at revision `token` and existed at the revision of `granted`. The returned flag
+    /// is set when the key is deleted.
+    pub(super) fn watch(
+        &self,
+        shared: &Arc<ClientState>,
+        key: Bytes,
+        token: Token,
+        granted: &Header,
+    ) -> Arc<SetOnce<Lost>> {
+        let (keys, _) = self.0.get_or_init(|| {
+            let (keys, queue) = mpsc::unbounded_channel();
+            let task = WatchTask::new(Arc::downgrade(shared), queue, granted.cluster_id);
+            (keys, tasks::spawn(&shared.runtime, Task::HoldWatch, task.run()))
         });
-        running.last_id += 1;
-        let (id, orders) = (running.last_id, running.orders.clone());
-        let watched = Arc::new(Watched { id, lost: watch::Sender::new(None), orders });
-        let next = Revision(revision.get().max(token.0)).next();
-        let entry = Entry { key, token, watched: Arc::downgrade(&watched), next, doubted: false };
-        // If the task is gone, so is the runtime.
-        let _ = running.orders.send(Order::Watch(id, entry));
-        watched
+        let lost = Arc::new(SetOnce::new());
+        let next = Revision(granted.revision.get().max(token.0)).next();
+        // If the task has ended, the runtime has too.
+        let _ = keys.send(KeyWatch { key, token, lost: Arc::downgrade(&lost), next, uncertain: false });
+        lost
     }
 }
 
-struct Rounds {
-    shared: Weak<Shared>,
-    queue: mpsc::UnboundedReceiver<Order>,
-    /// What is not watched yet, and when it will be. Who comes later has a larger id.
-    coming: BTreeMap<u64, (Instant, Entry)>,
-    entries: HashMap<u64, Entry>,
-    stream: Option<Stream>,
-    failures: u32,
+struct WatchTask {
+    shared: Weak<ClientState>,
+    queue: mpsc::UnboundedReceiver<KeyWatch>,
+    /// The keys that are not watched yet, with the start of their watch.
+    not_yet_watched: VecDeque<(Instant, KeyWatch)>,
+    /// The watched keys, by the id of their watch.
+    entries: HashMap<u64, KeyWatch>,
+    last_id: u64,
+    stream: MemberStream<v1::WatchResponse>,
+    requests: Option<mpsc::Sender<v1::WatchRequest>>,
 }
 
-struct Stream {
-    endpoint: Arc<Endpoint>,
-    requests: mpsc::Sender<v1::WatchRequest>,
-    responses: tonic::Streaming<v1::WatchResponse>,
-}
-
-impl Rounds {
-    fn new(shared: Weak<Shared>, queue: mpsc::UnboundedReceiver<Order>) -> Self {
-        Self { shared, queue, coming: BTreeMap::new(), entries: HashMap::new(), stream: None, failures: 0 }
+impl WatchTask {
+    fn new(shared: Weak<ClientState>, queue: mpsc::UnboundedReceiver<KeyWatch>, cluster_id: u64) -> Self {
+        let mut stream = MemberStream::new("the watch of the contender keys", PAUSE_MAX);
+        stream.cluster_id = cluster_id;
+        let (not_yet_watched, entries) = (VecDeque::new(), HashMap::new());
+        Self { shared, queue, not_yet_watched, entries, last_id: 0, stream, requests: None }
     }
 
     async fn run(mut self) {
-        loop {
+        while self.step().await.is_some() {}
+    }
+
+    /// Returns `None` if the client was dropped.
+    async fn step(&mut self) -> Option<()> {
+        let done = if let Some(id) = self.uncertain() {
+            self.read_key(id).await?
+        } else if !self.entries.is_empty() && !self.stream.is_open() {
+            self.open().await?
+        } else {
             if self.entries.is_empty() {
-                self.stream = None;
-            } else if self.stream.is_none() && !self.open().await {
-                // The client is going away.
-                return;
+                self.stream.close();
+                self.requests = None;
             }
-            while let Some(id) = self.doubted().filter(|_| self.stream.is_some()) {
-                if !self.look(id).await {
-                    return;
-                }
-            }
-            let response = OptionFuture::from(self.stream.as_mut().map(|stream| stream.responses.message()));
-            let next = self.coming.first_key_value().map(|(_, (due, _))| sleep_until(*due));
+            let next = self.not_yet_watched.front().map(|(due, _)| sleep_until(*due));
             tokio::select! {
-                order = self.queue.recv() => match order {
-                    Some(order) => self.take(order).await,
-                    None => return,
-                },
-                Some(()) = OptionFuture::from(next) => self.watch_next().await,
-                Some(response) = response => match response {
-                    Ok(Some(response)) => {
-                        if !self.heard(response).await {
-                            return;
-                        }
-                    }
-                    Ok(None) => self.broke(None).await,
-                    Err(status) => self.broke(Some(&status)).await,
-                },
-            }
-        }
-    }
-
-    async fn take(&mut self, order: Order) {
-        match order {
-            Order::Watch(id, entry) => {
-                self.coming.insert(id, (Instant::now() + UNWATCHED, entry));
-            }
-            Order::Forget(id) => {
-                self.coming.remove(&id);
-                if self.entries.remove(&id).is_some() {
-                    let cancel = v1::watch_request::Request::Cancel(v1::WatchCancel { watch_id: id });
-                    self.send(v1::WatchRequest { request: Some(cancel) }).await;
+                key = self.queue.recv() => {
+                    self.not_yet_watched.push_back((Instant::now() + UNWATCHED, key?));
+                    Ok(())
                 }
+                Some(()) = OptionFuture::from(next) => {
+                    self.watch_next().await;
+                    Ok(())
+                }
+                response = self.stream.next() => match response {
+                    Ok(response) => self.received(response).await,
+                    Err(error) => Err(error),
+                },
             }
+        };
+        if let Err(error) = done {
+            self.requests = None;
+            let pause = self.stream.failed(&self.shared.upgrade()?.endpoints, &error);
+            if matches!(error, Error::Compacted { .. }) {
+                self.read_all_again(0);
+            }
+            tokio::time::sleep(pause).await;
         }
+        Some(())
     }
 
+    /// Starts the next watch, unless the claim was already released.
     async fn watch_next(&mut self) {
-        let Some((id, (_, entry))) = self.coming.pop_first() else { return };
-        self.send(create(id, &entry)).await;
-        self.entries.insert(id, entry);
+        self.cancel_released().await;
+        let Some((_, entry)) = self.not_yet_watched.pop_front() else { return };
+        if entry.lost.strong_count() == 0 {
+            return;
+        }
+        self.last_id += 1;
+        self.send(create(self.last_id, &entry)).await;
+        self.entries.insert(self.last_id, entry);
     }
 
-    /// Without a stream, or with one that is broken, all is sent again anyway.
-    async fn send(&mut self, request: v1::WatchRequest) {
-        if let Some(stream) = &self.stream {
-            let _ = stream.requests.send(request).await;
+    /// Ends the watches of released claims whose keys stay: other acquires of a re-entrant lock still hold it.
+    async fn cancel_released(&mut self) {
+        let released = self.entries.iter().filter(|(_, entry)| entry.lost.strong_count() == 0);
+        for id in released.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.entries.remove(&id);
+            self.cancel(id).await;
         }
     }
 
-    /// Opens a stream with all watches. `false`: there is no client any more.
-    async fn open(&mut self) -> bool {
-        let Some(shared) = self.shared.upgrade() else { return false };
-        let endpoint = shared.endpoints.pick();
+    async fn cancel(&self, id: u64) {
+        let cancel = v1::watch_request::Request::Cancel(v1::WatchCancel { watch_id: id });
+        self.send(v1::WatchRequest { request: Some(cancel) }).await;
+    }
+
+    /// Without a stream, the request is not needed: a new stream starts with all watches.
+    async fn send(&self, request: v1::WatchRequest) {
+        if let Some(requests) = &self.requests {
+            let _ = requests.send(request).await;
+        }
+    }
+
+    /// Opens a stream with all watches, and takes the first answer. Returns `None` if the client was dropped.
+    async fn open(&mut self) -> Option<Result<()>> {
+        let shared = self.shared.upgrade()?;
+        self.entries.retain(|_, entry| entry.lost.strong_count() > 0);
+        if self.entries.is_empty() {
+            return Some(Ok(()));
+        }
         let (requests, queue) = mpsc::channel(self.entries.len() + QUEUE);
-        for (id, entry) in self.entries.iter().filter(|(_, entry)| !entry.doubted) {
-            // There is room for it: the queue is new.
+        for (id, entry) in &self.entries {
+            // The new channel has room for all requests.
             let _ = requests.try_send(create(*id, entry));
         }
-        let mut client = endpoint.watch();
-        let opened = tokio::time::timeout(OPEN_WITHIN, client.watch(ReceiverStream::new(queue))).await;
-        let failed = match opened {
-            Ok(Ok(responses)) => {
-                self.stream = Some(Stream { endpoint, requests, responses: responses.into_inner() });
-                return true;
-            }
-            Ok(Err(status)) => Error::from_status(&status, &endpoint.address),
-            Err(_) => silent(&endpoint),
-        };
-        shared.endpoints.failed(&endpoint, &failed);
-        drop(shared);
-        self.pause(&failed).await;
-        true
+        self.requests = Some(requests);
+        Some(match self.stream.open_watch(&shared.endpoints, queue).await {
+            Ok(first) => self.received(first).await,
+            Err(error) => Err(error),
+        })
     }
 
-    /// `false`: there is no client any more.
-    async fn heard(&mut self, response: v1::WatchResponse) -> bool {
-        if response.end.is_none() {
-            // One that only says that it ends is no better than none.
-            self.failures = 0;
+    async fn received(&mut self, response: v1::WatchResponse) -> Result<()> {
+        if let (None, Some(shared)) = (&response.end, self.shared.upgrade()) {
+            // A member that only ends watches does not count as working.
+            self.stream.succeeded(&shared.endpoints);
+        }
+        if !self.stream.continues(response.header.as_ref()) {
+            self.read_all_again(response.header.map_or(0, |header| header.revision));
         }
         let id = response.watch_id;
-        let Some(entry) = self.entries.get_mut(&id) else { return true };
-        for event in &response.events {
-            if event.kind() == v1::event::Kind::Delete {
-                let reason = if event.lease_ended { Lost::Gone } else { Lost::Taken };
-                if let Some(watched) = entry.watched.upgrade() {
-                    watched.lose(reason);
-                }
+        if let Some(deletion) = response.events.iter().find(|event| event.kind() == v1::event::Kind::Delete) {
+            self.lost(id, if deletion.lease_ended { Lost::Gone } else { Lost::Taken });
+            self.cancel(id).await;
+        }
+        let (Some(entry), Some(end)) = (self.entries.get_mut(&id), response.end) else { return Ok(()) };
+        match end.reason() {
+            // The missed changes are not readable any more, so the key itself must be read.
+            v1::watch_end::Reason::Compacted
+            | v1::watch_end::Reason::Invalid
+            | v1::watch_end::Reason::PermissionDenied => entry.uncertain = true,
+            v1::watch_end::Reason::Cancelled => {}
+            v1::watch_end::Reason::Unavailable | v1::watch_end::Reason::Unspecified => {
+                return Err(self.stream.unserved());
             }
         }
-        let Some(end) = response.end else { return true };
-        match end.reason() {
-            // What was not seen is not readable any more, or the watch is in doubt: the key itself decides.
-            v1::watch_end::Reason::Compacted | v1::watch_end::Reason::Invalid => return self.look(id).await,
-            v1::watch_end::Reason::Cancelled => {}
-            v1::watch_end::Reason::Unavailable | v1::watch_end::Reason::Unspecified => self.broke(None).await,
+        Ok(())
+    }
+
+    /// The key was deleted.
+    fn lost(&mut self, id: u64, reason: Lost) {
+        if let Some(lost) = self.entries.remove(&id).and_then(|entry| entry.lost.upgrade()) {
+            let _ = lost.set(reason);
         }
-        true
     }
 
-    fn doubted(&self) -> Option<u64> {
-        self.entries.iter().find(|(_, entry)| entry.doubted).map(|(id, _)| *id)
+    /// The cluster was emptied or restored, and is now at `revision`, so the keys themselves must be read.
+    fn read_all_again(&mut self, revision: i64) {
+        for entry in self.entries.values_mut().filter(|entry| entry.next.get() > revision) {
+            (entry.next, entry.uncertain) = (Revision(1), true);
+        }
     }
 
-    /// Reads the key, and goes on watching from there. `false`: there is no client any more.
-    async fn look(&mut self, id: u64) -> bool {
-        let Some(shared) = self.shared.upgrade() else { return false };
-        let Some(entry) = self.entries.get_mut(&id) else { return true };
-        let look = Client::again(shared).get(entry.key.clone()).serializable();
-        match look.min_revision(Revision(entry.next.get() - 1)).await {
+    fn uncertain(&self) -> Option<u64> {
+        self.entries.iter().find(|(_, entry)| entry.uncertain).map(|(id, _)| *id)
+    }
+
+    /// Reads the key, and continues the watch from there. Returns `None` if the client was dropped.
+    async fn read_key(&mut self, id: u64) -> Option<Result<()>> {
+        let client = Client(self.shared.upgrade()?);
+        let Some(entry) = self.entries.get_mut(&id) else { return Some(Ok(())) };
+        let read = client.get(entry.key.clone()).serializable().min_revision(Revision(entry.next.get() - 1));
+        match read.await {
             Ok(now) if now.kv.as_ref().is_some_and(|kv| kv.create_revision.get() == entry.token.0) => {
-                (entry.next, entry.doubted) = (now.header.revision.next(), false);
+                (entry.next, entry.uncertain) = (now.header.revision.next(), false);
                 let create = create(id, entry);
                 self.send(create).await;
             }
-            Ok(_) => {
-                if let Some(watched) = entry.watched.upgrade() {
-                    watched.lose(Lost::Taken);
-                }
-                self.entries.remove(&id);
-            }
+            Ok(_) => self.lost(id, Lost::Taken),
             Err(error) => {
-                tracing::debug!(%error, "the key of a hold is looked at again");
-                entry.doubted = true;
-                self.stream = None;
-                self.pause(&error).await;
+                // The call has already reported its endpoint.
+                self.stream.close();
+                return Some(Err(error));
             }
         }
-        true
-    }
-
-    async fn broke(&mut self, status: Option<&tonic::Status>) {
-        let Some(stream) = self.stream.take() else { return };
-        let endpoint = &stream.endpoint;
-        let error = status.map_or_else(|| silent(endpoint), |status| Error::from_status(status, &endpoint.address));
-        if let Some(shared) = self.shared.upgrade() {
-            shared.endpoints.failed(endpoint, &error);
-        }
-        self.pause(&error).await;
-    }
-
-    async fn pause(&mut self, error: &Error) {
-        tracing::debug!(%error, "the keys of holds are watched elsewhere");
-        let pause = if self.failures == 0 { Duration::ZERO } else { backoff(self.failures, PAUSE_MAX) };
-        self.failures = self.failures.saturating_add(1);
-        tokio::time::sleep(pause).await;
+        Some(Ok(()))
     }
 }
 
-fn create(id: u64, entry: &Entry) -> v1::WatchRequest {
+fn create(id: u64, entry: &KeyWatch) -> v1::WatchRequest {
     let create = v1::WatchCreate {
         watch_id: id,
         key: entry.key.clone(),
         start_revision: entry.next.get(),
         no_puts: true,
-        // A member that is behind waits until it is not.
+        // A member that lags behind first catches up.
         min_revision: entry.next.get() - 1,
         ..v1::WatchCreate::default()
     };
     v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) }
-}
-
-/// No answer: the member may only lack a leader, so it is not passed over for long.
-fn silent(endpoint: &Endpoint) -> Error {
-    let message = "the watch of what is held was not served";
-    Error::refused(Reason::NoQuorum, Happened::No, message, &endpoint.address)
 }
 
 #[cfg(test)]
@@ -328,61 +270,72 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(10);
 
-    fn rounds(client: &Client, doubted: bool) -> (Rounds, Arc<Watched>) {
-        let (orders, queue) = mpsc::unbounded_channel();
-        let watched = Arc::new(Watched { id: 1, lost: watch::Sender::new(None), orders });
+    fn task(client: &Client, uncertain: bool) -> (WatchTask, Arc<SetOnce<Lost>>) {
+        let (_, queue) = mpsc::unbounded_channel();
+        let lost = Arc::new(SetOnce::new());
         let (key, next) = (Bytes::from_static(b"lock/key"), Revision(12));
-        let entry = Entry { key, token: Token(10), watched: Arc::downgrade(&watched), next, doubted };
-        let mut rounds = Rounds::new(Arc::downgrade(client.shared()), queue);
-        rounds.entries.insert(1, entry);
-        (rounds, watched)
+        let entry = KeyWatch { key, token: Token(10), lost: Arc::downgrade(&lost), next, uncertain };
+        let mut task = WatchTask::new(Arc::downgrade(client.state()), queue, 0);
+        task.entries.insert(1, entry);
+        (task, lost)
     }
 
-    /// A member without a quorum opens the stream, and says on it that the watch ends. That counted as a member that works,
-    /// so it was asked again without a pause, as fast as it could say so.
+    /// A member without a quorum opened the stream and then ended the watch. This counted as a working member, so the
+    /// client asked it again without a pause.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_member_that_only_says_that_a_watch_ends_is_asked_again_with_longer_and_longer_pauses() {
-        let fake = Script::default().start();
+        let script = Script::default().on_watch(|nth, _, pipe| async move {
+            if nth < 3 {
+                pipe.end(v1::watch_end::Reason::Unavailable, 0).await;
+            } else {
+                pipe.created(1).await;
+            }
+        });
+        let fake = script.start();
         let client = fake.client();
-        let (mut rounds, _watched) = rounds(&client, false);
-        let end = v1::WatchEnd { reason: v1::watch_end::Reason::Unavailable.into(), ..v1::WatchEnd::default() };
-        let ends = v1::WatchResponse { watch_id: 1, end: Some(end), ..v1::WatchResponse::default() };
+        let (mut task, _lost) = task(&client, false);
         for ended in 1..=3 {
-            assert!(rounds.open().await && rounds.stream.is_some());
-            assert!(rounds.heard(ends.clone()).await && rounds.stream.is_none());
-            assert_eq!(rounds.failures, ended);
+            assert!(task.step().await.is_some() && !task.stream.is_open());
+            assert_eq!(task.stream.failures, ended);
         }
-        assert!(rounds.open().await);
-        assert!(rounds.heard(v1::WatchResponse { watch_id: 1, ..v1::WatchResponse::default() }).await);
-        assert_eq!(rounds.failures, 0, "one that says anything else works");
+        assert!(task.step().await.is_some() && task.stream.is_open());
+        assert_eq!(task.stream.failures, 0, "one that says anything else works");
     }
 
     #[tokio::test]
     async fn what_is_given_back_at_once_is_never_watched() {
         let fake = Script::default().start();
-        let (mut rounds, watched) = rounds(&fake.client(), false);
-        let entry = rounds.entries.remove(&1).unwrap();
-        rounds.take(Order::Watch(1, entry)).await;
-        assert!(rounds.entries.is_empty() && rounds.coming.len() == 1);
-        rounds.take(Order::Forget(watched.id)).await;
-        rounds.watch_next().await;
-        assert!(rounds.entries.is_empty() && rounds.coming.is_empty());
+        let (mut task, lost) = task(&fake.client(), false);
+        let entry = task.entries.remove(&1).unwrap();
+        task.not_yet_watched.push_back((Instant::now(), entry));
+        drop(lost);
+        task.watch_next().await;
+        assert!(task.entries.is_empty() && task.not_yet_watched.is_empty());
     }
 
-    /// A client that went while its task opened the stream left a task that kept a thread busy for ever, when a key was to
-    /// be looked at then: without a client it could not be, and nothing else was awaited.
+    /// The key of a re-entrant lock stays while other acquires hold it.
+    #[tokio::test]
+    async fn the_watch_of_a_released_claim_ends_although_its_key_stays() {
+        let fake = Script::default().start();
+        let (mut task, lost) = task(&fake.client(), false);
+        drop(lost);
+        task.watch_next().await;
+        assert!(task.entries.is_empty());
+    }
+
+    /// The client was dropped while its task opened the stream and a key had to be read. The key could not be read
+    /// without a client, so the task kept one thread busy for ever.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_client_that_goes_while_a_key_is_in_doubt_leaves_no_task_behind() {
         let fake = Script::default().start();
         let client = fake.client();
-        let (mut rounds, _watched) = rounds(&client, true);
-        assert!(rounds.open().await && rounds.stream.is_some());
+        let (task, _lost) = task(&client, true);
         drop(client);
         let (ended, end) = channel();
-        // Not on this runtime, which would wait for a thread that is busy.
+        // The task needs a runtime of its own. This one would wait for its busy thread.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         std::thread::spawn(move || {
-            runtime.block_on(rounds.run());
+            runtime.block_on(task.run());
             ended.send(()).unwrap();
         });
         end.recv_timeout(PATIENCE).expect("the task ends with its client");

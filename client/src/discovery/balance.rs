@@ -1,12 +1,13 @@
-//! Calls over all live instances of a service: balanced, with circuit breakers, outlier ejection and retries.
+//! Calls to the instances of a service, with load balancing, circuit breakers, outlier ejection and retries.
 //!
-//! How a call goes: [`pool`] chooses an instance (zone, weight, load, breaker, ejection), [`attempts`] sends and decides
-//! whether another instance may be asked, [`answer`] watches the body until its end; [`verdict`] says what an outcome
-//! means. [`breaker`], [`ejection`], [`load`] and [`picker`] are pure: they are told the time.
+//! The path of a call: [`pool`] chooses an instance by zone, weight, load, breaker and ejection. [`attempts`] sends the
+//! request, and decides whether another instance may be tried. [`answer`] watches the response body until its end.
+//! [`verdict`] interprets each outcome. [`breaker`], [`ejection`], [`load`] and [`picker`] are pure: the caller passes
+//! the time.
 //!
 //! Invariants:
-//! - A call that may have been worked on is made again only if its caller said that this is harmless.
-//! - No lock is held while a call is under way.
+//! - A call that an instance may have executed is repeated only if the caller said that it is idempotent.
+//! - No lock is held while a call is in flight.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ mod load;
 mod picker;
 mod policy;
 mod pool;
-mod tape;
+mod replay;
 mod verdict;
 
 use attempts::Attempts;
@@ -43,7 +44,7 @@ pub use policy::BalancePolicy;
 use pool::Pool;
 pub(super) use pool::{Make, Pool as BalancePool};
 
-/// What carries calls to one instance: any clonable service of gRPC's requests, such as a tonic channel.
+/// The transport to one instance: any clonable service for gRPC requests, such as a tonic channel.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -80,7 +81,7 @@ impl<S> Transport for S where
 {
 }
 
-/// Marks a request whose work may be done twice without harm: put it into the extensions of a tonic request.
+/// Marks a request as idempotent, so that it may be repeated. Insert it into the extensions of a tonic request.
 ///
 /// ```no_run
 /// let mut request = tonic::Request::new(());
@@ -89,42 +90,36 @@ impl<S> Transport for S where
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Idempotent;
 
-/// Which calls may be made twice.
-#[derive(Clone)]
-enum Harmless {
-    Marked,
-    All,
-    Methods(Arc<dyn Fn(&str) -> bool + Send + Sync>),
-}
-
-/// A tonic channel over all live instances of a service; made by [`Service::channel`](crate::Service::channel).
+/// A tonic channel to all live instances of a service; made by [`Service::channel`](crate::Service::channel).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// let channel: quorate::ServiceChannel = client.service("orders").zone("eu-1").channel().await?;
-/// // `OrdersClient::new(channel.clone())` and so on: it serves any generated client.
+/// // It serves any generated client, for example `OrdersClient::new(channel.clone())`.
 /// for each in channel.snapshot().instances {
-///     println!("{} {:?}, {} calls under way", each.instance.id, each.breaker, each.in_flight);
+///     println!("{} {:?}, {} calls in flight", each.instance.id, each.breaker, each.in_flight);
 /// }
 /// # Ok(()) }
 /// ```
 pub type ServiceChannel = Balanced<Channel>;
 
-/// Calls over all live instances of a service, each reached by a transport of its own.
+/// Balances calls over all live instances of a service. Each instance has a transport of its own.
 ///
-/// - **Choice**: two instances are drawn by weight, and the less loaded is taken (calls under way, and latency that
-///   rises at once and fades). Those of the own zone come first while one of them is well.
-/// - **Breaker**: an instance that refuses connections, fails several times in a row, or fails too large a share of its
-///   calls is left alone for a growing time; then one call tries it. What counts as failing: no connection, a broken
-///   one, UNAVAILABLE, INTERNAL, UNKNOWN, `DEADLINE_EXCEEDED`. Other codes are answers.
-/// - **Ejection**: an instance that fails far more often than the others is left alone for a time, never more than half
-///   of them (a setting).
-/// - **No instance well**: one is tried all the same, rather than failing everything.
-/// - **Retries**: a request that was never sent (no connection) is sent to another instance, whatever it does. One that
-///   may have been worked on is made again only if it is idempotent ([`Balanced::idempotent`],
-///   [`Balanced::idempotent_methods`], [`Idempotent`]) after UNAVAILABLE or a broken connection, with backoff, within a
-///   budget, and never after the first message of the answer.
-/// - **The cluster away**: the last known instances stay.
+/// - **Choice**: two instances are drawn by weight, and the less loaded one is used. The load is the number of calls in
+///   flight and the latency. Instances of the caller's own zone come first while one of them is healthy.
+/// - **Circuit breaker**: an instance gets no calls for a growing time after a refused connection, several failures in a
+///   row, or too high a rate of failures. Then one call tests it. Failures are broken or impossible connections and the
+///   codes UNAVAILABLE, INTERNAL, UNKNOWN and `DEADLINE_EXCEEDED`. Other codes are answers.
+/// - **Outlier ejection**: an instance that fails far more often than the others gets no calls for a time. By default, at
+///   most half of the instances are ejected.
+/// - **No healthy instance**: one of the others is tried.
+/// - **Retries**: a request that was never sent goes to another instance. A request that may have been executed is repeated
+///   only if it is idempotent ([`Balanced::idempotent`], [`Balanced::idempotent_methods`], [`Idempotent`]). This happens
+///   after UNAVAILABLE or a broken connection, with back-off, within a budget, and never after the first response message.
+/// - **Unreachable cluster**: the last known instances stay in use.
+///
+/// Calls fail with a [`tonic::Status`]. The channel has then already made all retries that are allowed: after UNAVAILABLE,
+/// repeat an idempotent call later. Other codes come from the service or from the caller's deadline.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -133,27 +128,23 @@ pub type ServiceChannel = Balanced<Channel>;
 /// ```
 pub struct Balanced<S> {
     pool: Arc<Pool<S>>,
-    harmless: Harmless,
+    /// Tells from the path of a method whether its calls are idempotent.
+    is_idempotent: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 impl<S> Balanced<S> {
     pub(super) fn new(pool: Pool<S>) -> Self {
-        Self { pool: Arc::new(pool), harmless: Harmless::Marked }
+        Self { pool: Arc::new(pool), is_idempotent: Arc::new(|_| false) }
     }
 
-    /// The same, for calls of which each may be made twice without harm.
-    ///
-    /// ```no_run
-    /// # fn example(channel: quorate::ServiceChannel) {
-    /// let for_reads = channel.idempotent();
-    /// # }
-    /// ```
+    /// The same channel, for calls that are all idempotent.
     #[must_use]
     pub fn idempotent(&self) -> Self {
-        Self { pool: self.pool.clone(), harmless: Harmless::All }
+        self.idempotent_methods(|_| true)
     }
 
-    /// The same; calls may be made twice if `is_idempotent` says so of their path (`/package.Service/Method`).
+    /// The same channel, for calls that are idempotent if `is_idempotent` returns true for their path
+    /// (`/package.Service/Method`).
     ///
     /// ```no_run
     /// # fn example(channel: quorate::ServiceChannel) {
@@ -162,58 +153,42 @@ impl<S> Balanced<S> {
     /// ```
     #[must_use]
     pub fn idempotent_methods(&self, is_idempotent: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
-        Self { pool: self.pool.clone(), harmless: Harmless::Methods(Arc::new(is_idempotent)) }
+        Self { pool: self.pool.clone(), is_idempotent: Arc::new(is_idempotent) }
     }
 
-    /// The instances as they are used now, for people and metrics.
+    /// The current state of all instances, for operators and metrics.
     ///
     /// ```no_run
     /// # fn example(channel: quorate::ServiceChannel) {
     /// let now = channel.snapshot();
-    /// println!("{} instances, the cluster {}", now.instances.len(), if now.following { "answers" } else { "is away" });
+    /// println!("{} instances, cluster reachable: {}", now.instances.len(), now.following);
     /// # }
     /// ```
     pub fn snapshot(&self) -> ChannelSnapshot {
         let now = Instant::now();
-        let set = self.pool.source().map(super::live::Instances::now);
+        let set = self.pool.source.as_ref().map(super::live::Instances::now);
         let members = self.pool.members();
-        let status = |member: &pool::Member<S>| {
-            let seen = member.backend.seen(now);
-            InstanceStatus {
-                instance: member.instance.as_ref().clone(),
-                breaker: seen.breaker,
-                ejected: seen.ejected,
-                in_flight: seen.in_flight,
-                latency: seen.latency,
-            }
-        };
         ChannelSnapshot {
-            instances: members.all.iter().map(status).collect(),
+            instances: members.iter().map(|member| member.backend.status(&member.instance, now)).collect(),
             protected: set.as_ref().is_some_and(|set| set.protected),
             following: set.as_ref().is_some_and(|set| set.following),
         }
     }
 }
 
-/// The instances of a [`Balanced`] as they are used now.
-///
-/// ```no_run
-/// # fn example(channel: quorate::ServiceChannel) {
-/// let now: quorate::ChannelSnapshot = channel.snapshot();
-/// # }
-/// ```
+/// The instances of a [`Balanced`] and their state; made by [`Balanced::snapshot`].
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ChannelSnapshot {
-    /// In order of their ids.
+    /// The instances, in the order of their ids.
     pub instances: Vec<InstanceStatus>,
-    /// The cluster suspects itself: more instances vanished at once than is plausible, and they are kept.
+    /// More instances have expired at once than is plausible, so the cluster keeps them.
     pub protected: bool,
-    /// The cluster answers; without it the last known instances are used.
+    /// The cluster answers. If not, the last known instances are used.
     pub following: bool,
 }
 
-/// One instance as it is used now.
+/// The state of one instance.
 ///
 /// ```no_run
 /// # fn example(channel: quorate::ServiceChannel) {
@@ -223,15 +198,15 @@ pub struct ChannelSnapshot {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct InstanceStatus {
-    /// As it is registered.
+    /// The instance as it is registered.
     pub instance: Instance,
-    /// Its circuit breaker.
+    /// The state of its circuit breaker.
     pub breaker: BreakerState,
-    /// It is left alone because it failed far more often than the others.
+    /// The instance gets no calls, because it failed far more often than the others.
     pub ejected: bool,
-    /// Calls under way.
+    /// The number of calls in flight.
     pub in_flight: u32,
-    /// Its latency as the choice sees it; `None` before the first answer.
+    /// The latency that the choice of an instance uses; `None` before the first answer.
     pub latency: Option<Duration>,
 }
 
@@ -245,17 +220,13 @@ impl<S: Transport> Service<Request<Body>> for Balanced<S> {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let idempotent = request.extensions().get::<Idempotent>().is_some()
-            || match &self.harmless {
-                Harmless::Marked => false,
-                Harmless::All => true,
-                Harmless::Methods(is_idempotent) => is_idempotent(request.uri().path()),
-            };
+        let idempotent =
+            request.extensions().get::<Idempotent>().is_some() || (self.is_idempotent)(request.uri().path());
         let pool = self.pool.clone();
         let attempts = Attempts::new(pool.clone(), request, idempotent);
-        let deadline = attempts.deadline();
+        let deadline = attempts.deadline;
         async move {
-            if let Some(source) = pool.source() {
+            if let Some(source) = &pool.source {
                 let late = |_| Status::deadline_exceeded("no instance became known in time");
                 match deadline {
                     Some(deadline) => tokio::time::timeout_at(deadline, source.known()).await.map_err(late)?,
@@ -270,14 +241,14 @@ impl<S: Transport> Service<Request<Body>> for Balanced<S> {
 
 impl<S> Clone for Balanced<S> {
     fn clone(&self) -> Self {
-        Self { pool: self.pool.clone(), harmless: self.harmless.clone() }
+        Self { pool: self.pool.clone(), is_idempotent: self.is_idempotent.clone() }
     }
 }
 
 impl<S> fmt::Debug for Balanced<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("Balanced");
-        shown.field("service", &self.pool.service).field("instances", &self.pool.members().all.len());
+        shown.field("service", &self.pool.service()).field("instances", &self.pool.members().len());
         shown.finish_non_exhaustive()
     }
 }

@@ -1,7 +1,8 @@
-//! A service's instances as a `tower::discover::Discover`.
+//! The instances of a service as a `tower::discover::Discover`.
 //!
 //! Invariants:
-//! - What was inserted and not removed is what the cluster has; an instance that moved is inserted anew.
+//! - The inserted keys that were not removed are the instances of the cluster. An instance with a new address is
+//!   inserted again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -14,8 +15,9 @@ use super::instance::Instance;
 use super::watch::{ServiceChange, ServiceWatch};
 use crate::error::Result;
 
-/// A stream of instances that come and go, each with what was made of it: a `tower::discover::Discover`. From
-/// [`Service::discover`](crate::Service::discover).
+/// A stream of inserted and removed instances, which implements `tower::discover::Discover`; made by
+/// [`Service::discover`](crate::Service::discover). Each instance comes with the value that the caller's closure made
+/// of it. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) {
@@ -46,7 +48,11 @@ impl<S> ServiceDiscover<S> {
             }
         }
         change.removed.into_iter().for_each(|id| self.remove(id));
-        for instance in change.changed.iter().filter(|instance| instance.malformed.is_none()) {
+        for instance in &change.changed {
+            if !instance.has_address() {
+                self.remove(instance.id.clone());
+                continue;
+            }
             let authority = instance.authority();
             if self.known.insert(instance.id.clone(), authority.clone()) != Some(authority) {
                 let made = (self.make)(instance);

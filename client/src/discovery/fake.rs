@@ -1,25 +1,24 @@
-//! A registry of instances behind any number of fake members: real sockets, no cluster.
+//! A registry of instances that any number of fake members share. They have real sockets but no cluster.
 //!
 //! Invariants:
-//! - All members of a registry tell the same, in the order of its log.
+//! - All members of a registry report the same changes, in the order of its log.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::Stream;
 use parking_lot::Mutex;
-use prost::Message as _;
 use quorate_proto::v1;
 use quorate_proto::v1::discovery_server::{Discovery, DiscoveryServer};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::Client;
+pub(super) use crate::fake::Server as Member;
+use crate::fake::{self, Boxed, missing};
 
-/// What the members share.
+/// The state that the members share.
 #[derive(Clone)]
 pub(super) struct Registry {
     state: Arc<Mutex<State>>,
@@ -33,11 +32,11 @@ struct State {
     registers: Vec<v1::RegisterInstance>,
     watches: Vec<v1::WatchServiceRequest>,
     heartbeats: usize,
-    /// Registrations get no answers.
+    /// The members do not answer registrations.
     silent: bool,
 }
 
-/// One revision.
+/// The change of one revision.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Entry {
     Put(Box<v1::Instance>),
@@ -90,47 +89,22 @@ impl Registry {
         self.state.lock().silent = silent;
     }
 
-    /// Waits until the registry looks so.
-    pub(super) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
-        let looked = async {
-            while !is_so(self) {
-                tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(std::time::Duration::from_secs(20), looked).await.unwrap();
+    /// Waits until a condition on the registry holds.
+    pub(super) async fn until(&self, holds: impl Fn(&Self) -> bool) {
+        fake::until(|| holds(self)).await;
     }
 
-    /// One more member.
+    /// Starts another member.
     pub(super) fn member(&self) -> Member {
         self.member_at("127.0.0.1:0")
     }
 
-    /// A member at an address that another has left.
+    /// Starts a member at the address of a stopped one.
     pub(super) fn member_at(&self, address: &str) -> Member {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        // Whoever was there may be going still.
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
-        let listener = loop {
-            match std::net::TcpListener::bind(address) {
-                Ok(listener) => break listener,
-                Err(error) => assert!(std::time::Instant::now() < deadline, "{error}"),
-            }
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        };
-        listener.set_nonblocking(true).unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let registry = self.clone();
-        runtime.spawn(async move {
-            let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            tonic::transport::Server::builder()
-                .add_service(DiscoveryServer::new(registry))
-                .serve_with_incoming(TcpListenerStream::new(listener))
-                .await
-        });
-        Member { address, runtime: Some(runtime) }
+        Member::start(address, tonic::transport::Server::builder().add_service(DiscoveryServer::new(self.clone())))
     }
 
-    fn answer(&self, message: v1::register_request::Message, own: &mut Option<v1::RegisterInstance>) -> Answer {
+    fn answer(&self, message: v1::register_request::Message, own: &mut Option<v1::RegisterInstance>) -> Option<Answer> {
         use v1::register_request::Message;
         let asked = match message {
             Message::Register(register) => {
@@ -143,24 +117,23 @@ impl Registry {
             }
         };
         if self.state.lock().silent {
-            return Answer::Silence;
+            return None;
         }
         let mut wanted = asked.instance.unwrap();
         if wanted.port == 0 {
-            return Answer::Refusal(refusal(v1::error_detail::Kind::InvalidArgument, "the port is 0"));
+            return Some(Err(refusal(v1::error_detail::Kind::InvalidArgument)));
         }
         wanted.lease_id = asked.lease_id;
         let found = self.instance(&wanted.id);
         if found.as_ref().is_some_and(|found| found.lease_id != asked.lease_id) {
-            return Answer::Refusal(refusal(v1::error_detail::Kind::InstanceExists, "the id is taken"));
+            return Some(Err(refusal(v1::error_detail::Kind::InstanceExists)));
         }
         if found.as_ref() != Some(&wanted) {
             self.put(wanted.clone());
         }
         let (lease_id, renewed) = (asked.lease_id, found.is_none());
-        let response =
-            v1::RegisterResponse { lease_id, ttl_ms: asked.ttl_ms, instance: Some(wanted), renewed, header: None };
-        Answer::Stands(Box::new(response))
+        let (ttl_ms, instance) = (asked.ttl_ms, Some(wanted));
+        Some(Ok(v1::RegisterResponse { lease_id, ttl_ms, instance, renewed, ..Default::default() }))
     }
 
     fn response(&self, after: usize, snapshot: bool) -> (usize, v1::WatchServiceResponse) {
@@ -182,38 +155,16 @@ impl Registry {
     }
 }
 
-enum Answer {
-    Stands(Box<v1::RegisterResponse>),
-    Refusal(Status),
-    Silence,
-}
+type Answer = Result<v1::RegisterResponse, Status>;
 
-fn refusal(kind: v1::error_detail::Kind, message: &str) -> Status {
-    let happened = v1::error_detail::Happened::No.into();
-    let detail = v1::ErrorDetail { kind: kind.into(), happened, ..Default::default() };
-    Status::with_details(Code::FailedPrecondition, message, detail.encode_to_vec().into())
-}
-
-/// A running member. Dropped, all its connections break and its port refuses.
-pub(super) struct Member {
-    pub(super) address: String,
-    runtime: Option<tokio::runtime::Runtime>,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
+fn refusal(kind: v1::error_detail::Kind) -> Status {
+    fake::refusal(kind, v1::error_detail::Happened::No, 0)
 }
 
 /// A client of these members.
 pub(super) fn client<'a>(members: impl IntoIterator<Item = &'a Member>) -> Client {
     Client::builder().endpoints(members.into_iter().map(|member| &member.address)).build().unwrap()
 }
-
-type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Discovery for Registry {
@@ -230,12 +181,8 @@ impl Discovery for Registry {
         tokio::spawn(async move {
             let mut own = None;
             while let Some(Ok(request)) = requests.next().await {
-                let sent = match registry.answer(request.message.unwrap(), &mut own) {
-                    Answer::Stands(response) => answers.send(Ok(*response)).await,
-                    Answer::Refusal(status) => answers.send(Err(status)).await,
-                    Answer::Silence => Ok(()),
-                };
-                if sent.is_err() {
+                let Some(answer) = registry.answer(request.message.unwrap(), &mut own) else { continue };
+                if answers.send(answer).await.is_err() {
                     return;
                 }
             }
@@ -281,27 +228,21 @@ impl Discovery for Registry {
         Ok(Response::new(v1::ResolveResponse { instances, ..Default::default() }))
     }
 
-    async fn services(&self, _: Request<v1::ServicesRequest>) -> Result<Response<v1::ServicesResponse>, Status> {
-        Err(Status::unimplemented("not in this fake"))
-    }
-
     async fn report_health(
         &self,
         request: Request<v1::ReportHealthRequest>,
     ) -> Result<Response<v1::ReportHealthResponse>, Status> {
         let request = request.into_inner();
         let mut instance =
-            self.instance(&request.id).ok_or_else(|| refusal(v1::error_detail::Kind::InstanceNotFound, "none"))?;
+            self.instance(&request.id).ok_or_else(|| refusal(v1::error_detail::Kind::InstanceNotFound))?;
         instance.health = request.health;
         instance.health_note = request.note;
         self.put(instance);
         Ok(Response::new(v1::ReportHealthResponse { health: request.health, header: None }))
     }
 
-    async fn set_maintenance(
-        &self,
-        _: Request<v1::SetMaintenanceRequest>,
-    ) -> Result<Response<v1::SetMaintenanceResponse>, Status> {
-        Err(Status::unimplemented("not in this fake"))
+    missing! {
+        services, ServicesRequest => ServicesResponse;
+        set_maintenance, SetMaintenanceRequest => SetMaintenanceResponse;
     }
 }

@@ -1,7 +1,7 @@
-//! One instance of a service: where it is, how well it is, and what checks it.
+//! An instance of a service: its address, its health and its health checks.
 //!
 //! Invariants:
-//! - What the cluster sets (revisions, lease, `expired`, `malformed`) is never sent back to it.
+//! - Fields that only the cluster sets (revisions, lease, `expired`, `malformed`, `absent`) are never sent to it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,29 +9,31 @@ use std::time::Duration;
 
 use quorate_proto::{LeaseId, Revision, v1};
 
-/// Share of the load of an instance that says nothing else.
+use crate::types::milliseconds;
+
+/// The default weight of an instance.
 const WEIGHT_DEFAULT: u32 = 100;
 
-/// How well an instance is.
+/// The health of an instance, from best to worst.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// let all = client.service("orders").worst(quorate::Health::Maintenance).resolve().await?;
-/// println!("{} pass", all.instances.iter().filter(|each| each.health == quorate::Health::Passing).count());
+/// println!("{} are healthy", all.instances.iter().filter(|each| each.health == quorate::Health::Passing).count());
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Health {
-    /// Not said. Of a registration: passing, or critical until the first check if it has checks.
+    /// Not given. A new registration then counts as passing, or as critical until its first check.
     Unspecified,
-    /// Serves.
+    /// The instance serves calls.
     Passing,
-    /// Serves, but something wants attention.
+    /// The instance serves calls, but needs attention.
     Warning,
-    /// Should get no calls.
+    /// The instance should not get calls.
     Critical,
-    /// Taken out of service by hand.
+    /// An operator has taken the instance out of service.
     Maintenance,
 }
 
@@ -70,7 +72,7 @@ impl fmt::Display for Health {
     }
 }
 
-/// An instance of a service: built up to be registered, or as the cluster tells of it.
+/// An instance of a service. Build one to register it; the cluster returns the same type.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -88,124 +90,111 @@ impl fmt::Display for Health {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Instance {
-    /// Service that it belongs to.
+    /// The service that the instance belongs to.
     pub service: String,
-    /// Its id, unique within the service.
+    /// The id, which is unique within the service.
     pub id: String,
-    /// IP address or host name.
+    /// The IP address or host name.
     pub address: String,
-    /// Port.
+    /// The port.
     pub port: u16,
-    /// Tags.
+    /// The tags, by which callers can select instances.
     pub tags: Vec<String>,
-    /// Whatever its users want to know of it.
+    /// Additional information for callers.
     pub metadata: BTreeMap<String, String>,
-    /// Share of the load, compared with the others.
+    /// The share of the calls, relative to the other instances.
     pub weight: u32,
-    /// Zone; empty for none.
+    /// The zone; empty for none.
     pub zone: String,
-    /// What counts: the worst of what it reports and what its checks say.
+    /// The current health: the worst of the instance's own report and its checks.
     pub health: Health,
-    /// Why, for people.
+    /// The reason for the health, for operators.
     pub health_note: String,
-    /// What checks it.
+    /// The health checks.
     pub checks: Vec<HealthCheck>,
-    /// Revision at which it was registered.
+    /// The revision at which the instance was registered.
     pub create_revision: Revision,
-    /// Revision of its last change.
+    /// The revision of the last change.
     pub mod_revision: Revision,
-    /// Lease that it lives by; `None` when it is permanent.
+    /// The lease of the instance; `None` when it is permanent.
     pub lease: Option<LeaseId>,
-    /// The document at its key could not be read, for this reason; only `service` and `id` are right.
+    /// The reason why the instance's document cannot be read. Only `service` and `id` are then valid.
     pub malformed: Option<String>,
-    /// Its lease has ended; told because many ended at once. Use it while it answers.
+    /// The lease has ended, but the cluster keeps the instance because many leases ended at once. Use it while it
+    /// answers.
     pub expired: bool,
+    /// The instance is in maintenance and not registered now, so it has no address. It will still be in maintenance
+    /// when it registers again.
+    pub absent: bool,
 }
 
 impl Instance {
-    /// An instance of `service` under `id`, which no other of the service has.
+    /// Creates an instance of `service`. The `id` must be unique within the service.
     ///
     /// ```no_run
     /// let instance = quorate::Instance::new("orders", "orders-1").address("10.0.0.7").port(8080);
     /// ```
     pub fn new(service: impl Into<String>, id: impl Into<String>) -> Self {
-        Self {
-            service: service.into(),
-            id: id.into(),
-            address: String::new(),
-            port: 0,
-            tags: Vec::new(),
-            metadata: BTreeMap::new(),
-            weight: WEIGHT_DEFAULT,
-            zone: String::new(),
-            health: Health::Unspecified,
-            health_note: String::new(),
-            checks: Vec::new(),
-            create_revision: Revision::ZERO,
-            mod_revision: Revision::ZERO,
-            lease: None,
-            malformed: None,
-            expired: false,
-        }
+        v1::Instance { service: service.into(), id: id.into(), ..v1::Instance::default() }.into()
     }
 
-    /// At this IP address or host name.
+    /// Sets the IP address or host name.
     #[must_use]
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = address.into();
         self
     }
 
-    /// At this port.
+    /// Sets the port.
     #[must_use]
     pub fn port(mut self, port: u16) -> Self {
         self.port = port;
         self
     }
 
-    /// With this tag, beside those that it has.
+    /// Adds a tag.
     #[must_use]
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.tags.push(tag.into());
         self
     }
 
-    /// With this of what its users may want to know.
+    /// Adds information for callers.
     #[must_use]
     pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.metadata.insert(key.into(), value.into());
         self
     }
 
-    /// With this share of the load, compared with the others (1 to 65 535); 100 when left out.
+    /// Sets the share of the calls, relative to the other instances: 1 to 65 535, by default 100.
     #[must_use]
     pub fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
         self
     }
 
-    /// In this zone.
+    /// Sets the zone.
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = zone.into();
         self
     }
 
-    /// As well as it says by itself.
+    /// Sets the health that the instance reports itself.
     #[must_use]
     pub fn health(mut self, health: Health) -> Self {
         self.health = health;
         self
     }
 
-    /// Checked by this, beside what checks it already.
+    /// Adds a health check.
     #[must_use]
     pub fn check(mut self, check: HealthCheck) -> Self {
         self.checks.push(check);
         self
     }
 
-    /// `host:port`, with an IPv6 address in brackets.
+    /// The address as `host:port`, with brackets around an IPv6 address.
     ///
     /// ```
     /// let instance = quorate::Instance::new("orders", "a").address("::1").port(80);
@@ -218,6 +207,11 @@ impl Instance {
         } else {
             format!("{address}:{port}")
         }
+    }
+
+    /// Whether callers can connect to the instance.
+    pub(crate) fn has_address(&self) -> bool {
+        self.malformed.is_none() && !self.absent
     }
 
     pub(crate) fn wire(&self) -> v1::Instance {
@@ -257,11 +251,12 @@ impl From<v1::Instance> for Instance {
             lease: LeaseId::new(wire.lease_id),
             malformed: (!wire.malformed.is_empty()).then_some(wire.malformed),
             expired: wire.expired,
+            absent: wire.absent,
         }
     }
 }
 
-/// What a [`HealthCheck`] does.
+/// The kind of a [`HealthCheck`].
 ///
 /// ```no_run
 /// # fn example(check: quorate::HealthCheck) {
@@ -271,17 +266,17 @@ impl From<v1::Instance> for Instance {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CheckKind {
-    /// GET of this URL: 2xx passes, 429 warns, all else is critical.
+    /// A GET of this URL: 2xx is passing, 429 is a warning, anything else is critical.
     Http(String),
-    /// A connection to this `host:port`.
+    /// A TCP connection to this `host:port`.
     Tcp(String),
-    /// A question to `grpc.health.v1` at `host:port` or `host:port/service`.
+    /// A call of `grpc.health.v1` at `host:port` or `host:port/service`.
     Grpc(String),
-    /// The instance reports by itself at least this often.
+    /// The instance reports its health itself, at least this often.
     Ttl(Duration),
 }
 
-/// A check that the cluster makes of an instance.
+/// A health check that the cluster makes.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -294,40 +289,32 @@ pub enum CheckKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HealthCheck {
-    /// What it does.
+    /// The kind of the check.
     pub kind: CheckKind,
-    /// How often; 10 s when left out.
+    /// The time between two checks; by default 10 s.
     pub interval: Option<Duration>,
-    /// How long an answer may take; 5 s or the interval when left out.
+    /// The longest wait for an answer; by default 5 s, or the interval if that is shorter.
     pub timeout: Option<Duration>,
-    /// Successes in a row until it passes; 0 for the default, 1.
+    /// The number of successes in a row that make the instance passing; 0 means the default, 1.
     pub passes: u32,
-    /// Failures in a row until it is critical; 0 for the default, 3.
+    /// The number of failures in a row that make the instance critical; 0 means the default, 3.
     pub failures: u32,
-    /// The instance is deregistered after being critical so long.
+    /// The instance is deregistered after it was critical for this time.
     pub remove_after: Option<Duration>,
 }
 
 impl HealthCheck {
-    /// GET this URL.
-    ///
-    /// ```no_run
-    /// let check = quorate::HealthCheck::http("http://10.0.0.7:8080/health");
-    /// ```
+    /// Sends a GET to this URL.
     pub fn http(url: impl Into<String>) -> Self {
         Self::new(CheckKind::Http(url.into()))
     }
 
-    /// Connect to this `host:port`.
-    ///
-    /// ```no_run
-    /// let check = quorate::HealthCheck::tcp("10.0.0.7:8080");
-    /// ```
+    /// Connects to this `host:port`.
     pub fn tcp(address: impl Into<String>) -> Self {
         Self::new(CheckKind::Tcp(address.into()))
     }
 
-    /// Ask `grpc.health.v1` at `host:port` or `host:port/service`.
+    /// Calls `grpc.health.v1` at `host:port` or `host:port/service`.
     ///
     /// ```no_run
     /// let check = quorate::HealthCheck::grpc("10.0.0.7:8080/shop.Orders");
@@ -336,44 +323,41 @@ impl HealthCheck {
         Self::new(CheckKind::Grpc(target.into()))
     }
 
-    /// The instance says itself how it is, at least this often ([`Registration::report`](crate::Registration::report)).
-    ///
-    /// ```no_run
-    /// let check = quorate::HealthCheck::ttl(std::time::Duration::from_secs(30));
-    /// ```
+    /// Expects the instance to report its health at least this often, with
+    /// [`Registration::report`](crate::Registration::report).
     pub fn ttl(ttl: Duration) -> Self {
         Self::new(CheckKind::Ttl(ttl))
     }
 
-    /// So often (1 s to a day).
+    /// Sets the time between two checks: 1 s to a day.
     #[must_use]
     pub fn interval(mut self, interval: Duration) -> Self {
         self.interval = Some(interval);
         self
     }
 
-    /// With so long for an answer (100 ms to the interval, at most a minute).
+    /// Sets the longest wait for an answer: 100 ms to the interval, at most a minute.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Passing after so many successes in a row (1 to 100).
+    /// Sets the number of successes in a row that make the instance passing: 1 to 100.
     #[must_use]
     pub fn passes(mut self, passes: u32) -> Self {
         self.passes = passes;
         self
     }
 
-    /// Critical after so many failures in a row (1 to 100).
+    /// Sets the number of failures in a row that make the instance critical: 1 to 100.
     #[must_use]
     pub fn failures(mut self, failures: u32) -> Self {
         self.failures = failures;
         self
     }
 
-    /// Deregistered after being critical so long (10 s or more).
+    /// Deregisters the instance after it was critical for this time: 10 s or more.
     #[must_use]
     pub fn remove_after(mut self, after: Duration) -> Self {
         self.remove_after = Some(after);
@@ -419,10 +403,6 @@ impl HealthCheck {
             remove_after: some(wire.remove_after_ms),
         })
     }
-}
-
-pub(super) fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The instances of a service kept in memory, fed by a watch.
+//! The instances of a service in memory, updated by a watch.
 //!
 //! Invariants:
-//! - A set changes only by what the cluster says: while it is away, the last known instances stay.
-//! - Instances stand in order of their ids, each once.
+//! - The set changes only when the cluster reports a change. While the cluster is unreachable, the last known instances
+//!   stay.
+//! - The instances are in the order of their ids, and each id occurs once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,17 +13,17 @@ use quorate_proto::Revision;
 use tokio::sync::watch;
 
 use super::instance::Instance;
-use super::watch::{Follower, ServiceChange, Step, is_passing};
+use super::watch::{ServiceChange, ServiceFollower, is_temporary};
 use crate::client::Client;
 use crate::error::{Error, Happened, Result};
 use crate::tasks::{self, Task, TaskGuard};
 
-/// How long a call waits for the first set.
+/// The longest time that a call waits for the first set.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
-/// Pause after an error that does not pass by itself: the members may be upgraded meanwhile.
+/// The pause after a permanent error. An upgrade of the members may remove its cause.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
-/// The instances of a service as far as they are known.
+/// The known instances of a service at one revision.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -33,19 +34,19 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct LiveSet {
-    /// In order of their ids.
+    /// The instances, in the order of their ids.
     pub instances: Vec<Instance>,
-    /// As of when.
+    /// The revision of the set.
     pub revision: Revision,
-    /// The cluster suspects itself: more vanished at once than is plausible; they stay, marked as expired.
+    /// More instances have expired at once than is plausible, so the cluster keeps them and marks them as expired.
     pub protected: bool,
-    /// The cluster answers; without it the set is the last known one.
+    /// The cluster answers. If not, this is the last known set.
     pub following: bool,
     known: bool,
 }
 
-/// The instances of a service, kept up to date; from [`Service::instances`](crate::Service::instances). Clones share
-/// it, and dropping the last ends it.
+/// The instances of a service, kept up to date in memory; made by [`Service::instances`](crate::Service::instances).
+/// Clones share the set, and dropping the last one ends its task.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -65,59 +66,45 @@ pub struct Instances {
 }
 
 impl Instances {
-    /// Begins to follow, without waiting for anything.
-    pub(super) fn begin(client: &Client, service: &str, follower: Follower) -> Self {
+    /// Starts to follow the service, without waiting for the first set.
+    pub(super) fn begin(client: &Client, service: &str, follower: ServiceFollower) -> Self {
         let (sender, receiver) = watch::channel(Arc::new(LiveSet::default()));
         let (failures, failure) = watch::channel(None);
-        let follow = Follow { follower, instances: BTreeMap::new(), sender, failures };
-        let task = tasks::spawn(&client.shared().runtime, Task::ServiceWatch, follow.run());
+        let task = InstancesTask { follower, instances: BTreeMap::new(), sender, failures };
+        let task = tasks::spawn(&client.state().runtime, Task::ServiceWatch, task.run());
         Self { service: service.into(), receiver, failure, _task: Arc::new(task) }
     }
 
-    /// The service.
-    ///
-    /// ```no_run
-    /// # fn example(orders: quorate::Instances) { println!("{}", orders.service()); }
-    /// ```
+    /// The name of the service.
     pub fn service(&self) -> &str {
         &self.service
     }
 
-    /// The set as it is now.
-    ///
-    /// ```no_run
-    /// # fn example(orders: quorate::Instances) { println!("{}", orders.now().instances.len()); }
-    /// ```
+    /// The current set.
     pub fn now(&self) -> Arc<LiveSet> {
         self.receiver.borrow().clone()
     }
 
-    /// Tells of each change; a slow reader sees the latest set only.
-    ///
-    /// ```no_run
-    /// # fn example(orders: quorate::Instances) {
-    /// let sets: tokio::sync::watch::Receiver<std::sync::Arc<quorate::LiveSet>> = orders.subscribe();
-    /// # }
-    /// ```
+    /// Follows the changes of the set. A slow reader only sees the latest set.
     pub fn subscribe(&self) -> watch::Receiver<Arc<LiveSet>> {
         self.receiver.clone()
     }
 
-    /// Waits for the first set, but not for ever.
+    /// Waits for the first set, for a limited time.
     pub(super) async fn known(&self) {
         if self.receiver.borrow().known {
             return;
         }
         let mut receiver = self.receiver.clone();
-        // Late or never: the caller looks at what is there.
+        // After a timeout, the caller uses the empty set.
         let _ = tokio::time::timeout(KNOWN_WITHIN, receiver.wait_for(|set| set.known)).await;
     }
 
-    /// Waits for the first set; an error if it does not come within this time, or cannot.
+    /// Waits for the first set. Returns an error if it does not arrive in time or if an error is permanent.
     pub(super) async fn first(&self, within: Duration) -> Result<()> {
         let (mut receiver, mut failure) = (self.receiver.clone(), self.failure.clone());
         let refused = async {
-            match failure.wait_for(|error| error.as_ref().is_some_and(|error| !is_passing(error))).await {
+            match failure.wait_for(|error| error.as_ref().is_some_and(|error| !is_temporary(error))).await {
                 Ok(error) => error.clone().unwrap_or(Error::Closed),
                 Err(_) => Error::Closed,
             }
@@ -137,27 +124,27 @@ impl Instances {
     }
 }
 
-/// Applies what the watch brings.
-struct Follow {
-    follower: Follower,
+/// The task that applies the changes of the watch.
+struct InstancesTask {
+    follower: ServiceFollower,
     instances: BTreeMap<String, Instance>,
     sender: watch::Sender<Arc<LiveSet>>,
     failures: watch::Sender<Option<Error>>,
 }
 
-impl Follow {
+impl InstancesTask {
     async fn run(mut self) {
         loop {
-            match self.follower.step().await {
-                Step::Change(change) => self.apply(change),
-                Step::Broke(error) => {
-                    self.away();
-                    let passing = is_passing(&error);
-                    if !passing {
-                        tracing::warn!(%error, "a service cannot be followed; trying again");
+            match self.follower.next().await {
+                Ok(change) => self.apply(change),
+                Err(error) => {
+                    self.unreachable();
+                    let temporary = is_temporary(&error);
+                    if !temporary {
+                        tracing::warn!(%error, "the service cannot be followed; trying again");
                     }
                     self.failures.send_replace(Some(error));
-                    if !passing {
+                    if !temporary {
                         tokio::time::sleep(PAUSE_AFTER_REFUSAL).await;
                     }
                 }
@@ -182,7 +169,7 @@ impl Follow {
         }));
     }
 
-    fn away(&self) {
+    fn unreachable(&self) {
         self.sender.send_if_modified(|set| {
             let was_following = set.following;
             if was_following {

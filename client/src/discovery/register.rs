@@ -1,33 +1,35 @@
-//! An instance that stays registered for as long as somebody holds on to it.
+//! The registration of an instance, which lasts as long as its guard.
 //!
 //! Invariants:
-//! - A broken stream, a lost member or a new leader is no reason for the instance to vanish: the registration goes on
-//!   elsewhere, by the same lease, within its time to live.
-//! - After `deregister`, nothing of the guard registers the instance again.
+//! - If a stream breaks, a member fails or the leader changes, the registration continues at another member with the
+//!   same lease. The instance does not disappear meanwhile.
+//! - After `deregister`, the guard never registers the instance again.
 
-use std::future::IntoFuture;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use quorate_proto::LeaseId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::instance::{Health, Instance};
 use crate::client::Client;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::kv::into_future;
 use crate::tasks::{self, Task, TaskGuard};
 
 mod cut;
 mod keep;
 
-use keep::{Command, Keep};
+use keep::{Command, RegistrationTask};
 
-/// Time to live of a registration that says nothing else.
+/// The default time to live of a registration.
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
-/// How long the stream of a registration may take to end in order.
+/// The longest wait for the clean end of a registration's stream.
 const CLOSE_WITHIN: Duration = Duration::from_secs(3);
 
-/// An instance to be registered; made by [`Client::register`].
+/// An instance that is ready to be registered; made by [`Client::register`].
+///
+/// An error with [`Reason::InstanceExists`] means that another live registration has the id: choose another id, or wait
+/// for its end. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -44,51 +46,67 @@ pub struct Register {
     ttl: Duration,
     permanent: bool,
     deadline: Option<Duration>,
+    status: watch::Sender<RegistrationStatus>,
 }
 
 impl Register {
     pub(super) fn new(client: &Client, instance: Instance) -> Self {
-        Self { client: client.clone(), instance, ttl: TTL_DEFAULT, permanent: false, deadline: None }
+        let status = watch::Sender::new(RegistrationStatus {
+            state: RegistrationState::Registering,
+            instance: instance.clone(),
+            lease: None,
+            renewals: 0,
+            warnings: Vec::new(),
+            last_error: None,
+        });
+        Self { client: client.clone(), instance, ttl: TTL_DEFAULT, permanent: false, deadline: None, status }
     }
 
-    /// How long the instance outlives its program (1 s to a day); 15 s when left out.
+    /// Follows the status of the registration, even before the instance is registered. `last_error` says what the
+    /// registration waits for.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) {
+    /// let instance = quorate::Instance::new("orders", "orders-1").address("10.0.0.7").port(8080);
+    /// let register = client.register(instance);
+    /// let mut status = register.subscribe();
+    /// tokio::spawn(async move {
+    ///     while status.changed().await.is_ok() { println!("{:?}", status.borrow_and_update().last_error); }
+    /// });
+    /// # }
+    /// ```
+    pub fn subscribe(&self) -> watch::Receiver<RegistrationStatus> {
+        self.status.subscribe()
+    }
+
+    /// Sets how long the instance stays registered after its program has died: 1 s to a day, by default 15 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Without a lease: it stays until it is deregistered, or removed by its checks. For services that cannot register
-    /// themselves. Dropping the guard then leaves it registered.
+    /// Registers the instance without a lease. It stays until it is deregistered or removed by its checks, even after
+    /// the guard is dropped. Use this for services that cannot register themselves.
     pub fn permanent(mut self) -> Self {
         self.permanent = true;
         self
     }
 
-    /// How long the first registration may take, instead of the client's default and the time to live together: if the
-    /// program was killed and started again, its earlier self keeps the id for as long as it lives.
+    /// Limits the time for the first registration. The default is the client's deadline plus the time to live: after a
+    /// crash, the earlier registration of the program keeps the id until its lease ends.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
     async fn run(self) -> Result<Registration> {
-        let within = self.deadline.unwrap_or(self.client.shared().config.deadline.saturating_add(self.ttl));
+        let within = self.deadline.unwrap_or(self.client.state().config.deadline.saturating_add(self.ttl));
         let (commands, queue) = mpsc::channel(16);
         let (first, registered) = oneshot::channel();
-        let status = watch::Sender::new(RegistrationStatus {
-            state: RegistrationState::Registering,
-            instance: self.instance.clone(),
-            lease: None,
-            renewals: 0,
-            last_error: None,
-        });
-        let receiver = status.subscribe();
-        let client = self.client.clone();
-        let permanent = self.permanent;
-        let keep = Keep::new(self.client, self.instance, self.ttl, self.permanent, queue, status, first);
-        let task = tasks::spawn(&client.shared().runtime, Task::Registration, keep.run());
-        let mut registration =
-            Registration { client, commands, status: receiver, permanent, task: Some(task), released: false };
+        let (client, permanent, status) = (self.client.clone(), self.permanent, self.status.subscribe());
+        let task = RegistrationTask::new(self, queue, first);
+        let task = tasks::spawn(&client.state().runtime, Task::Registration, task.run());
+        let mut registration = Registration { client, commands, status, permanent, task: Some(task), released: false };
         match tokio::time::timeout(within, registered).await {
             Ok(Ok(Ok(()))) => Ok(registration),
             Ok(Ok(Err(error))) => {
@@ -102,7 +120,7 @@ impl Register {
                     Err(taken)
                 }
                 last => {
-                    // It may be registered yet; dropping the guard sees to that.
+                    // The instance may still become registered. Dropping the guard removes it.
                     registration.permanent = false;
                     let last = last.map(Box::new);
                     Err(Error::Deadline { after: within, happened: Happened::Unknown, write_id: None, last })
@@ -112,64 +130,63 @@ impl Register {
     }
 }
 
-impl IntoFuture for Register {
-    type Output = Result<Registration>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
+into_future!(Register => Registration);
 
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
-    }
-}
-
-/// Where a [`Registration`] stands.
+/// The state of a [`Registration`].
 ///
 /// ```no_run
 /// # fn example(registration: quorate::Registration) {
-/// if registration.status().state == quorate::RegistrationState::Lost { eprintln!("nobody finds this instance now"); }
+/// if registration.status().state == quorate::RegistrationState::Lost { eprintln!("callers cannot find this instance"); }
 /// # }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RegistrationState {
-    /// The first answer has not come yet.
+    /// No member has answered yet.
     Registering,
-    /// The cluster has confirmed it.
+    /// The cluster has confirmed the registration.
     Registered,
-    /// No member confirms it at the moment. It stands still, and is confirmed elsewhere as soon as that goes.
+    /// No member currently confirms the registration. The client tries other members, and callers still see the
+    /// instance.
     Interrupted,
-    /// It was not confirmed within its time to live, so others may not see it any more. It is registered anew as soon
-    /// as a member answers.
+    /// The registration was not confirmed within its time to live, so callers may no longer see the instance. The
+    /// client registers it again as soon as a member answers.
     Lost,
-    /// The guard has given it up.
+    /// The registration was stopped.
     Ended,
 }
 
-/// What is known of a [`Registration`].
+/// The status of a [`Registration`].
 ///
 /// ```no_run
 /// # fn example(registration: quorate::Registration) {
-/// println!("registered anew {} times", registration.status().renewals);
+/// println!("registered again {} times", registration.status().renewals);
 /// # }
 /// ```
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RegistrationStatus {
-    /// Where it stands.
+    /// The state.
     pub state: RegistrationState,
-    /// The instance as the cluster stored it last.
+    /// The instance as the cluster last stored it.
     pub instance: Instance,
-    /// Lease that it lives by.
+    /// The lease of the instance.
     pub lease: Option<LeaseId>,
-    /// How often it was lost meanwhile (lease ended, or deregistered by another) and registered anew.
+    /// How often the instance was registered again, because its lease had ended or another client had removed it.
     pub renewals: u64,
-    /// What went wrong last, while it is not confirmed.
+    /// Problems of a registered instance, for operators: for example, health checks that no member is allowed to make.
+    pub warnings: Vec<String>,
+    /// The last error, while the registration is not confirmed.
     pub last_error: Option<Error>,
 }
 
-/// An instance that keeps itself registered; made by [`Client::register`].
+/// The guard of a registered instance; made by [`Client::register`].
 ///
-/// Dropping it deregisters the instance, as well as that can be done without waiting; [`Registration::deregister`] waits
-/// for it. If neither happens (the process is killed), the instance goes after its time to live.
+/// Dropping the guard deregisters the instance in the background. [`Registration::deregister`] waits for that. If the
+/// process is killed, the instance disappears after its time to live.
+///
+/// The guard retries by itself, and [`status`](Self::status) shows the last error. For the errors of its methods, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -190,16 +207,12 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// What is known of it now.
-    ///
-    /// ```no_run
-    /// # fn example(registration: quorate::Registration) { println!("{:?}", registration.status().state); }
-    /// ```
+    /// The current status.
     pub fn status(&self) -> RegistrationStatus {
         self.status.borrow().clone()
     }
 
-    /// Tells of each change of its status.
+    /// Follows the changes of the status.
     ///
     /// ```no_run
     /// # async fn example(registration: quorate::Registration) {
@@ -211,23 +224,17 @@ impl Registration {
         self.status.clone()
     }
 
-    /// Completes when others may not see the instance any more, although it is still tried. Safe to drop and to call
-    /// again at any time.
-    ///
-    /// ```no_run
-    /// # async fn example(registration: quorate::Registration) {
-    /// registration.lost().await;
-    /// # }
-    /// ```
+    /// Completes when callers may no longer see the instance. The client still tries to register it again. The future
+    /// may be dropped and called again at any time.
     pub async fn lost(&self) {
         let mut status = self.status.clone();
         let lost =
             |status: &RegistrationStatus| matches!(status.state, RegistrationState::Lost | RegistrationState::Ended);
-        // An error means that the task has ended: with it the registration.
+        // An error means that the task has ended, and with it the registration.
         let _ = status.wait_for(lost).await;
     }
 
-    /// Registers it with other contents (service and id stay).
+    /// Replaces the contents of the registration. Service and id must stay the same.
     ///
     /// ```no_run
     /// # async fn example(registration: quorate::Registration) -> quorate::Result<()> {
@@ -247,42 +254,25 @@ impl Registration {
         outcome.await.map_err(|_| Error::Closed)?
     }
 
-    /// Says how the instance is: the answer to its TTL check, or its own view. Answers what counts now.
-    ///
-    /// ```no_run
-    /// # async fn example(registration: quorate::Registration) -> quorate::Result<()> {
-    /// registration.report(quorate::Health::Warning, "queue is long").await?;
-    /// # Ok(()) }
-    /// ```
+    /// Reports the health of the instance: as the answer to its TTL check, or as its own view. Returns the resulting
+    /// health.
     pub async fn report(&self, health: Health, note: impl Into<String>) -> Result<Health> {
         let (service, id) = self.names();
         let note = note.into();
         let counts = self.client.report_health(service, id, health, note.clone()).await?;
-        // So that it says the same when it must register anew.
+        // The task repeats the report when it must register the instance again.
         self.commands.send(Command::Reported(health, note)).await.map_err(|_| Error::Closed)?;
         Ok(counts)
     }
 
-    /// Takes the instance out of service, or back, whatever its checks say. Answers what counts now.
-    ///
-    /// ```no_run
-    /// # async fn example(registration: quorate::Registration) -> quorate::Result<()> {
-    /// registration.maintenance(true, "new disk").await?;
-    /// # Ok(()) }
-    /// ```
+    /// Takes the instance out of service or puts it back, regardless of its checks. Returns the resulting health.
     pub async fn maintenance(&self, on: bool, note: impl Into<String>) -> Result<Health> {
         let (service, id) = self.names();
         self.client.set_maintenance(service, id, on, note).await
     }
 
-    /// Removes the instance. Answers whether it was there still. If this future is dropped, that goes on in the
-    /// background.
-    ///
-    /// ```no_run
-    /// # async fn example(registration: quorate::Registration) -> quorate::Result<()> {
-    /// registration.deregister().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Removes the instance. Returns whether it was still registered. If this future is dropped, the removal continues
+    /// in the background.
     pub async fn deregister(mut self) -> Result<bool> {
         let (service, id) = self.names();
         stop(&self.commands).await;
@@ -305,12 +295,12 @@ impl Drop for Registration {
         }
         let (service, id) = self.names();
         let (client, commands, task) = (self.client.clone(), self.commands.clone(), self.task.take());
-        let runtime = client.shared().runtime.clone();
+        let runtime = client.state().runtime.clone();
         tasks::spawn_detached(&runtime, Task::Deregister, async move {
             stop(&commands).await;
             drop(task);
             if let Err(error) = client.deregister(&service, &id).await {
-                tracing::debug!(service, id, %error, "a dropped registration was not removed; it ends by itself");
+                tracing::debug!(service, id, %error, "a dropped registration was not removed; its lease will expire");
             }
         });
     }
@@ -325,16 +315,16 @@ impl std::fmt::Debug for Registration {
     }
 }
 
-/// Ends the stream in order, so that no heartbeat is on its way any more.
+/// Stops the task and its stream, so that no heartbeat is in flight afterwards.
 async fn stop(commands: &mpsc::Sender<Command>) {
     let (done, stopped) = oneshot::channel();
     let ended = async {
         if commands.send(Command::Stop(done)).await.is_ok() {
-            // An error means that it has ended, too.
+            // An error means that the task has already ended.
             let _ = stopped.await;
         }
     };
-    // Late: a heartbeat that comes after the removal is the worst of it, and the stream ends with this process.
+    // After a timeout, a heartbeat may still arrive after the removal. The stream ends with this process at the latest.
     let _ = tokio::time::timeout(CLOSE_WITHIN, ended).await;
 }
 

@@ -1,7 +1,8 @@
-//! One service as its callers see it: resolve it once, watch it, keep it in memory, call it.
+//! The callers' view of a service: resolve it once, watch it, keep its instances in memory, or call them.
 //!
 //! Invariants:
-//! - The own zone is a preference: with nobody there, all zones serve. `only_zone` is a filter.
+//! - The caller's own zone is a preference: if it has no instances, those of all zones are used. `only_zone` is a
+//!   filter.
 
 use std::time::Duration;
 
@@ -12,17 +13,18 @@ use super::balance::{BalancePolicy, BalancePool, Balanced, Make, ServiceChannel}
 use super::discover::ServiceDiscover;
 use super::instance::{Health, Instance};
 use super::live::Instances;
-use super::watch::{Follower, ServiceWatch};
+use super::watch::{ServiceFollower, ServiceWatch};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
 use crate::types::Header;
 
-/// How often a connection to an instance is probed while calls are under way, and how long the answer may take.
+/// How often a connection is probed while calls are in flight, and the longest wait for the answer.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBE_WITHIN: Duration = Duration::from_secs(3);
 
-/// A service to be found; made by [`Client::service`].
+/// A service whose instances a caller needs; made by [`Client::service`]. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -57,43 +59,44 @@ impl Service {
         }
     }
 
-    /// Only instances with this tag, and with those named before.
+    /// Selects only instances with this tag. After several calls, an instance needs all the tags.
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.tags.push(tag.into());
         self
     }
 
-    /// The caller's own zone: its instances come first; with none there that is well, those of the others serve.
+    /// Sets the caller's own zone. Its instances are preferred while one of them is healthy.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.own_zone = zone.into();
         self
     }
 
-    /// Only instances of this zone.
+    /// Selects only instances of this zone.
     pub fn only_zone(mut self, zone: impl Into<String>) -> Self {
         self.only_zone = zone.into();
         self
     }
 
-    /// The worst health that is wanted; passing and warning when left out. [`Health::Maintenance`]: all there are.
+    /// Sets the worst accepted health. The default accepts passing and warning; [`Health::Maintenance`] accepts all
+    /// instances.
     pub fn worst(mut self, worst: Health) -> Self {
         self.worst = worst;
         self
     }
 
-    /// How instances that fail are treated, and when calls are tried again.
+    /// Sets how failing instances are treated and when calls are retried.
     pub fn policy(mut self, policy: BalancePolicy) -> Self {
         self.policy = policy;
         self
     }
 
-    /// How long the first answer of the cluster may take, instead of the client's default.
+    /// Limits the time for the first answer of the cluster. The default is the client's deadline.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.options.deadline = Some(deadline);
         self
     }
 
-    /// Its instances as of now. With an own zone: those of it if there are any, else all.
+    /// Reads the current instances. If the caller's own zone has some, only those are returned.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -119,7 +122,8 @@ impl Service {
         Ok(Resolved { header: answer.header.into(), instances, protected: answer.protected })
     }
 
-    /// Its instances, then each change, through the loss of members. All zones, unless [`Service::only_zone`] is given.
+    /// Follows the instances: first all of them, then each change. It includes all zones, unless [`Service::only_zone`]
+    /// is set.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -134,7 +138,7 @@ impl Service {
         ServiceWatch::new(self.follower())
     }
 
-    /// Its instances kept in memory, once they were read.
+    /// Keeps the instances in memory. Returns when they were read once.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -144,12 +148,12 @@ impl Service {
     /// ```
     pub async fn instances(&self) -> Result<Instances> {
         let instances = self.live();
-        instances.first(self.options.deadline.unwrap_or(self.client.shared().config.deadline)).await?;
+        instances.first(self.options.deadline.unwrap_or(self.client.state().config.deadline)).await?;
         Ok(instances)
     }
 
-    /// A tonic channel over all live instances, once they are known (there may be none yet). See [`Balanced`] for what
-    /// it does; it stays up to date by itself.
+    /// Creates a tonic channel to all live instances, and waits until they are known; there may be none yet. The
+    /// channel follows later changes itself. See [`Balanced`] for its behaviour.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -161,18 +165,13 @@ impl Service {
         Ok(self.balanced_over(self.instances().await?, Box::new(self.make_channel(|_, endpoint| endpoint))))
     }
 
-    /// The same without waiting: the first calls wait until the instances are known, for at most five seconds.
-    ///
-    /// ```no_run
-    /// # fn example(client: quorate::Client) {
-    /// let channel = client.service("orders").channel_lazy();
-    /// # }
-    /// ```
+    /// Creates the same channel without waiting. The first calls wait until the instances are known, for at most 5 s.
     pub fn channel_lazy(&self) -> ServiceChannel {
         self.balanced_over(self.live(), Box::new(self.make_channel(|_, endpoint| endpoint)))
     }
 
-    /// The same as [`Service::channel`], with connections made as `adjust` says: timeouts, windows, TLS.
+    /// Creates the same channel as [`Service::channel`]. `adjust` can change the settings of each connection, such as
+    /// timeouts, windows and TLS.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -186,7 +185,7 @@ impl Service {
         Ok(self.balanced_over(self.instances().await?, Box::new(self.make_channel(adjust))))
     }
 
-    /// The same balancing over transports of your own: `make` is called once for each instance.
+    /// Creates the same balancer over transports of your own. `make` is called once for each instance.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -205,7 +204,7 @@ impl Service {
         Ok(self.balanced_over(self.instances().await?, Box::new(make)))
     }
 
-    /// Its instances as a stream of [`tower::discover::Change`], for balancers of `tower`.
+    /// The instances as a stream of [`tower::discover::Change`], for the balancers of `tower`.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) {
@@ -220,7 +219,7 @@ impl Service {
         Instances::begin(&self.client, &self.name, self.follower())
     }
 
-    fn follower(&self) -> Follower {
+    fn follower(&self) -> ServiceFollower {
         let request = v1::WatchServiceRequest {
             service: self.name.clone(),
             tags: self.tags.clone(),
@@ -228,7 +227,7 @@ impl Service {
             worst: self.worst.wire(),
             after_revision: 0,
         };
-        Follower::new(self.client.clone(), request)
+        ServiceFollower::new(self.client.clone(), request)
     }
 
     fn balanced_over<S>(&self, instances: Instances, make: Box<Make<S>>) -> Balanced<S> {
@@ -239,10 +238,10 @@ impl Service {
         &self,
         adjust: impl Fn(&Instance, Endpoint) -> Endpoint + Send + Sync + 'static,
     ) -> impl Fn(&Instance) -> Result<Channel, String> + Send + Sync + 'static {
-        let (runtime, connect_timeout) = (self.client.shared().runtime.clone(), self.policy.connect_timeout);
+        let (runtime, connect_timeout) = (self.client.state().runtime.clone(), self.policy.connect_timeout);
         move |instance| {
             let endpoint = Endpoint::from_shared(format!("http://{}", instance.authority()))
-                .map_err(|error| format!("its address {:?} is malformed: {error}", instance.authority()))?
+                .map_err(|error| format!("the address {:?} is malformed: {error}", instance.authority()))?
                 .connect_timeout(connect_timeout)
                 .tcp_nodelay(true)
                 .http2_keep_alive_interval(PROBE_EVERY)
@@ -253,21 +252,22 @@ impl Service {
     }
 }
 
-/// The instances of a service at one moment; from [`Service::resolve`].
+/// The instances of a service at one revision; made by [`Service::resolve`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// let resolved = client.service("orders").resolve().await?;
-/// if resolved.protected { println!("many have vanished at once; they are listed too"); }
+/// if resolved.protected { println!("many instances expired at once; they are included"); }
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Resolved {
-    /// Who answered.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// In order of their ids.
+    /// The instances, in the order of their ids.
     pub instances: Vec<Instance>,
-    /// More have expired at once than is plausible: they are listed too, marked so. Use those that answer.
+    /// More instances have expired at once than is plausible. They are included and marked as expired: use those that
+    /// answer.
     pub protected: bool,
 }

@@ -1,17 +1,18 @@
-//! The listing of all services.
+//! Lists all services.
 //!
 //! Invariants:
-//! - It comes in pages, each as of its own moment; awaited, a listing collects all of them.
+//! - The listing comes in pages, and each page has its own revision. Awaiting a listing collects all pages.
 
 use quorate_proto::v1;
 
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
-use crate::kv::{Cursor, awaited};
+use crate::kv::{Cursor, awaited, paged};
 use crate::types::Header;
 
-/// A listing of services; made by [`Client::services`]. Awaited, it collects all of them.
+/// A listing of all services; made by [`Client::services`]. Awaiting it collects all pages. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -27,6 +28,7 @@ pub struct Services {
 }
 
 awaited!(Services => Vec<ServiceSummary>);
+paged!(Services);
 
 impl Services {
     pub(super) fn new(client: &Client) -> Self {
@@ -34,31 +36,14 @@ impl Services {
         Self { client: client.clone(), request, options: CallOptions::default() }
     }
 
-    /// At most so many in a page (up to 10 000); 1 000 when left out.
-    pub fn page_size(mut self, services: u32) -> Self {
-        self.request.page_size = services;
-        self
-    }
-
-    /// Goes on after an earlier page.
-    pub fn after(mut self, cursor: Cursor) -> Self {
-        self.request.cursor = cursor.0;
-        self
-    }
-
-    /// One page.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// let first = client.services().page_size(100).page().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Reads one page.
     pub async fn page(self) -> Result<ServicesPage> {
         let answer = self.client.run(self.request, self.options).await?;
         let summary = |service: v1::services_response::Service| ServiceSummary {
             name: service.name,
             instances: service.instances,
             healthy: service.healthy,
+            unreadable: service.unreadable,
         };
         Ok(ServicesPage {
             header: answer.header.into(),
@@ -78,7 +63,7 @@ impl Services {
     }
 }
 
-/// A service and how many serve it.
+/// A service and the number of its instances.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -88,27 +73,23 @@ impl Services {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServiceSummary {
-    /// Its name.
+    /// The name of the service.
     pub name: String,
-    /// How many instances it has.
+    /// The number of instances.
     pub instances: u64,
-    /// How many of them are well.
+    /// The number of healthy instances.
     pub healthy: u64,
+    /// The number of instances whose document cannot be read. Callers do not see them.
+    pub unreadable: u64,
 }
 
-/// Some of the services, in order of their names; from [`Services::page`].
-///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// let page: quorate::ServicesPage = client.services().page().await?;
-/// # Ok(()) }
-/// ```
+/// A page of services, in the order of their names; from [`Services::page`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServicesPage {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
     /// The services.
     pub services: Vec<ServiceSummary>,
-    /// Where the next page begins; `None` after the last.
+    /// The start of the next page; `None` on the last page.
     pub next: Option<Cursor>,
 }

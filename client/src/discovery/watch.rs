@@ -1,55 +1,53 @@
-//! Changes of a service's instances as a stream that goes on at another member when one fails.
+//! A stream of the changes of a service's instances, which continues at another member when one fails.
 //!
 //! Invariants:
-//! - What is delivered, applied in order, gives the instances as the cluster has them; a break in between loses nothing,
-//!   because the stream is taken up after the last revision that was seen, or begins with a snapshot again.
-//! - State changes only after an await returned, so that dropping `step` half-way loses nothing.
+//! - Applying all changes in order gives the instances of the cluster. After a break, the stream resumes after the last
+//!   seen revision or starts with a new snapshot.
+//! - State changes only after an await has returned, so that dropping `next` loses nothing.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::stream::{BoxStream, Stream, StreamExt as _};
+use futures::stream::{BoxStream, StreamExt as _};
 use quorate_proto::{Revision, v1};
 
 use super::instance::Instance;
-use crate::call::backoff;
 use crate::client::Client;
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::kv::boxed_stream;
+use crate::member_stream::{MemberStream, OPEN_WITHIN};
 
-/// How long a member may take to open the stream.
-const OPEN_WITHIN: Duration = Duration::from_secs(2);
-/// Longest pause between attempts to resume.
+/// The longest pause between attempts to resume.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What changed of a service.
+/// A change of a service's instances.
 ///
 /// ```no_run
 /// # fn example(change: quorate::ServiceChange) {
 /// for instance in &change.changed { println!("{} is {}", instance.id, instance.health); }
-/// for id in &change.removed { println!("{id} is gone"); }
+/// for id in &change.removed { println!("{id} was removed"); }
 /// # }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServiceChange {
-    /// As of when.
+    /// The revision of the change.
     pub revision: Revision,
-    /// `changed` is everything: forget what came before.
+    /// `changed` holds all instances: discard what was known before.
     pub snapshot: bool,
-    /// New or different.
+    /// The new and changed instances.
     pub changed: Vec<Instance>,
-    /// Ids of those that are gone, or no longer match.
+    /// The ids of the instances that were removed or no longer match.
     pub removed: Vec<String>,
-    /// The cluster suspects itself: more vanished at once than is plausible. They stay, marked as expired.
+    /// More instances have expired at once than is plausible, so the cluster keeps them and marks them as expired.
     pub protected: bool,
 }
 
-/// The changes of a service; from [`Service::watch`](crate::Service::watch). The first is a snapshot. It ends only with
-/// an error that no other member can help with. Safe to drop and to poll again at any time.
+/// The changes of a service; made by [`Service::watch`](crate::Service::watch). The first item is a snapshot. The
+/// stream may be dropped, or polled again after a pause, at any time. Only an error that no other member can avoid ends
+/// it: see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -62,14 +60,13 @@ pub struct ServiceChange {
 pub struct ServiceWatch(BoxStream<'static, Result<ServiceChange>>);
 
 impl ServiceWatch {
-    pub(super) fn new(follower: Follower) -> Self {
-        let stream = futures::stream::unfold(Some(follower), |state| async {
-            let mut follower = state?;
+    pub(super) fn new(follower: ServiceFollower) -> Self {
+        let stream = futures::stream::try_unfold(follower, |mut follower| async move {
             loop {
-                match follower.step().await {
-                    Step::Change(change) => return Some((Ok(change), Some(follower))),
-                    Step::Broke(error) if is_passing(&error) => {}
-                    Step::Broke(error) => return Some((Err(error), None)),
+                match follower.next().await {
+                    Ok(change) => return Ok(Some((change, follower))),
+                    Err(error) if is_temporary(&error) => {}
+                    Err(error) => return Err(error),
                 }
             }
         });
@@ -77,130 +74,80 @@ impl ServiceWatch {
     }
 }
 
-impl Stream for ServiceWatch {
-    type Item = Result<ServiceChange>;
+boxed_stream!(ServiceWatch => ServiceChange);
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
-    }
+/// Whether another member or a later attempt may succeed.
+pub(super) fn is_temporary(error: &Error) -> bool {
+    error.is_temporary() || matches!(error, Error::Deadline { .. })
 }
 
-impl std::fmt::Debug for ServiceWatch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ServiceWatch").finish_non_exhaustive()
-    }
-}
-
-/// What a step of a [`Follower`] brought.
-pub(super) enum Step {
-    Change(ServiceChange),
-    /// The stream broke; the next step resumes it.
-    Broke(Error),
-}
-
-/// Whether another member, or a later attempt, may help.
-pub(super) fn is_passing(error: &Error) -> bool {
-    error.is_passing() || matches!(error, Error::Deadline { .. })
-}
-
-/// One watch on its way through members that come and go.
-pub(super) struct Follower {
+/// Follows a service, and switches to another member when one fails.
+pub(super) struct ServiceFollower {
     client: Client,
     request: v1::WatchServiceRequest,
-    connection: Option<Connection>,
-    /// Ids of those that were told as expired.
+    stream: MemberStream<v1::WatchServiceResponse>,
+    /// The ids of the instances that were reported as expired.
     expired: BTreeSet<String>,
-    failures: u32,
-    /// To be slept before the next attempt.
-    rest: bool,
+    /// The pause before the next attempt, after a failure.
+    pause: Option<Duration>,
 }
 
-struct Connection {
-    endpoint: Arc<Endpoint>,
-    responses: tonic::Streaming<v1::WatchServiceResponse>,
-    /// A response has come on it.
-    proven: bool,
-}
-
-impl Follower {
+impl ServiceFollower {
     pub(super) fn new(client: Client, request: v1::WatchServiceRequest) -> Self {
-        Self { client, request, connection: None, expired: BTreeSet::new(), failures: 0, rest: false }
+        let stream = MemberStream::new("the watch of a service", PAUSE_MAX);
+        Self { client, request, stream, expired: BTreeSet::new(), pause: None }
     }
 
-    /// Takes one message, or resumes the stream and takes the first.
-    pub(super) async fn step(&mut self) -> Step {
-        if self.rest {
-            tokio::time::sleep(backoff(self.failures, PAUSE_MAX)).await;
-            self.rest = false;
+    /// Returns the next change. After an error, the next call resumes the stream.
+    pub(super) async fn next(&mut self) -> Result<ServiceChange> {
+        if let Some(pause) = self.pause {
+            tokio::time::sleep(pause).await;
+            self.pause = None;
         }
-        if self.connection.is_none()
-            && let Err(error) = self.connect().await
-        {
-            return self.broke(error);
-        }
-        // It was made just now if it was not there.
-        let Some(connection) = &mut self.connection else { return Step::Broke(Error::Closed) };
-        let address = &connection.endpoint.address;
-        match connection.responses.message().await {
-            Ok(Some(response)) => self.take(response),
-            Ok(None) => {
-                let ended = Error::refused(Reason::ShuttingDown, Happened::No, "the watch stream ended", address);
-                self.broke(ended)
-            }
-            Err(status) => {
-                let error = Error::from_status(&status, address);
-                self.broke(error)
-            }
+        match self.receive().await {
+            Ok(response) => Ok(self.take(response)),
+            Err(error) => Err(self.broke(error)),
         }
     }
 
-    async fn connect(&mut self) -> Result<()> {
-        let endpoint = self.client.shared().endpoints.pick();
-        let mut discovery = endpoint.discovery();
-        let opened = tokio::time::timeout(OPEN_WITHIN, discovery.watch(self.request.clone())).await;
-        let failed = match opened {
-            Ok(Ok(responses)) => {
-                self.connection = Some(Connection { endpoint, responses: responses.into_inner(), proven: false });
-                return Ok(());
-            }
-            Ok(Err(status)) => Error::from_status(&status, &endpoint.address),
-            Err(_) => Error::Unreachable {
-                endpoint: endpoint.address.clone(),
-                message: "the watch was not taken up in time".to_owned(),
-                happened: Happened::No,
-                write_id: None,
-            },
-        };
-        self.client.shared().endpoints.failed(&endpoint, &failed);
-        Err(failed)
+    async fn receive(&mut self) -> Result<v1::WatchServiceResponse> {
+        let endpoints = &self.client.state().endpoints;
+        if !self.stream.is_open() {
+            let request = self.request.clone();
+            let watch = |endpoint: Arc<Endpoint>| async move { endpoint.discovery().watch(request).await };
+            self.stream.open(endpoints, OPEN_WITHIN, watch).await?;
+        }
+        let response = self.stream.next().await?;
+        if !self.stream.continues(response.header.as_ref()) && !response.snapshot {
+            // This change refers to instances that the client has never seen.
+            return Err(Error::replaced(Revision(1)));
+        }
+        self.stream.succeeded(endpoints);
+        Ok(response)
     }
 
-    fn broke(&mut self, error: Error) -> Step {
-        if let Some(connection) = self.connection.take() {
-            self.client.shared().endpoints.failed(&connection.endpoint, &error);
+    fn broke(&mut self, error: Error) -> Error {
+        self.pause = Some(self.stream.failed(&self.client.state().endpoints, &error));
+        let is_future = error.reason() == Some(Reason::FutureRevision) && self.request.after_revision > 0;
+        if is_future || matches!(error, Error::Compacted { .. }) {
+            // The cluster was emptied or restored, and its revisions may be lower: start with a new snapshot.
+            self.request.after_revision = 0;
+            return Error::refused(Reason::ShuttingDown, Happened::No, "the cluster was emptied or restored", "");
         }
-        let error = error.of_call(Happened::No, None);
-        tracing::debug!(%error, after = self.request.after_revision, "watch of a service resumes elsewhere");
-        self.failures = self.failures.saturating_add(1);
-        self.rest = true;
-        Step::Broke(error)
+        error.with_outcome(Happened::No, None)
     }
 
-    fn take(&mut self, response: v1::WatchServiceResponse) -> Step {
-        self.failures = 0;
-        if let Some(connection) = self.connection.as_mut().filter(|connection| !connection.proven) {
-            connection.proven = true;
-            self.client.shared().endpoints.succeeded(&connection.endpoint);
-        }
+    fn take(&mut self, response: v1::WatchServiceResponse) -> ServiceChange {
         let revision = response.header.map_or(0, |header| header.revision);
-        self.request.after_revision = self.request.after_revision.max(revision);
+        let before = if response.snapshot { 0 } else { self.request.after_revision };
+        self.request.after_revision = before.max(revision);
         let changed: Vec<Instance> = response.changed.into_iter().map(Instance::from).collect();
         let mut removed: BTreeSet<String> = response.removed.into_iter().collect();
         let mut expired = std::mem::take(&mut self.expired);
         if response.snapshot {
             expired.clear();
         } else if !response.protected {
-            // The end of the protection is the end of those that it kept.
+            // When the protection ends, the expired instances are removed.
             removed.append(&mut expired);
         }
         for instance in &changed {
@@ -210,12 +157,12 @@ impl Follower {
         expired.extend(changed.iter().filter(|each| each.expired).map(|each| each.id.clone()));
         expired.retain(|id| !removed.contains(id));
         self.expired = expired;
-        Step::Change(ServiceChange {
+        ServiceChange {
             revision: Revision(revision),
             snapshot: response.snapshot,
             changed,
             removed: removed.into_iter().collect(),
             protected: response.protected,
-        })
+        }
     }
 }

@@ -1,7 +1,7 @@
-//! Leading.
+//! The guard of a leadership.
 //!
 //! Invariants:
-//! - Dropping it resigns in the background, and at the latest when its session ends.
+//! - Dropping the guard resigns in the background, at the latest when the session ends.
 
 use quorate_proto::{LeaseId, Token};
 
@@ -10,10 +10,13 @@ use crate::error::{Lost, Result};
 use crate::txn::{Compare, Txn};
 use crate::types::IntoBytes;
 
-/// Leading; made by [`Election::campaign`](crate::Election::campaign).
+/// A leadership; made by [`Election::campaign`](crate::Election::campaign).
 ///
-/// It promises what a [`LockGuard`](crate::LockGuard) does, and has the same limit: only the [`term`](Self::term), or a
-/// [`txn`](Self::txn), keeps the late write of a leader out that was paused.
+/// It has the guarantees and the limit of a [`LockGuard`](crate::LockGuard). Only the [`term`](Self::term) or a
+/// [`txn`](Self::txn) keeps out late writes of a leader that was paused.
+///
+/// After an error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) this process no longer leads: stop the
+/// protected work and campaign again. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -24,81 +27,49 @@ use crate::types::IntoBytes;
 /// ```
 #[must_use = "dropping a leadership resigns"]
 pub struct Leadership {
-    held: Held,
+    pub(super) held: Held,
 }
 
 impl Leadership {
-    pub(super) fn new(held: Held) -> Self {
-        Self { held }
-    }
-
-    /// The term: a fencing token, larger than that of every leader before.
-    ///
-    /// ```no_run
-    /// # fn example(leadership: quorate::Leadership) { println!("{}", leadership.term()); }
-    /// ```
+    /// The term: a fencing token that is larger than that of every earlier leader.
     pub fn term(&self) -> Token {
-        self.held.token()
+        self.held.token
     }
 
-    /// The key that exists for as long as this leads. Its create revision is the term.
-    ///
-    /// ```no_run
-    /// # fn example(leadership: quorate::Leadership) { println!("{:?}", leadership.key()); }
-    /// ```
+    /// The contender key, which exists while this candidate leads. Its `create_revision` is the term.
     pub fn key(&self) -> &[u8] {
-        self.held.key()
+        &self.held.key
     }
 
-    /// The lease of its session.
-    ///
-    /// ```no_run
-    /// # fn example(leadership: quorate::Leadership) { println!("{}", leadership.lease()); }
-    /// ```
+    /// The lease of the session.
     pub fn lease(&self) -> LeaseId {
-        self.held.lease()
+        self.held.lease.id
     }
 
-    /// Changes what the leader says of itself. An error of kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) when
-    /// it does not lead any more.
-    ///
-    /// ```no_run
-    /// # async fn example(leadership: quorate::Leadership) -> quorate::Result<()> {
-    /// leadership.proclaim("host-7:8080, 12 shards").await?;
-    /// # Ok(()) }
-    /// ```
+    /// Changes the value that other clients read. An error of the kind
+    /// [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) means that this process no longer leads.
     pub async fn proclaim(&self, value: impl IntoBytes) -> Result<()> {
         self.check()?;
-        // Under a write id: a proclamation that is sent twice counts once, and never comes after a later one.
-        let write = self.held.client().put(self.key(), value).keep_lease();
-        if self.held.client().txn(Txn::when(self.held.fence(false)).then(write)).await?.succeeded {
+        // The write id prevents that a repeated proclamation overwrites a later one.
+        let write = self.held.client.put(self.key(), value).keep_lease();
+        if self.held.client.txn(Txn::when(self.held.fence(false)).then(write)).await?.succeeded {
             return Ok(());
         }
-        self.held.lose(Lost::Gone);
-        self.check()
+        self.held.gone()
     }
 
-    /// Completes when the leadership is lost. Safe to drop and to call again at any time.
-    ///
-    /// ```no_run
-    /// # async fn example(leadership: quorate::Leadership) { println!("{}", leadership.lost().await); }
-    /// ```
+    /// Completes when the leadership is lost. The future may be dropped and called again at any time.
     pub async fn lost(&self) -> Lost {
         self.held.until_lost().await
     }
 
-    /// An error if it is lost. Looks at the clock: right also after the process was paused.
-    ///
-    /// ```no_run
-    /// # fn example(leadership: quorate::Leadership) -> quorate::Result<()> {
-    /// leadership.check()?;
-    /// # Ok(()) }
-    /// ```
+    /// Returns an error if the leadership is lost. This reads the clock, so it is also right after a pause of the
+    /// process.
     pub fn check(&self) -> Result<()> {
         self.held.check()
     }
 
-    /// A transaction that happens only if this leads still, when the cluster decides.
+    /// Starts a transaction that succeeds only if this candidate still leads when the cluster applies it.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, leadership: quorate::Leadership) -> quorate::Result<()> {
@@ -110,7 +81,7 @@ impl Leadership {
         Txn::when(self.fence())
     }
 
-    /// The conditions of [`txn`](Self::txn) alone.
+    /// The conditions of [`txn`](Self::txn), for a transaction that depends on more than this leadership.
     ///
     /// ```no_run
     /// # fn example(leadership: quorate::Leadership, guard: quorate::LockGuard) {
@@ -121,15 +92,10 @@ impl Leadership {
         self.held.fence(true)
     }
 
-    /// Stops leading: the next candidate leads at once. An error of kind
-    /// [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) says that the leadership was lost before. After any error, and
-    /// if this future is dropped, it resigns in the background.
-    ///
-    /// ```no_run
-    /// # async fn example(leadership: quorate::Leadership) -> quorate::Result<()> {
-    /// leadership.resign().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Resigns, so that the next candidate leads at once. Like [`LockGuard::release`](crate::LockGuard::release), this
+    /// usually revokes the session's lease. An error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire)
+    /// means that the leadership was lost earlier. After any error, and if this future is dropped, the resignation
+    /// continues in the background.
     pub async fn resign(self) -> Result<()> {
         self.held.release().await
     }

@@ -1,7 +1,7 @@
 //! Elections against fakes.
 //!
 //! Invariants:
-//! - Every test names in its story what the member does and what the caller must see.
+//! - Every test states what the member does and what the caller must see.
 
 use std::time::Duration;
 

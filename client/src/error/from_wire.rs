@@ -1,41 +1,45 @@
-//! Errors out of what members answer: gRPC status and `ErrorDetail`.
+//! Converts a gRPC status and its `ErrorDetail` into an error.
 //!
 //! Invariants:
-//! - `Happened::No` is claimed only where the member says so, or where no connection could be made.
+//! - The outcome is `Happened::No` only if the member said so, or if no connection could be opened or used.
 
 use std::time::Duration;
 
-use prost::Message as _;
 use quorate_proto::{Revision, v1};
 use tonic::{Code, Status};
 
 use super::{Error, Happened, Reason, Refusal};
+use crate::tls::TlsFault;
 
 impl Error {
-    /// The error that a status of a member stands for.
+    /// Converts the status of a member.
     pub(crate) fn from_status(status: &Status, endpoint: &str) -> Self {
         if let Some(detail) = detail_of(status) {
             return Self::from_detail(&detail, status.message(), endpoint);
         }
-        let unreachable =
-            |happened, message| Self::Unreachable { endpoint: endpoint.to_owned(), message, happened, write_id: None };
-        let happened = if never_sent(status) { Happened::No } else { Happened::Unknown };
         let (reason, happened) = match status.code() {
-            Code::InvalidArgument | Code::OutOfRange | Code::PermissionDenied | Code::Unauthenticated => {
-                (Reason::InvalidArgument, Happened::No)
-            }
+            Code::InvalidArgument | Code::OutOfRange => (Reason::InvalidArgument, Happened::No),
+            Code::Unauthenticated => (Reason::Unauthenticated, Happened::No),
+            Code::PermissionDenied => (Reason::PermissionDenied, Happened::No),
             Code::Unimplemented => (Reason::Unimplemented, Happened::No),
             Code::NotFound => (Reason::KeyNotFound, Happened::No),
             Code::FailedPrecondition | Code::AlreadyExists => (Reason::Precondition, Happened::No),
             Code::ResourceExhausted => (Reason::Overloaded, Happened::No),
             Code::DeadlineExceeded => (Reason::Deadline, Happened::Unknown),
             Code::DataLoss => (Reason::Internal, Happened::Unknown),
-            _ => return unreachable(happened, describe(status)),
+            _ => {
+                if let Some((fault, message)) = tls_fault(status) {
+                    let endpoint = endpoint.to_owned();
+                    return Self::Tls { endpoint, fault, message, happened: Happened::No, write_id: None };
+                }
+                let happened = if never_sent(status) { Happened::No } else { Happened::Unknown };
+                return Self::unreachable(endpoint, describe(status), happened);
+            }
         };
         Self::refused(reason, happened, &describe(status), endpoint)
     }
 
-    /// The error that the details of an answer stand for.
+    /// Converts the details of an answer.
     pub(crate) fn from_detail(detail: &v1::ErrorDetail, message: &str, endpoint: &str) -> Self {
         if detail.kind() == v1::error_detail::Kind::Compacted {
             return Self::Compacted {
@@ -55,7 +59,18 @@ impl Error {
             retry_after: (detail.retry_after_ms > 0).then(|| Duration::from_millis(detail.retry_after_ms)),
             current_mod_revision: Revision(detail.current_mod_revision),
             write_id: None,
+            has_newer_credentials: false,
         }))
+    }
+
+    /// No answer came from an endpoint.
+    pub(crate) fn unreachable(endpoint: &str, message: impl Into<String>, happened: Happened) -> Self {
+        Self::Unreachable { endpoint: endpoint.to_owned(), message: message.into(), happened, write_id: None }
+    }
+
+    /// The member has ended a stream, usually because it is shutting down.
+    pub(crate) fn ended(stream: &str, endpoint: &str) -> Self {
+        Self::refused(Reason::ShuttingDown, Happened::No, &format!("{stream} ended"), endpoint)
     }
 
     pub(crate) fn refused(reason: Reason, happened: Happened, message: &str, endpoint: &str) -> Self {
@@ -67,15 +82,13 @@ impl Error {
             retry_after: None,
             current_mod_revision: Revision::ZERO,
             write_id: None,
+            has_newer_credentials: false,
         }))
     }
 }
 
 fn detail_of(status: &Status) -> Option<v1::ErrorDetail> {
-    if status.details().is_empty() {
-        return None;
-    }
-    let detail = v1::ErrorDetail::decode(status.details()).ok()?;
+    let detail = v1::ErrorDetail::from_status_details(status.details())?;
     (detail.kind() != v1::error_detail::Kind::Unspecified).then_some(detail)
 }
 
@@ -105,27 +118,33 @@ fn reason_of(kind: v1::error_detail::Kind) -> Reason {
         Kind::LockConflict => Reason::LockConflict,
         Kind::InstanceNotFound => Reason::InstanceNotFound,
         Kind::InstanceExists => Reason::InstanceExists,
+        Kind::Unauthenticated => Reason::Unauthenticated,
+        Kind::PermissionDenied => Reason::PermissionDenied,
+        Kind::AccountNotFound => Reason::AccountNotFound,
+        Kind::AccountExists => Reason::AccountExists,
         Kind::Internal | Kind::Unspecified => Reason::Internal,
     }
 }
 
-/// The request cannot have reached a member: no connection could be made.
+/// Whether the request cannot have reached a member, because no connection could be opened.
 fn never_sent(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    sources(status).any(<dyn std::error::Error>::is::<tonic::ConnectError>)
 }
 
-/// The words of a status and of what caused it; transport errors keep the telling part in their sources.
+/// Why client and server cannot agree on a connection, with the text for users. The server has then executed nothing.
+fn tls_fault(status: &Status) -> Option<(TlsFault, String)> {
+    sources(status).find_map(|error| TlsFault::find(&error.to_string()))
+}
+
+/// The causes of a status, from the nearest to the first.
+fn sources(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |&error| error.source())
+}
+
+/// The message of a status and of its causes. Transport errors keep the useful part in their causes.
 fn describe(status: &Status) -> String {
     let mut text = status.message().to_owned();
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
+    for error in sources(status) {
         let part = error.to_string();
         if !text.contains(&part) {
             if !text.is_empty() {
@@ -133,7 +152,6 @@ fn describe(status: &Status) -> String {
             }
             text.push_str(&part);
         }
-        source = error.source();
     }
     if text.is_empty() { status.code().to_string() } else { text }
 }

@@ -1,7 +1,7 @@
-//! Locks and elections of a fake: each attempt is answered by script.
+//! The locks and elections of a fake, which answers each attempt by script.
 //!
 //! Invariants:
-//! - An attempt whose caller went away is counted as cancelled.
+//! - An attempt whose caller gave up is counted as cancelled.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,16 +13,16 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::refusal;
+use super::{missing, refusal};
 
-/// The lease of whoever comes without one.
+/// The lease that the fake creates for an attempt without a session.
 pub(crate) const OWN_LEASE: i64 = 77;
 
-/// What happens to an attempt.
+/// The reaction to an attempt.
 pub(crate) enum Turn {
-    /// It is granted with this token.
+    /// Grants the claim with this token.
     Grant(i64),
-    /// The same, with this lease for its delay.
+    /// Grants the claim with this token, and with this lease for its delay.
     GrantDelayed(i64, i64),
     Refuse(Status),
     Hang,
@@ -31,13 +31,13 @@ pub(crate) enum Turn {
 type OnAttempt = dyn Fn(usize) -> Turn + Send + Sync;
 type Leaders = Vec<Option<(i64, &'static str)>>;
 
-/// One lock, or one election, on all fakes that share it.
+/// One lock or election. Several fakes may share it.
 #[derive(Clone)]
 pub(crate) struct Locks {
     attempt: Arc<OnAttempt>,
-    /// What each observer is sent before its stream ends; the last one's does not.
+    /// The leaders that each observer gets before its stream ends. The stream of the last observer stays open.
     observed: Arc<Vec<Leaders>>,
-    /// Releases are refused, as without a quorum.
+    /// Releases are refused, as they are without a quorum.
     pub(crate) cut_off: Arc<AtomicBool>,
     pub(crate) seen: Arc<Mutex<Attempts>>,
 }
@@ -59,7 +59,7 @@ impl Default for Locks {
 }
 
 impl Locks {
-    /// Answers attempts; counted from 0.
+    /// Answers attempts. The argument counts them from 0.
     pub(crate) fn on_attempt(attempt: impl Fn(usize) -> Turn + Send + Sync + 'static) -> Self {
         Self { attempt: Arc::new(attempt), observed: Arc::default(), cut_off: Arc::default(), seen: Arc::default() }
     }
@@ -121,22 +121,10 @@ impl v1::lock_server::Lock for Locks {
         Ok(Response::new(v1::ReleaseResponse { header: Some(header(99)), released: true }))
     }
 
-    async fn downgrade(&self, _: Request<v1::DowngradeRequest>) -> Result<Response<v1::DowngradeResponse>, Status> {
-        Ok(Response::new(v1::DowngradeResponse { header: Some(header(99)) }))
-    }
-
-    async fn describe(
-        &self,
-        _: Request<v1::DescribeLockRequest>,
-    ) -> Result<Response<v1::DescribeLockResponse>, Status> {
-        Err(Status::unimplemented("not in this fake"))
-    }
-
-    async fn force_release(
-        &self,
-        _: Request<v1::ForceReleaseRequest>,
-    ) -> Result<Response<v1::ForceReleaseResponse>, Status> {
-        Err(Status::unimplemented("not in this fake"))
+    missing! {
+        downgrade, DowngradeRequest => DowngradeResponse;
+        describe, DescribeLockRequest => DescribeLockResponse;
+        force_release, ForceReleaseRequest => ForceReleaseResponse;
     }
 }
 
@@ -157,16 +145,8 @@ impl v1::election_server::Election for Locks {
         }))
     }
 
-    async fn proclaim(&self, _: Request<v1::ProclaimRequest>) -> Result<Response<v1::ProclaimResponse>, Status> {
-        Ok(Response::new(v1::ProclaimResponse { header: Some(header(99)) }))
-    }
-
     async fn resign(&self, _: Request<v1::ResignRequest>) -> Result<Response<v1::ResignResponse>, Status> {
         Ok(Response::new(v1::ResignResponse { header: Some(header(99)), resigned: true }))
-    }
-
-    async fn leader(&self, _: Request<v1::LeaderRequest>) -> Result<Response<v1::LeaderResponse>, Status> {
-        Ok(Response::new(v1::LeaderResponse { header: Some(header(99)), leader: None }))
     }
 
     async fn observe(&self, request: Request<v1::ObserveRequest>) -> Result<Response<Self::ObserveStream>, Status> {
@@ -185,5 +165,10 @@ impl v1::election_server::Election for Locks {
             tokio::spawn(async move { answers.closed().await });
         }
         Ok(Response::new(ReceiverStream::new(outgoing)))
+    }
+
+    missing! {
+        proclaim, ProclaimRequest => ProclaimResponse;
+        leader, LeaderRequest => LeaderResponse;
     }
 }

@@ -1,20 +1,19 @@
-//! One key: get, put, delete (and delete of many at once).
+//! Calls on one key: get, put and delete. A delete can also remove a subtree or a range.
 //!
 //! Invariants:
-//! - The last of `lease`, `ttl` and `keep_lease` counts, and the last expectation.
+//! - The last call of `lease`, `ttl` and `keep_lease` counts, and so does the last expectation.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::{LeaseId, Revision, v1};
 
-use super::{awaited, fresh};
+use super::{conditional, fresh, repeatable, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
-use crate::error::Result;
-use crate::types::{Header, KeyValue};
+use crate::types::{Header, KeyValue, milliseconds};
 
-/// A read of one key; made by [`Client::get`].
+/// A read of one key; made by [`Client::get`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -27,27 +26,22 @@ use crate::types::{Header, KeyValue};
 #[must_use = "a builder does nothing until awaited"]
 pub struct Get {
     pub(super) client: Client,
-    pub(super) request: v1::GetRequest,
+    pub(crate) request: v1::GetRequest,
     pub(super) options: CallOptions,
 }
 
-awaited!(Get => GetResponse);
+single_request!(Get => GetResponse);
 fresh!(Get);
 
 impl Get {
-    /// Reads as of this revision.
+    /// Reads the key as it was at this revision.
     pub fn at(mut self, revision: Revision) -> Self {
         self.request.revision = revision.get();
         self
     }
-
-    async fn run(self) -> Result<GetResponse> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(answer.into())
-    }
 }
 
-/// Answer of a [`Get`].
+/// The answer to a [`Get`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -60,20 +54,14 @@ impl Get {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetResponse {
-    /// Who answered, as of which revision.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// The key; `None` when it does not exist.
+    /// The key with its value; `None` when the key does not exist.
     pub kv: Option<KeyValue>,
 }
 
 impl GetResponse {
     /// The value; `None` when the key does not exist.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// let value = client.get("/a").await?.into_value().unwrap_or_default();
-    /// # Ok(()) }
-    /// ```
     pub fn into_value(self) -> Option<Bytes> {
         self.kv.map(|kv| kv.value)
     }
@@ -86,6 +74,9 @@ impl From<v1::GetResponse> for GetResponse {
 }
 
 /// A write of one key; made by [`Client::put`].
+///
+/// A failed expectation is an error with [`Reason::Precondition`](crate::Reason::Precondition), and nothing is written.
+/// For all other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -100,77 +91,53 @@ impl From<v1::GetResponse> for GetResponse {
 #[must_use = "a builder does nothing until awaited"]
 pub struct Put {
     pub(super) client: Client,
-    pub(super) request: v1::PutRequest,
+    pub(crate) request: v1::PutRequest,
     pub(super) options: CallOptions,
 }
 
-awaited!(Put => PutResponse, write);
+single_request!(Put => PutResponse);
+conditional!(Put);
+repeatable!(Put);
 
 impl Put {
-    /// The key ends with this lease.
+    /// Attaches the key to this lease: the key is deleted when the lease ends.
     pub fn lease(mut self, lease: impl Into<LeaseId>) -> Self {
         self.request.owner = Some(v1::put_request::Owner::LeaseId(lease.into().get()));
         self
     }
 
-    /// The key ends after this time (500 ms to 10 years) unless it is put again.
+    /// Deletes the key after this time (500 ms to 10 years) unless it is written again.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        self.request.owner = Some(v1::put_request::Owner::TtlMs(ttl_ms));
+        self.request.owner = Some(v1::put_request::Owner::TtlMs(milliseconds(ttl)));
         self
     }
 
-    /// The key keeps the lease that it has.
+    /// Keeps the lease that the key has now.
     pub fn keep_lease(mut self) -> Self {
         self.request.owner = Some(v1::put_request::Owner::KeepLease(true));
         self
     }
 
-    /// Refused when the key exists.
+    /// Writes only if the key does not exist.
     pub fn expect_absent(self) -> Self {
         self.expect(v1::expect::What::Absent(true))
     }
 
-    /// Refused when the key does not exist.
-    pub fn expect_present(self) -> Self {
-        self.expect(v1::expect::What::Present(true))
-    }
-
-    /// Refused when the key's last change is not that of this revision.
-    pub fn expect_revision(self, revision: Revision) -> Self {
-        self.expect(v1::expect::What::ModRevision(revision.get()))
-    }
-
-    /// Answers with what stood there before (not again when the write was sent twice).
-    pub fn previous(mut self) -> Self {
-        self.request.return_previous = true;
-        self
-    }
-
-    /// Refused when the parent path exists neither as a key nor as a directory.
+    /// Writes only if the parent path exists, as a key or as a directory.
     pub fn must_have_parent(mut self) -> Self {
         self.request.must_have_parent = true;
         self
     }
 
-    /// The key is a directory; what is written is `<key>/<its next number, 20 digits>`.
+    /// Treats the key as a directory and writes a new child, `<key>/<number>`. The cluster chooses the number, which
+    /// has 20 digits and only grows.
     pub fn sequential(mut self) -> Self {
         self.request.sequential = true;
         self
     }
-
-    fn expect(mut self, what: v1::expect::What) -> Self {
-        self.request.expect = Some(v1::Expect { what: Some(what) });
-        self
-    }
-
-    async fn run(self) -> Result<PutResponse> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(answer.into())
-    }
 }
 
-/// Answer of a [`Put`].
+/// The answer to a [`Put`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -180,27 +147,21 @@ impl Put {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutResponse {
-    /// Who answered; its revision is that of the write.
+    /// The answering member, and the revision of the write.
     pub header: Header,
-    /// The key written; not the one given when sequential.
+    /// The key that was written. A sequential write chooses its own key.
     pub key: Bytes,
-    /// What stood there before, when asked for.
+    /// The key before the write, if [`Put::previous`] was called and the key existed.
     pub previous: Option<KeyValue>,
-    /// The key's lease now: given, kept or made.
+    /// The lease that the key has now.
     pub lease: Option<LeaseId>,
-    /// The cluster knew this write from an earlier attempt, whose answer was lost: `previous` is not given again, whatever
-    /// stood there.
+    /// The cluster had already applied this write in an earlier attempt, whose answer was lost. `previous` is then
+    /// always `None`.
     pub replayed: bool,
 }
 
 impl PutResponse {
-    /// The key written, as text; what is not UTF-8 is replaced.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// println!("{}", client.put("/queue", "work").sequential().await?.key_text());
-    /// # Ok(()) }
-    /// ```
+    /// The key that was written, as text. Bytes that are not UTF-8 are replaced.
     pub fn key_text(&self) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(&self.key)
     }
@@ -220,6 +181,10 @@ impl From<v1::PutResponse> for PutResponse {
 
 /// A delete; made by [`Client::delete`], [`Client::delete_subtree`] or [`Client::delete_range`].
 ///
+/// Deleting a missing key succeeds, unless [`expect_present`](Self::expect_present) is called. A failed expectation is an
+/// error with [`Reason::Precondition`](crate::Reason::Precondition), and nothing is deleted.
+/// For all other errors, see [`ErrorKind`](crate::ErrorKind).
+///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// client.delete("/a").expect_revision(quorate::Revision(7)).await?;
@@ -231,62 +196,39 @@ impl From<v1::PutResponse> for PutResponse {
 #[must_use = "a builder does nothing until awaited"]
 pub struct Delete {
     pub(super) client: Client,
-    pub(super) request: v1::DeleteRequest,
+    pub(crate) request: v1::DeleteRequest,
     pub(super) options: CallOptions,
 }
 
-awaited!(Delete => DeleteResponse, write);
+single_request!(Delete => DeleteResponse);
+conditional!(Delete);
+repeatable!(Delete);
 
 impl Delete {
-    /// Refused when the key does not exist. (Without it, deleting nothing is fine.)
-    pub fn expect_present(self) -> Self {
-        self.expect(v1::expect::What::Present(true))
-    }
-
-    /// Refused when the key's last change is not that of this revision.
-    pub fn expect_revision(self, revision: Revision) -> Self {
-        self.expect(v1::expect::What::ModRevision(revision.get()))
-    }
-
-    /// Refused when the path has children.
+    /// Deletes only if the path has no children.
     pub fn must_be_empty(mut self) -> Self {
         self.request.must_be_empty = true;
         self
     }
-
-    /// Answers with what stood there before (not again when the delete was sent twice).
-    pub fn previous(mut self) -> Self {
-        self.request.return_previous = true;
-        self
-    }
-
-    fn expect(mut self, what: v1::expect::What) -> Self {
-        self.request.expect = Some(v1::Expect { what: Some(what) });
-        self
-    }
-
-    async fn run(self) -> Result<DeleteResponse> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(answer.into())
-    }
 }
 
-/// Answer of a [`Delete`].
+/// The answer to a [`Delete`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// if client.delete("/a").await?.deleted == 0 { println!("there was none"); }
+/// if client.delete("/a").await?.deleted == 0 { println!("the key did not exist"); }
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteResponse {
-    /// Who answered; its revision is that of the delete.
+    /// The answering member, and the revision of the delete.
     pub header: Header,
-    /// How many keys went.
+    /// The number of deleted keys.
     pub deleted: u64,
-    /// What stood there before, when asked for.
+    /// The deleted keys, if [`Delete::previous`] was called.
     pub previous: Vec<KeyValue>,
-    /// The cluster knew this write from an earlier attempt, whose answer was lost: `previous` is not given again.
+    /// The cluster had already applied this delete in an earlier attempt, whose answer was lost. `previous` is then
+    /// empty.
     pub replayed: bool,
 }
 
@@ -298,23 +240,5 @@ impl From<v1::DeleteResponse> for DeleteResponse {
             previous: answer.previous.into_iter().map(Into::into).collect(),
             replayed: answer.replayed,
         }
-    }
-}
-
-impl Get {
-    pub(crate) fn into_op(self) -> v1::GetRequest {
-        v1::GetRequest { read: None, ..self.request }
-    }
-}
-
-impl Put {
-    pub(crate) fn into_op(self) -> v1::PutRequest {
-        self.request
-    }
-}
-
-impl Delete {
-    pub(crate) fn into_op(self) -> v1::DeleteRequest {
-        self.request
     }
 }

@@ -1,26 +1,24 @@
-//! Many keys in byte order.
+//! Reads of many keys, in byte order.
 //!
 //! Invariants:
-//! - All pages of one range are read at the revision of the first, so that together they are one picture.
-//! - No page is fetched before it is wanted.
+//! - All pages of a range are read at the revision of the first page, so that together they are one snapshot.
+//! - A page is fetched only when the caller needs it.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use bytes::Bytes;
-use futures::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use quorate_proto::{Revision, v1};
 
-use super::{awaited, fresh};
+use super::{awaited, boxed_stream, fresh};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
 use crate::types::{Header, KeyValue};
 
-/// Keys in a page when nothing else is asked for.
+/// The number of keys in a page, unless the caller sets another.
 const PAGE_KEYS: u32 = 1000;
 
-/// A read of many keys; made by [`Client::range`] or [`Client::prefix`]. Awaited, it collects all of them.
+/// A read of many keys; made by [`Client::range`] or [`Client::prefix`]. Awaiting it collects all keys.
+///
+/// For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -46,37 +44,37 @@ awaited!(Range => RangeResponse);
 fresh!(Range);
 
 impl Range {
-    /// At most so many keys in all.
+    /// Returns at most this many keys in all.
     pub fn limit(mut self, keys: u64) -> Self {
         self.limit = Some(keys);
         self
     }
 
-    /// At most so many keys in a page (up to 10 000); 1 000 when left out.
+    /// Fetches at most this many keys in a page: up to 10 000, by default 1 000.
     pub fn page_size(mut self, keys: u32) -> Self {
         self.request.limit = keys;
         self
     }
 
-    /// From the last key to the first.
+    /// Returns the keys from the last to the first.
     pub fn descending(mut self) -> Self {
         self.request.order = v1::range_request::Order::Descending.into();
         self
     }
 
-    /// Leaves the values out.
+    /// Leaves out the values.
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
         self
     }
 
-    /// Reads as of this revision.
+    /// Reads the keys as they were at this revision.
     pub fn at(mut self, revision: Revision) -> Self {
         self.request.revision = revision.get();
         self
     }
 
-    /// The number of keys, without the keys.
+    /// Counts the keys without reading them.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -89,7 +87,7 @@ impl Range {
         Ok(u64::try_from(answer.count).unwrap_or_default())
     }
 
-    /// One page, of [`limit`](Self::limit) keys or fewer; [`RangeResponse::more`] says whether there are others.
+    /// Reads one page, of at most [`limit`](Self::limit) keys. [`RangeResponse::more`] says whether more keys follow.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -103,9 +101,9 @@ impl Range {
         Ok(answer.into())
     }
 
-    /// The keys one after the other, fetched page by page at the revision of the first page. The deadline is that of
-    /// each page. An error ends the stream; it is [`Error::Compacted`](crate::Error::Compacted) when that revision
-    /// was compacted meanwhile.
+    /// Returns the keys one by one. They are fetched page by page, all at the revision of the first page. The deadline
+    /// applies to each page. An error ends the stream. If the revision is compacted meanwhile, the error is
+    /// [`Error::Compacted`](crate::Error::Compacted).
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -138,7 +136,7 @@ impl Range {
         .boxed()
     }
 
-    /// What comes after a page.
+    /// The range that follows this page, if there is more.
     fn after(mut self, page: &RangeResponse) -> Option<Self> {
         let last = page.kvs.last()?;
         if !page.more {
@@ -172,7 +170,7 @@ fn page_limit(page: u32, left: Option<u64>) -> u32 {
     left.map_or(page, |left| page.min(u32::try_from(left).unwrap_or(u32::MAX)).max(1))
 }
 
-/// Answer of a [`Range`].
+/// The answer to a [`Range`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -182,11 +180,11 @@ fn page_limit(page: u32, left: Option<u64>) -> u32 {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// Who answered, as of which revision.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// The keys.
+    /// The keys, in the requested order.
     pub kvs: Vec<KeyValue>,
-    /// There are more keys in the bounds.
+    /// More keys of the range follow.
     pub more: bool,
 }
 
@@ -196,7 +194,7 @@ impl From<v1::RangeResponse> for RangeResponse {
     }
 }
 
-/// The keys of a [`Range`], one after the other. Safe to drop and to poll again at any time.
+/// The keys of a [`Range`], one by one; made by [`Range::stream`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -208,25 +206,7 @@ impl From<v1::RangeResponse> for RangeResponse {
 #[must_use = "a stream does nothing until polled"]
 pub struct KeyValues(BoxStream<'static, Result<KeyValue>>);
 
-impl Stream for KeyValues {
-    type Item = Result<KeyValue>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
-    }
-}
-
-impl std::fmt::Debug for KeyValues {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("KeyValues")
-    }
-}
-
-/// The bounds of all keys that start with `prefix`.
-pub(super) fn prefix_bounds(prefix: Bytes) -> (Bytes, Bytes) {
-    let end = quorate_proto::Key::prefix_end(&prefix).unwrap_or_default();
-    (prefix, end)
-}
+boxed_stream!(KeyValues => KeyValue);
 
 #[cfg(test)]
 mod tests {

@@ -1,22 +1,21 @@
-//! Directories: list, stat, copy, rename; and compaction of history.
+//! Calls on directories (list, stat, copy, rename) and the compaction of history.
 //!
 //! Invariants:
-//! - All pages of one list are read at the revision of the first; the cursor holds it.
-
-use std::pin::Pin;
-use std::task::{Context, Poll};
+//! - All pages of a listing are read at the revision of the first page. The cursor carries this revision.
 
 use bytes::Bytes;
-use futures::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use quorate_proto::{Revision, v1};
 
-use super::{awaited, fresh};
+use super::{awaited, boxed_stream, fresh, paged, repeatable, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
 use crate::types::{Header, KeyValue};
 
-/// A read of a directory's direct children; made by [`Client::list`]. Awaited, it collects all of them.
+/// A listing of a directory's direct children; made by [`Client::list`]. Awaiting it collects all children.
+///
+/// For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -35,33 +34,23 @@ pub struct List {
 
 awaited!(List => ListResponse);
 fresh!(List);
+paged!(List);
 
 impl List {
-    /// At most so many children in a page (up to 10 000); 1 000 when left out.
-    pub fn page_size(mut self, children: u32) -> Self {
-        self.request.page_size = children;
-        self
-    }
-
-    /// With the values of those children that are keys.
+    /// Returns the values of the children that are keys.
     pub fn with_values(mut self) -> Self {
         self.request.with_values = true;
         self
     }
 
-    /// Lists as of this revision. It costs what lies below the directory, not only the children returned.
+    /// Lists the directory as it was at this revision. The cost grows with all keys below the directory, not only with
+    /// its children.
     pub fn at(mut self, revision: Revision) -> Self {
         self.request.revision = revision.get();
         self
     }
 
-    /// Goes on after an earlier page.
-    pub fn after(mut self, cursor: Cursor) -> Self {
-        self.request.cursor = cursor.0;
-        self
-    }
-
-    /// One page.
+    /// Reads one page.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -76,8 +65,8 @@ impl List {
         Ok(answer.into())
     }
 
-    /// The children one after the other, fetched page by page at the revision of the first page. The deadline is that
-    /// of each page. An error ends the stream.
+    /// Returns the children one by one. They are fetched page by page, all at the revision of the first page. The
+    /// deadline applies to each page. An error ends the stream.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -112,7 +101,8 @@ impl List {
     }
 }
 
-/// Where a page of a listing ended: of a [`List`](crate::List), of [`Leases`](crate::Leases), of the keys of a lease.
+/// The end of a page, from which the next page continues: of a [`List`](crate::List), of [`Leases`](crate::Leases), of
+/// [`Services`](crate::Services), or of the keys of a lease.
 ///
 /// ```no_run
 /// # fn example(page: quorate::ListResponse) {
@@ -123,7 +113,7 @@ impl List {
 pub struct Cursor(pub(crate) Bytes);
 
 impl Cursor {
-    /// As a member gave it: empty after the last page.
+    /// Converts a cursor of the protocol, which is empty after the last page.
     pub(crate) fn of(next_cursor: Bytes) -> Option<Self> {
         (!next_cursor.is_empty()).then_some(Self(next_cursor))
     }
@@ -138,17 +128,17 @@ impl Cursor {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Child {
-    /// Last segment of its path.
+    /// The last segment of the child's path.
     pub name: String,
-    /// A key stands at the path.
+    /// The path is a key.
     pub is_key: bool,
-    /// There are paths below it.
+    /// The path is a directory: other paths lie below it.
     pub is_directory: bool,
-    /// The key, when values were asked for.
+    /// The key with its value, if [`List::with_values`] was called.
     pub kv: Option<KeyValue>,
 }
 
-/// Answer of a [`List`].
+/// The answer to a [`List`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -157,11 +147,11 @@ pub struct Child {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListResponse {
-    /// Who answered, as of which revision.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// In byte order of their names.
+    /// The children, in byte order of their names.
     pub children: Vec<Child>,
-    /// Where the next page begins; `None` on the last.
+    /// The start of the next page; `None` on the last page.
     pub next: Option<Cursor>,
 }
 
@@ -181,7 +171,7 @@ impl From<v1::ListResponse> for ListResponse {
     }
 }
 
-/// The children of a directory, one after the other. Safe to drop and to poll again at any time.
+/// The children of a directory, one by one; made by [`List::stream`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -193,21 +183,10 @@ impl From<v1::ListResponse> for ListResponse {
 #[must_use = "a stream does nothing until polled"]
 pub struct ListChildren(BoxStream<'static, Result<Child>>);
 
-impl Stream for ListChildren {
-    type Item = Result<Child>;
+boxed_stream!(ListChildren => Child);
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
-    }
-}
-
-impl std::fmt::Debug for ListChildren {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ListChildren")
-    }
-}
-
-/// A look at a path without its value; made by [`Client::stat`].
+/// A query for the metadata of a path, without its value; made by [`Client::stat`]. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -223,13 +202,12 @@ pub struct Stat {
     pub(super) options: CallOptions,
 }
 
-awaited!(Stat => StatResponse);
+single_request!(Stat => StatResponse);
 fresh!(Stat);
 
-impl Stat {
-    async fn run(self) -> Result<StatResponse> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(StatResponse {
+impl From<v1::StatResponse> for StatResponse {
+    fn from(answer: v1::StatResponse) -> Self {
+        Self {
             header: answer.header.into(),
             kv: answer.kv.map(Into::into),
             directory: answer.directory.map(|directory| Directory {
@@ -238,11 +216,11 @@ impl Stat {
                 next_sequence: directory.next_sequence,
             }),
             value_bytes: u64::try_from(answer.value_bytes).unwrap_or_default(),
-        })
+        }
     }
 }
 
-/// Answer of a [`Stat`].
+/// The answer to a [`Stat`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -252,17 +230,17 @@ impl Stat {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatResponse {
-    /// Who answered, as of which revision.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// The key at the path, without its value.
+    /// The key at the path, without its value; `None` when the path is not a key.
     pub kv: Option<KeyValue>,
-    /// The directory at the path.
+    /// The directory at the path; `None` when the path has no children.
     pub directory: Option<Directory>,
-    /// Length of the value.
+    /// The length of the value in bytes.
     pub value_bytes: u64,
 }
 
-/// What is known of a directory.
+/// The metadata of a directory.
 ///
 /// ```no_run
 /// # fn example(directory: quorate::Directory) {
@@ -271,15 +249,16 @@ pub struct StatResponse {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Directory {
-    /// How many direct children.
+    /// The number of direct children.
     pub children: u64,
-    /// Revision of the last time that one came or went. Never goes back.
+    /// The revision at which a child was last added or removed. It never decreases.
     pub children_revision: Revision,
-    /// The number of the next sequential key.
+    /// The number that the next sequential key gets.
     pub next_sequence: i64,
 }
 
-/// A copy or move of a subtree in one revision; made by [`Client::copy`] or [`Client::rename`].
+/// A copy or move of a subtree in one revision; made by [`Client::copy`] or [`Client::rename`]. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -298,10 +277,11 @@ pub struct CopyTree {
     pub(super) options: CallOptions,
 }
 
-awaited!(CopyTree => CopyTreeResponse, write);
+awaited!(CopyTree => CopyTreeResponse);
+repeatable!(CopyTree);
 
 impl CopyTree {
-    /// Each key keeps its lease; else the keys written have none.
+    /// Keeps the lease of each key. Without this, the written keys have no lease.
     pub fn keep_leases(mut self) -> Self {
         self.keep_leases = true;
         self
@@ -320,7 +300,7 @@ impl CopyTree {
     }
 }
 
-/// Answer of a [`CopyTree`].
+/// The answer to a [`CopyTree`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -329,13 +309,13 @@ impl CopyTree {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyTreeResponse {
-    /// Who answered; its revision is that of the copy.
+    /// The answering member, and the revision of the copy.
     pub header: Header,
-    /// How many keys were copied or moved.
+    /// The number of keys that were copied or moved.
     pub keys: u64,
 }
 
-/// A compaction of history; made by [`Client::compact`].
+/// A compaction of history; made by [`Client::compact`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -351,24 +331,18 @@ pub struct Compact {
     pub(super) options: CallOptions,
 }
 
-awaited!(Compact => CompactResponse, write);
+single_request!(Compact => CompactResponse);
+repeatable!(Compact);
 
-impl Compact {
-    async fn run(self) -> Result<CompactResponse> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(CompactResponse { header: answer.header.into() })
+impl From<v1::CompactResponse> for CompactResponse {
+    fn from(answer: v1::CompactResponse) -> Self {
+        Self { header: answer.header.into() }
     }
 }
 
-/// Answer of a [`Compact`].
-///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// let answer: quorate::CompactResponse = client.compact(quorate::Revision(7)).await?;
-/// # Ok(()) }
-/// ```
+/// The answer to a [`Compact`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactResponse {
-    /// Who answered.
+    /// The answering member, and the current revision.
     pub header: Header,
 }

@@ -1,11 +1,10 @@
-//! The verbs of the key space on [`Client`].
+//! The methods of [`Client`] that start calls on keys.
 //!
 //! Invariants:
-//! - A verb only fills a builder; the builder runs it.
+//! - A method only fills a builder, and the builder sends the call.
 
-use quorate_proto::{Revision, v1};
+use quorate_proto::{Key, Revision, v1};
 
-use super::range::prefix_bounds;
 use super::{Compact, CopyTree, Delete, Get, List, Put, Range, Stat};
 use crate::call::CallOptions;
 use crate::client::Client;
@@ -59,7 +58,7 @@ impl Client {
         self.delete_of(v1::DeleteRequest { key: path.into_bytes(), scope, ..Default::default() })
     }
 
-    /// Deletes all keys from `start` (inclusive) to `end` (exclusive; empty: no end), in one revision.
+    /// Deletes all keys from `start` (inclusive) to `end` (exclusive), in one revision. An empty `end` means no end.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -72,7 +71,8 @@ impl Client {
         self.delete_of(v1::DeleteRequest { key, end, scope, ..Default::default() })
     }
 
-    /// Reads all keys from `start` (inclusive; empty: the first) to `end` (exclusive; empty: no end), in byte order.
+    /// Reads all keys from `start` (inclusive) to `end` (exclusive), in byte order. An empty `start` means the first
+    /// key, and an empty `end` means no end.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -84,7 +84,7 @@ impl Client {
         Range { client: self.clone(), request, options: CallOptions::default(), limit: None }
     }
 
-    /// Reads all keys that start with these bytes. (`/a` is also a prefix of `/ab`; a directory's is `/a/`.)
+    /// Reads all keys that start with these bytes. The prefix `/a` also matches `/ab`; for a directory, use `/a/`.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -92,11 +92,12 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn prefix(&self, prefix: impl IntoBytes) -> Range {
-        let (start, end) = prefix_bounds(prefix.into_bytes());
+        let start = prefix.into_bytes();
+        let end = Key::prefix_end(&start).unwrap_or_default();
         self.range(start, end)
     }
 
-    /// Lists the direct children of a directory, `/` being the root.
+    /// Lists the direct children of a directory. The root is `/`.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -108,7 +109,7 @@ impl Client {
         List { client: self.clone(), request, options: CallOptions::default() }
     }
 
-    /// Looks at a path, as a key and as a directory, without reading its value.
+    /// Reads the metadata of a path, both as a key and as a directory, without its value.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -120,7 +121,7 @@ impl Client {
         Stat { client: self.clone(), request, options: CallOptions::default() }
     }
 
-    /// Copies a path and everything below it to another place, in one revision.
+    /// Copies a path and everything below it, in one revision. The two paths must not overlap.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -131,7 +132,7 @@ impl Client {
         self.copy_tree(from.into(), to.into(), false)
     }
 
-    /// Moves a path and everything below it to another place, in one revision.
+    /// Moves a path and everything below it, in one revision. The two paths must not overlap.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -144,7 +145,8 @@ impl Client {
         self.copy_tree(from.into(), to.into(), true)
     }
 
-    /// Makes history before `revision` unreadable, so that its space can be used again.
+    /// Removes the history before `revision`. Reads of older revisions fail at once, and the members delete the data in
+    /// the background. Current values stay.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {

@@ -1,14 +1,14 @@
-//! A clock that also runs while the machine sleeps, and the bookkeeping of how long a lease is surely alive.
+//! A clock that also runs while the machine sleeps, and the time until which a lease is certainly alive.
 //!
 //! Invariants:
-//! - What counts is when a request was sent, never when its answer came.
+//! - Time to live counts from when a request was sent, never from when its answer arrived.
 //! - A deadline only moves forward.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Longest margin for clocks that run at different speeds.
+/// The longest margin for clocks that run at different speeds.
 const MARGIN_MAX: Duration = Duration::from_secs(1);
 
 /// A moment on `CLOCK_BOOTTIME`.
@@ -22,7 +22,7 @@ impl BootInstant {
         Self(Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or_default()))
     }
 
-    /// How long until this moment; zero when it is past.
+    /// The time until this moment; zero when it has passed.
     pub(crate) fn left(self) -> Duration {
         self.0.saturating_sub(Self::now().0)
     }
@@ -36,9 +36,9 @@ impl BootInstant {
     }
 }
 
-/// Until when a lease is surely alive, if its time to live began when a request was sent at `sent`: a tenth of it, at
-/// most a second, is left to the difference of clocks.
-pub(crate) fn surely_until(sent: BootInstant, ttl: Duration) -> BootInstant {
+/// The moment until which a lease is certainly alive, if the request that granted or renewed it was sent at `sent`. A
+/// tenth of the time to live, at most a second, allows for differences between clocks.
+pub(crate) fn alive_until(sent: BootInstant, ttl: Duration) -> BootInstant {
     sent.after(ttl.saturating_sub((ttl / 10).min(MARGIN_MAX)))
 }
 
@@ -49,8 +49,8 @@ mod tests {
     #[test]
     fn a_lease_is_sure_for_less_than_its_time() {
         let sent = BootInstant::now();
-        assert_eq!(surely_until(sent, Duration::from_millis(500)), sent.after(Duration::from_millis(450)));
-        assert_eq!(surely_until(sent, Duration::from_mins(1)), sent.after(Duration::from_secs(59)));
+        assert_eq!(alive_until(sent, Duration::from_millis(500)), sent.after(Duration::from_millis(450)));
+        assert_eq!(alive_until(sent, Duration::from_mins(1)), sent.after(Duration::from_secs(59)));
     }
 
     #[test]

@@ -1,30 +1,31 @@
-//! A lease that is kept alive for as long as somebody holds on to it.
+//! A guard that keeps its lease alive.
 //!
 //! Invariants:
-//! - Once lost, a guard stays lost.
+//! - A guard that has reported the loss of its lease never takes it back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_proto::LeaseId;
-use tokio::sync::watch;
+use tokio::sync::SetOnce;
 
-use super::clock::{BootInstant, surely_until};
+use super::clock::{BootInstant, alive_until};
 use crate::client::Client;
 use crate::error::{Error, Lost, Result};
 
-/// Longest sleep between looks at the clock: timers stand still while the machine sleeps, the lease does not.
+/// The longest sleep between looks at the clock. Timers stop while the machine sleeps, but the lease runs on.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What the guard and the keeper share of one lease.
-pub(crate) struct Hold {
+/// The state of one lease, shared by its guard and the keeper.
+pub(crate) struct LeaseState {
     pub(crate) id: LeaseId,
     until: Mutex<(Duration, BootInstant)>,
-    lost: watch::Sender<Option<Lost>>,
+    /// The first reason counts.
+    pub(super) lost: SetOnce<Lost>,
 }
 
-impl Hold {
+impl LeaseState {
     pub(super) fn ttl(&self) -> Duration {
         self.until.lock().0
     }
@@ -33,53 +34,49 @@ impl Hold {
         self.until.lock().1
     }
 
-    /// A keep-alive that was sent then is confirmed.
+    /// A keep-alive that was sent at `sent` is confirmed.
     pub(super) fn confirm(&self, sent: BootInstant, ttl: Duration) {
         let mut until = self.until.lock();
-        *until = (ttl, until.1.max(surely_until(sent, ttl)));
+        *until = (ttl, until.1.max(alive_until(sent, ttl)));
     }
 
-    /// It is lost, if it was not before.
-    pub(super) fn lose(&self, reason: Lost) {
-        self.lost.send_if_modified(|lost| {
-            let first = lost.is_none();
-            if first {
-                *lost = Some(reason);
-            }
-            first
-        });
-    }
-
-    /// Whether it is lost, by what was heard or by the clock.
+    /// The reason if the lease is lost, according to the cluster or to the clock.
     pub(crate) fn lost(&self) -> Option<Lost> {
         if self.until().left() == Duration::ZERO {
-            self.lose(Lost::NotConfirmed);
+            let _ = self.lost.set(Lost::NotConfirmed);
         }
-        *self.lost.borrow()
+        self.lost.get().copied()
     }
 
-    /// Completes when it is lost.
+    /// Returns an error if the lease is lost.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.lost().map_or(Ok(()), |reason| Err(Error::LeaseLost { lease: self.id, reason }))
+    }
+
+    /// Completes when the lease is lost.
     pub(crate) async fn until_lost(&self) -> Lost {
-        let mut heard = self.lost.subscribe();
         loop {
             if let Some(reason) = self.lost() {
                 return reason;
             }
             let look = self.until().left().min(LOOK_EVERY);
-            // Time out or change: both are seen at the top.
-            let _ = tokio::time::timeout(look, heard.changed()).await;
+            // After a timeout or a change, the loop checks both conditions again.
+            let _ = tokio::time::timeout(look, self.lost.wait()).await;
         }
     }
 }
 
-/// A lease that keeps itself alive; made by [`GrantLease::grant`](crate::GrantLease::grant).
+/// A lease that is kept alive; made by [`GrantLease::grant`](crate::GrantLease::grant).
 ///
-/// Dropping it revokes the lease, as well as that can be done without waiting: its keys go soon, and at the latest
-/// after its time to live. [`LeaseGuard::revoke`] waits for it.
+/// Dropping the guard revokes the lease in the background: its keys are deleted soon, and at the latest after its time
+/// to live. [`LeaseGuard::revoke`] waits for that.
 ///
-/// The guard knows by itself when the lease may be over, even when no member can be reached: before the cluster gives
-/// what it protects to another. After the process or the machine was paused, that is so from the first call of
-/// [`LeaseGuard::check`] on; work that was under way cannot know, so let important writes depend on a key of the lease.
+/// The guard reports a loss before the cluster can give the protected resource to another client, even when no member
+/// can be reached. After a pause of the process or the machine, [`LeaseGuard::check`] reports the loss at once. Code
+/// that was already running cannot notice the pause: let important writes depend on a key of the lease.
+///
+/// When the lease is lost, stop the work that depends on it and grant a new one. For other errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -92,110 +89,79 @@ impl Hold {
 /// # Ok(()) }
 /// ```
 pub struct LeaseGuard {
-    hold: Arc<Hold>,
+    state: Arc<LeaseState>,
     client: Client,
     released: bool,
 }
 
 impl LeaseGuard {
-    /// Of a lease that was granted, or renewed, by a request sent at `sent`.
+    /// Creates the guard of a lease that was granted or renewed by a request sent at `sent`.
     pub(crate) fn new(client: &Client, id: LeaseId, ttl: Duration, sent: BootInstant) -> Self {
-        let until = Mutex::new((ttl, surely_until(sent, ttl)));
-        let hold = Arc::new(Hold { id, until, lost: watch::Sender::new(None) });
-        client.shared().keeper.keep(client.shared(), &hold, sent);
-        Self { hold, client: client.clone(), released: false }
+        let until = Mutex::new((ttl, alive_until(sent, ttl)));
+        let state = Arc::new(LeaseState { id, until, lost: SetOnce::new() });
+        client.state().keeper.keep(client.state(), &state, sent);
+        Self { state, client: client.clone(), released: false }
     }
 
-    /// The lease.
-    ///
-    /// ```no_run
-    /// # fn example(session: quorate::LeaseGuard) { println!("{}", session.id()); }
-    /// ```
+    /// The id of the lease.
     pub fn id(&self) -> LeaseId {
-        self.hold.id
+        self.state.id
     }
 
-    /// Its time to live.
-    ///
-    /// ```no_run
-    /// # fn example(session: quorate::LeaseGuard) { println!("{:?}", session.ttl()); }
-    /// ```
+    /// The time to live.
     pub fn ttl(&self) -> Duration {
-        self.hold.ttl()
+        self.state.ttl()
     }
 
-    /// For how long it is surely alive still; zero when it is lost.
-    ///
-    /// ```no_run
-    /// # fn example(session: quorate::LeaseGuard) { println!("{:?}", session.remaining()); }
-    /// ```
+    /// The time for which the lease is certainly alive; zero when it is lost.
     pub fn remaining(&self) -> Duration {
-        if self.hold.lost().is_some() { Duration::ZERO } else { self.hold.until().left() }
+        if self.state.lost().is_some() { Duration::ZERO } else { self.state.until().left() }
     }
 
-    /// An error if it is lost. Looks at the clock: right also after the process was paused.
-    ///
-    /// ```no_run
-    /// # fn example(session: quorate::LeaseGuard) -> quorate::Result<()> {
-    /// session.check()?;
-    /// # Ok(()) }
-    /// ```
+    /// Returns an error if the lease is lost. This reads the clock, so it is also right after a pause of the process.
     pub fn check(&self) -> Result<()> {
-        match self.hold.lost() {
-            Some(reason) => Err(Error::LeaseLost { lease: self.hold.id, reason }),
-            None => Ok(()),
-        }
+        self.state.check()
     }
 
-    /// Completes when the lease is lost. Safe to drop and to call again at any time.
-    ///
-    /// ```no_run
-    /// # async fn example(session: quorate::LeaseGuard) { println!("{}", session.lost().await); }
-    /// ```
+    /// Completes when the lease is lost. The future may be dropped and called again at any time.
     pub async fn lost(&self) -> Lost {
-        self.hold.until_lost().await
+        self.state.until_lost().await
     }
 
-    /// Ends the lease and deletes its keys, in one revision. Answers how many. If this future is dropped, the lease is
-    /// ended in the background.
-    ///
-    /// ```no_run
-    /// # async fn example(session: quorate::LeaseGuard) -> quorate::Result<()> {
-    /// let deleted = session.revoke().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Ends the lease and deletes its keys, in one revision. Returns the number of deleted keys. If this future is
+    /// dropped, the lease is ended in the background.
     pub async fn revoke(mut self) -> Result<u64> {
-        let deleted = self.client.lease_revoke(self.hold.id).await?;
+        let deleted = self.client.lease_revoke(self.state.id).await?;
         self.release();
         Ok(deleted)
     }
 
-    /// Stops keeping the lease alive, without ending it. Answers its id, so that another can attend to it.
-    ///
-    /// ```no_run
-    /// # fn example(session: quorate::LeaseGuard) {
-    /// let id = session.leave();
-    /// # }
-    /// ```
+    /// Stops renewing the lease without ending it. Returns the id, so that another client can renew the lease.
     pub fn leave(mut self) -> LeaseId {
         self.release();
-        self.hold.id
+        self.state.id
     }
 
-    /// What it shares with the keeper, for what depends on the lease.
-    pub(crate) fn hold(&self) -> &Arc<Hold> {
-        &self.hold
+    /// Sets whether dropping the guard ends the lease. Otherwise it only stops the renewal, so that the lease expires.
+    pub(crate) fn revoke_on_drop(mut self, revoke: bool) -> Self {
+        self.released = !revoke;
+        self
+    }
+
+    /// The state that guards of locks and leaderships share with this one.
+    pub(crate) fn state(&self) -> &Arc<LeaseState> {
+        &self.state
     }
 
     fn release(&mut self) {
         self.released = true;
-        self.hold.lose(Lost::Released);
+        let _ = self.state.lost.set(Lost::Released);
     }
 }
 
 impl From<&LeaseGuard> for LeaseId {
     fn from(guard: &LeaseGuard) -> Self {
-        guard.hold.id
+        guard.state.id
     }
 }
 
@@ -204,10 +170,10 @@ impl Drop for LeaseGuard {
         if self.released {
             return;
         }
-        let gone = self.hold.lost() == Some(Lost::Gone);
+        let gone = self.state.lost() == Some(Lost::Gone);
         self.release();
         if !gone {
-            super::keeper::revoke_later(self.client.clone(), self.hold.id);
+            super::keeper::revoke_later(self.client.clone(), self.state.id);
         }
     }
 }
@@ -215,6 +181,6 @@ impl Drop for LeaseGuard {
 impl std::fmt::Debug for LeaseGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = f.debug_struct("LeaseGuard");
-        shown.field("id", &self.hold.id).field("remaining", &self.remaining()).finish_non_exhaustive()
+        shown.field("id", &self.state.id).field("remaining", &self.remaining()).finish_non_exhaustive()
     }
 }

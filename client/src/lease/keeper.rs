@@ -1,280 +1,230 @@
-//! Keeps all leases of a client alive: one task, one stream, to whatever member answers.
+//! Keeps all leases of a client alive, with one task and one stream.
 //!
 //! Invariants:
-//! - A keep-alive is sent after a third of the time to live, counted from when the last confirmed one was sent.
-//! - At most one keep-alive of a lease is unanswered, so an answer belongs to the moment noted for it; on a new stream
-//!   nothing is owed.
-//! - A lease that nobody holds, or that counts as lost, is not kept alive any longer.
+//! - A keep-alive is sent after a third of the time to live, counted from when the last confirmed keep-alive was sent.
+//! - Each lease has at most one unanswered keep-alive, so an answer belongs to the recorded send time. A new stream
+//!   starts without unanswered ones.
+//! - A lease without a guard, or one that counts as lost, is no longer renewed.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
-use parking_lot::Mutex;
 use quorate_proto::{LeaseId, v1};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::clock::BootInstant;
-use super::guard::Hold;
-use crate::call::{Call, Safety, backoff};
-use crate::client::{Client, Shared};
+use super::guard::LeaseState;
+use crate::call::{Call, Safety};
+use crate::client::{Client, ClientState};
 use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Lost, Reason, Result};
+use crate::member_stream::{MemberStream, OPEN_WITHIN};
 use crate::tasks::{self, Task, TaskGuard};
 
-/// Keep-alives that may wait to be written to the stream.
+/// The number of keep-alives that may wait to be written to the stream.
 const QUEUE: usize = 1024;
-/// Longest time that an answer, or a new stream, may take before another member is asked.
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
-/// Longest pause between attempts: leases do not wait.
+/// The longest pause between attempts. It is short because leases expire meanwhile.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The client's end of the keeper; its task runs once there is a lease to keep.
-#[derive(Default)]
-pub(crate) struct Keeper(Mutex<Option<Running>>);
+/// A lease to keep alive, and the time at which the request that granted or renewed it was sent.
+type NewLease = (Weak<LeaseState>, BootInstant);
 
-struct Running {
-    leases: mpsc::UnboundedSender<(Weak<Hold>, BootInstant)>,
-    _task: TaskGuard,
-}
+/// The client's handle of the keeper task. The task starts with the first lease.
+#[derive(Default)]
+pub(crate) struct Keeper(OnceLock<(mpsc::UnboundedSender<NewLease>, TaskGuard)>);
 
 impl Keeper {
-    /// Keeps a lease alive for as long as `hold` is there. It was granted or renewed by a request sent at `sent`.
-    pub(super) fn keep(&self, shared: &Arc<Shared>, hold: &Arc<Hold>, sent: BootInstant) {
-        let mut running = self.0.lock();
-        let lease = (Arc::downgrade(hold), sent);
-        let unsent = match &*running {
-            Some(running) => running.leases.send(lease).err().map(|unsent| unsent.0),
-            None => Some(lease),
-        };
-        if let Some(lease) = unsent {
+    /// Keeps a lease alive while its guard exists. The request that granted or renewed it was sent at `sent`.
+    pub(super) fn keep(&self, shared: &Arc<ClientState>, state: &Arc<LeaseState>, sent: BootInstant) {
+        let (leases, _) = self.0.get_or_init(|| {
             let (leases, queue) = mpsc::unbounded_channel();
-            // It cannot fail: the other end is in `queue`.
-            let _ = leases.send(lease);
-            let rounds = Rounds {
+            let task = KeeperTask {
                 shared: Arc::downgrade(shared),
                 queue,
                 entries: HashMap::new(),
-                agenda: BTreeSet::new(),
-                stream: None,
-                failures: 0,
+                schedule: BTreeSet::new(),
+                stream: MemberStream::new("the keep-alive stream", PAUSE_MAX),
+                requests: None,
             };
-            let task = tasks::spawn(&shared.runtime, Task::LeaseKeeper, rounds.run());
-            *running = Some(Running { leases, _task: task });
-        }
+            (leases, tasks::spawn(&shared.runtime, Task::LeaseKeeper, task.run()))
+        });
+        // If the task has ended, the runtime has too.
+        let _ = leases.send((Arc::downgrade(state), sent));
     }
 }
 
-/// Revokes a lease whose guard was dropped, as well as it goes.
+/// Revokes the lease of a dropped guard, in the background.
 pub(super) fn revoke_later(client: Client, id: LeaseId) {
-    let runtime = client.shared().runtime.clone();
+    let runtime = client.state().runtime.clone();
     tasks::spawn_detached(&runtime, Task::LeaseRevoke, async move {
         if let Err(error) = client.lease_revoke(id).await {
-            tracing::debug!(lease = %id, %error, "a dropped lease was not revoked; it ends by itself");
+            tracing::debug!(lease = %id, %error, "a dropped lease was not revoked; it will expire");
         }
     });
 }
 
-struct Rounds {
-    shared: Weak<Shared>,
-    queue: mpsc::UnboundedReceiver<(Weak<Hold>, BootInstant)>,
-    entries: HashMap<LeaseId, Entry>,
-    /// When which lease is to be looked at.
-    agenda: BTreeSet<(Instant, LeaseId)>,
-    stream: Option<Stream>,
-    failures: u32,
+struct KeeperTask {
+    shared: Weak<ClientState>,
+    queue: mpsc::UnboundedReceiver<NewLease>,
+    entries: HashMap<LeaseId, KeptLease>,
+    /// The next check of each lease, in order of time.
+    schedule: BTreeSet<(Instant, LeaseId)>,
+    stream: MemberStream<v1::KeepAliveResponse>,
+    /// The sender of the open stream.
+    requests: Option<mpsc::Sender<v1::KeepAliveRequest>>,
 }
 
-struct Entry {
-    holds: Vec<Weak<Hold>>,
+struct KeptLease {
+    guarded: Vec<Weak<LeaseState>>,
     ttl: Duration,
     at: Instant,
-    /// When the keep-alive was sent that is not answered yet.
-    owed: Option<BootInstant>,
+    /// The send time of the unanswered keep-alive.
+    unanswered: Option<BootInstant>,
 }
 
-struct Stream {
-    endpoint: Arc<Endpoint>,
-    requests: mpsc::Sender<v1::KeepAliveRequest>,
-    answers: tonic::Streaming<v1::KeepAliveResponse>,
-}
-
-impl Entry {
+impl KeptLease {
+    /// The longest wait for an answer or a new stream before another member is asked.
     fn patience(&self) -> Duration {
-        (self.ttl / 4).min(PATIENCE_MAX)
+        (self.ttl / 4).min(OPEN_WITHIN)
     }
 
-    fn holds(&self) -> impl Iterator<Item = Arc<Hold>> {
-        self.holds.iter().filter_map(Weak::upgrade)
+    fn states(&self) -> impl Iterator<Item = Arc<LeaseState>> {
+        self.guarded.iter().filter_map(Weak::upgrade)
     }
 }
 
-impl Rounds {
+impl KeeperTask {
     async fn run(mut self) {
         loop {
-            let next = self.agenda.first().map(|(at, _)| *at);
+            let next = self.schedule.first().map(|(at, _)| *at);
             let due = OptionFuture::from(next.map(tokio::time::sleep_until));
-            let answer = OptionFuture::from(self.stream.as_mut().map(|stream| stream.answers.message()));
             tokio::select! {
                 lease = self.queue.recv() => match lease {
-                    Some((hold, sent)) => self.add(hold, sent),
+                    Some((lease, sent)) => self.add(lease, sent),
                     None => return,
                 },
-                Some(answer) = answer => match answer {
-                    Ok(Some(answer)) => self.answered(&answer),
-                    Ok(None) => self.broke(None),
-                    Err(status) => self.broke(Some(&status)),
+                answer = self.stream.next() => match answer {
+                    Ok(answer) => self.answered(&answer),
+                    Err(error) => self.failed(&error),
                 },
-                Some(()) = due => self.round().await,
+                Some(()) = due => self.check_due().await,
             }
         }
     }
 
-    fn add(&mut self, hold: Weak<Hold>, sent: BootInstant) {
-        let Some(lease) = hold.upgrade() else { return };
+    fn add(&mut self, state: Weak<LeaseState>, sent: BootInstant) {
+        let Some(lease) = state.upgrade() else { return };
         let (id, ttl) = (lease.id, lease.ttl());
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.holds.push(hold);
+            entry.guarded.push(state);
             return;
         }
         let at = Instant::now() + (ttl / 3).saturating_sub(sent.elapsed());
-        self.entries.insert(id, Entry { holds: vec![hold], ttl, at, owed: None });
-        self.agenda.insert((at, id));
+        self.entries.insert(id, KeptLease { guarded: vec![state], ttl, at, unanswered: None });
+        self.schedule.insert((at, id));
     }
 
-    /// Looks at all leases whose time has come.
-    async fn round(&mut self) {
+    /// Checks all leases that are due.
+    async fn check_due(&mut self) {
         let now = Instant::now();
         let mut wanted = Vec::new();
         let mut overdue = false;
-        while let Some((_, id)) = self.agenda.first().copied().filter(|(at, _)| *at <= now) {
-            self.agenda.pop_first();
+        while let Some((_, id)) = self.schedule.first().copied().filter(|(at, _)| *at <= now) {
+            self.schedule.pop_first();
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            entry.holds.retain(|hold| hold.upgrade().is_some_and(|hold| hold.lost().is_none()));
-            if entry.holds.is_empty() {
+            entry.guarded.retain(|state| state.upgrade().is_some_and(|state| state.lost().is_none()));
+            if entry.guarded.is_empty() {
                 self.entries.remove(&id);
                 continue;
             }
-            overdue |= entry.owed.is_some();
+            overdue |= entry.unanswered.is_some();
             wanted.push(id);
         }
         if overdue {
-            self.broke(None);
+            self.failed(&self.stream.unserved());
         }
         if !wanted.is_empty() {
             self.send(wanted).await;
         }
     }
 
-    /// Sends keep-alives, on a new stream if there is none.
+    /// Sends keep-alives, and opens a stream if there is none.
     async fn send(&mut self, leases: Vec<LeaseId>) {
-        let (requests, queue) = if let Some(stream) = &self.stream {
-            (stream.requests.clone(), None)
-        } else {
+        let mut new_queue = None;
+        let new_requests = || {
             let (requests, queue) = mpsc::channel(QUEUE);
-            (requests, Some(queue))
+            new_queue = Some(queue);
+            requests
         };
-        let patience = leases.iter().filter_map(|id| self.entries.get(id)).map(Entry::patience).min();
+        let requests = self.requests.get_or_insert_with(new_requests).clone();
+        let patience = leases.iter().filter_map(|id| self.entries.get(id)).map(KeptLease::patience).min();
         for id in leases {
             let sent = requests.try_send(v1::KeepAliveRequest { lease_id: id.get() }).is_ok();
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            entry.owed = sent.then(BootInstant::now);
-            // What found no room comes again at once after the rest.
+            entry.unanswered = sent.then(BootInstant::now);
+            // A keep-alive that found the queue full is tried again soon.
             let again = if sent { entry.patience() } else { PAUSE_MAX };
-            self.plan(id, Instant::now() + again);
+            self.schedule_check(id, Instant::now() + again);
         }
-        if let Some(queue) = queue {
-            self.open(requests, queue, patience.unwrap_or(PATIENCE_MAX)).await;
+        // Without a client, this task is about to end.
+        let (Some(queue), Some(shared)) = (new_queue, self.shared.upgrade()) else { return };
+        let keep_alive =
+            |endpoint: Arc<Endpoint>| async move { endpoint.lease().keep_alive(ReceiverStream::new(queue)).await };
+        let opened = self.stream.open(&shared.endpoints, patience.unwrap_or(OPEN_WITHIN), keep_alive).await;
+        if let Err(error) = opened {
+            self.failed(&error);
         }
-    }
-
-    async fn open(
-        &mut self,
-        requests: mpsc::Sender<v1::KeepAliveRequest>,
-        queue: mpsc::Receiver<v1::KeepAliveRequest>,
-        patience: Duration,
-    ) {
-        // The client is going away, and with it this task.
-        let Some(shared) = self.shared.upgrade() else { return };
-        let endpoint = shared.endpoints.pick();
-        let mut lease = endpoint.lease();
-        let opened = tokio::time::timeout(patience, lease.keep_alive(ReceiverStream::new(queue))).await;
-        let failed = match opened {
-            Ok(Ok(answers)) => {
-                self.stream = Some(Stream { endpoint, requests, answers: answers.into_inner() });
-                return;
-            }
-            Ok(Err(status)) => Error::from_status(&status, &endpoint.address),
-            Err(_) => silent(&endpoint),
-        };
-        shared.endpoints.failed(&endpoint, &failed);
-        drop(shared);
-        tracing::debug!(error = %failed, "keep-alives are tried elsewhere");
-        self.start_over();
     }
 
     fn answered(&mut self, answer: &v1::KeepAliveResponse) {
-        self.failures = 0;
-        if let (Some(stream), Some(shared)) = (&self.stream, self.shared.upgrade()) {
-            shared.endpoints.succeeded(&stream.endpoint);
+        if let Some(shared) = self.shared.upgrade() {
+            self.stream.succeeded(&shared.endpoints);
         }
         let Some(id) = LeaseId::new(answer.lease_id) else { return };
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if answer.ttl_ms == 0 {
-            entry.holds().for_each(|hold| hold.lose(Lost::Gone));
+            for state in entry.states() {
+                let _ = state.lost.set(Lost::Gone);
+            }
             self.entries.remove(&id);
             return;
         }
-        let Some(sent) = entry.owed.take() else { return };
+        let Some(sent) = entry.unanswered.take() else { return };
         entry.ttl = Duration::from_millis(answer.ttl_ms);
-        entry.holds().for_each(|hold| hold.confirm(sent, entry.ttl));
+        entry.states().for_each(|state| state.confirm(sent, entry.ttl));
         let at = Instant::now() + (entry.ttl / 3).saturating_sub(sent.elapsed());
-        self.plan(id, at);
+        self.schedule_check(id, at);
     }
 
-    /// The stream is of no more use; another endpoint is next.
-    fn broke(&mut self, status: Option<&tonic::Status>) {
-        if let (Some(stream), Some(shared)) = (&self.stream, self.shared.upgrade()) {
-            let endpoint = &stream.endpoint;
-            let error = status.map_or_else(|| silent(endpoint), |status| Error::from_status(status, &endpoint.address));
-            shared.endpoints.failed(endpoint, &error);
-            tracing::debug!(%error, "keep-alives go on elsewhere");
-        }
-        self.start_over();
-    }
-
-    fn start_over(&mut self) {
-        self.stream = None;
-        let at = Instant::now() + backoff(self.failures, PAUSE_MAX);
-        self.failures = self.failures.saturating_add(1);
-        let owed: Vec<LeaseId> =
-            self.entries.iter().filter(|(_, entry)| entry.owed.is_some()).map(|(id, _)| *id).collect();
-        for id in owed {
+    /// Gives up the stream. The next keep-alives go to another endpoint.
+    fn failed(&mut self, error: &Error) {
+        self.requests = None;
+        let Some(shared) = self.shared.upgrade() else { return };
+        let at = Instant::now() + self.stream.failed(&shared.endpoints, error);
+        let unanswered: Vec<LeaseId> =
+            self.entries.iter().filter(|(_, entry)| entry.unanswered.is_some()).map(|(id, _)| *id).collect();
+        for id in unanswered {
             if let Some(entry) = self.entries.get_mut(&id) {
-                entry.owed = None;
+                entry.unanswered = None;
             }
-            self.plan(id, at);
+            self.schedule_check(id, at);
         }
     }
 
-    fn plan(&mut self, id: LeaseId, at: Instant) {
+    fn schedule_check(&mut self, id: LeaseId, at: Instant) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            self.agenda.remove(&(entry.at, id));
+            self.schedule.remove(&(entry.at, id));
             entry.at = at;
-            self.agenda.insert((at, id));
+            self.schedule.insert((at, id));
         }
     }
 }
 
-/// No answer: the member may only lack a leader, so it is not passed over for long.
-fn silent(endpoint: &Endpoint) -> Error {
-    Error::refused(Reason::Deadline, Happened::No, "keep-alives were not answered in time", &endpoint.address)
-}
-
-/// One keep-alive, as a call. Renewing twice does no harm.
+/// One keep-alive as a call. Repeating it does no harm.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeepAliveOnce(pub(super) LeaseId);
 
@@ -287,20 +237,17 @@ impl Call for KeepAliveOnce {
 
     fn send(self, endpoint: Arc<Endpoint>, _: Instant, _: bool) -> BoxFuture<'static, Result<Duration>> {
         Box::pin(async move {
-            let wrong = |status: tonic::Status| Error::from_status(&status, &endpoint.address);
             let request = v1::KeepAliveRequest { lease_id: self.0.get() };
             let once = tokio_stream::once(request);
-            let mut answers = endpoint.lease().keep_alive(once).await.map_err(wrong)?.into_inner();
-            match answers.message().await.map_err(wrong)? {
+            let mut answers =
+                endpoint.lease().keep_alive(once).await.map_err(|status| endpoint.error(&status))?.into_inner();
+            match answers.message().await.map_err(|status| endpoint.error(&status))? {
                 Some(answer) if answer.ttl_ms > 0 => Ok(Duration::from_millis(answer.ttl_ms)),
                 Some(_) => {
-                    let message = format!("lease {} does not exist (any more); grant a new one", self.0);
+                    let message = format!("lease {} does not exist; grant a new one", self.0);
                     Err(Error::refused(Reason::LeaseNotFound, Happened::No, &message, &endpoint.address))
                 }
-                None => {
-                    let message = "the keep-alive stream ended";
-                    Err(Error::refused(Reason::ShuttingDown, Happened::No, message, &endpoint.address))
-                }
+                None => Err(Error::ended("the keep-alive stream", &endpoint.address)),
             }
         })
     }

@@ -1,24 +1,15 @@
 //! Leases against fakes.
 //!
 //! Invariants:
-//! - A guard never believes in its lease for longer than the cluster may keep it.
+//! - A guard never reports its lease as alive after the cluster may have ended it.
 
 use std::time::{Duration, Instant};
 
 use super::clock::BootInstant;
-use crate::fake::{Fake, Script};
+use crate::fake::{Fake, Script, until};
 use crate::{Client, Error, ErrorKind, LeaseGuard, LeaseId, Lost};
 
 const TTL: Duration = Duration::from_millis(600);
-
-async fn until(what: impl Fn() -> bool) {
-    let within = tokio::time::timeout(Duration::from_secs(5), async {
-        while !what() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    within.await.unwrap();
-}
 
 fn keep_alives(fake: &Fake) -> usize {
     fake.script.seen.lock().keep_alives.len()

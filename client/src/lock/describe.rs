@@ -1,7 +1,7 @@
-//! Who holds a lock and who waits for it; and taking it away from them.
+//! Reads the holders and waiters of a lock, and releases a lock by force.
 //!
 //! Invariants:
-//! - What is described is one moment of the queue.
+//! - A description shows the queue at one revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::{LockMode, mode_of};
 use crate::call::CallOptions;
 use crate::client::Client;
 use crate::error::Result;
-use crate::kv::{awaited, fresh};
+use crate::kv::{awaited, fresh, single_request};
 use crate::types::{Header, IntoBytes};
 
-/// A look at a lock; made by [`Client::lock_info`].
+/// A query for the state of a lock; made by [`Client::lock_info`]. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -31,29 +31,30 @@ pub struct LockInfoCall {
     options: CallOptions,
 }
 
-awaited!(LockInfoCall => LockInfo);
+single_request!(LockInfoCall => LockInfo);
 fresh!(LockInfoCall);
 
 impl LockInfoCall {
-    /// At most so many of those that wait (up to 10 000); 100 when left out.
+    /// Returns at most this many waiters: up to 10 000, by default 100.
     pub fn waiters_max(mut self, waiters: u32) -> Self {
         self.request.waiters_max = waiters;
         self
     }
+}
 
-    async fn run(self) -> Result<LockInfo> {
-        let answer = self.client.run(self.request, self.options).await?;
-        Ok(LockInfo {
+impl From<v1::DescribeLockResponse> for LockInfo {
+    fn from(answer: v1::DescribeLockResponse) -> Self {
+        Self {
             header: answer.header.into(),
             holders: answer.holders.into_iter().map(Into::into).collect(),
             waiters: answer.waiters.into_iter().map(Into::into).collect(),
             waiting: answer.waiting,
-        })
+        }
     }
 }
 
 impl Client {
-    /// Who holds a lock, and who waits for it.
+    /// Reads who holds a lock and who waits for it.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -67,14 +68,15 @@ impl Client {
         LockInfoCall { client: self.clone(), request, options: CallOptions::default() }
     }
 
-    /// Takes a lock, or a place in its queue, from whoever has it; for operators. The holder hears of it from
-    /// [`LockGuard::lost`](crate::LockGuard::lost), but may be at work: it is its token that keeps late writes out.
+    /// Takes a lock away from its holder, or removes a waiter from the queue. This is for operators. The holder is
+    /// notified by [`LockGuard::lost`](crate::LockGuard::lost), but may still be working: only its token keeps late
+    /// writes out.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, token: quorate::Token) -> quorate::Result<()> {
     /// match client.lock_force_release("jobs/nightly").token(token).await? {
     ///     Some(taken) => println!("taken from {}", taken.owner),
-    ///     None => println!("nobody holds it with that token"),
+    ///     None => println!("no client holds it with that token"),
     /// }
     /// # Ok(()) }
     /// ```
@@ -84,7 +86,9 @@ impl Client {
     }
 }
 
-/// A forced release; made by [`Client::lock_force_release`]. It needs a [`token`](Self::token) or a [`key`](Self::key).
+/// A forced release; made by [`Client::lock_force_release`]. Set a [`token`](Self::token) or a [`key`](Self::key).
+///
+/// The answer is the removed contender, or `None` if there was none. For errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client, stuck: quorate::Contender) -> quorate::Result<()> {
@@ -102,13 +106,13 @@ pub struct ForceRelease {
 awaited!(ForceRelease => Option<Contender>);
 
 impl ForceRelease {
-    /// The hold with this token.
+    /// Releases the hold with this token.
     pub fn token(mut self, token: Token) -> Self {
         self.request.which = Some(v1::force_release_request::Which::Token(token.0));
         self
     }
 
-    /// The contender with this key, holding or waiting.
+    /// Removes the contender with this key, whether it holds the lock or waits.
     pub fn key(mut self, key: impl IntoBytes) -> Self {
         self.request.which = Some(v1::force_release_request::Which::Key(key.into_bytes()));
         self
@@ -120,7 +124,7 @@ impl ForceRelease {
     }
 }
 
-/// Who holds a lock and who waits for it; answer of [`Client::lock_info`].
+/// The holders and waiters of a lock; the answer to [`Client::lock_info`].
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -130,17 +134,17 @@ impl ForceRelease {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockInfo {
-    /// Who answered, as of which revision.
+    /// The answering member, and the revision that the answer reflects.
     pub header: Header,
-    /// Everyone who holds it.
+    /// All holders.
     pub holders: Vec<Contender>,
-    /// The first of those that wait, in the order in which they are going to be granted.
+    /// The first waiters, in the order in which they will get the lock.
     pub waiters: Vec<Contender>,
-    /// How many wait in all.
+    /// The number of all waiters.
     pub waiting: u64,
 }
 
-/// Somebody who holds a lock or waits for it.
+/// A client that holds a lock or waits for it.
 ///
 /// ```no_run
 /// # fn example(contender: quorate::Contender) {
@@ -150,34 +154,28 @@ pub struct LockInfo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contender {
-    /// Its key.
+    /// The contender key.
     pub key: Bytes,
     /// The lease of its session.
     pub lease: Option<LeaseId>,
-    /// How it holds, or wants to.
+    /// The mode in which it holds the lock or wants to.
     pub mode: LockMode,
-    /// Who it says that it is.
+    /// The name that it gave with [`Lock::owner`](crate::Lock::owner).
     pub owner: String,
-    /// What it wants others to see.
+    /// The information that it gave with [`Lock::metadata`](crate::Lock::metadata).
     pub metadata: BTreeMap<String, String>,
-    /// Its fencing token; `None` while it waits.
+    /// The fencing token; `None` for a waiter.
     pub token: Option<Token>,
-    /// When it came into the queue, in ms since the Unix epoch, as the leader stamped it.
+    /// The time when it joined the queue, in ms since the Unix epoch, on the leader's clock.
     pub since_unix_ms: i64,
-    /// It has lost its session and holds on until its lock delay is over.
+    /// The holder has lost its session, and the lock delay is still running.
     pub delaying: bool,
-    /// A key that no lock call wrote; it counts as exclusive.
+    /// The key was not written by a lock call. It counts as exclusive.
     pub foreign: bool,
 }
 
 impl Contender {
-    /// When it came into the queue, as the leader stamped it.
-    ///
-    /// ```no_run
-    /// # fn example(contender: quorate::Contender) {
-    /// println!("{:?} ago", contender.since().elapsed());
-    /// # }
-    /// ```
+    /// The time when it joined the queue, on the leader's clock.
     pub fn since(&self) -> std::time::SystemTime {
         let ms = u64::try_from(self.since_unix_ms).unwrap_or_default();
         std::time::SystemTime::UNIX_EPOCH + Duration::from_millis(ms)

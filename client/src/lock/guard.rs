@@ -1,32 +1,36 @@
-//! A lock that is held.
+//! The guard of a held lock.
 //!
 //! Invariants:
-//! - Dropping a guard gives the lock back in the background, and at the latest when its session ends.
+//! - Dropping a guard releases the lock in the background, at the latest when its session ends.
 
 use quorate_proto::{LeaseId, Token, v1};
 
 use super::LockMode;
 use crate::call::CallOptions;
-use crate::claim::Held;
+use crate::claim::{Claim, Held};
 use crate::error::{Lost, Reason, Result};
 use crate::txn::{Compare, Txn};
 
-/// A lock that is held; made by [`Lock::acquire`](crate::Lock::acquire).
+/// A held lock; made by [`Lock::acquire`](crate::Lock::acquire).
 ///
-/// Dropping it gives the lock back, as well as that can be done without waiting; [`LockGuard::release`] waits for it.
+/// Dropping the guard releases the lock in the background. [`LockGuard::release`] waits for the release.
 ///
-/// **What it promises.** While this process runs, [`lost`](Self::lost) completes before the cluster gives the lock to
-/// another because its session ended; it completes soon after the lock was released by force. **What no lock can promise**:
-/// after a pause (of the process, the machine, a network) code that was under way cannot know that it is late. So let the
-/// resource decide: write to the cluster with [`txn`](Self::txn), and give [`token`](Self::token) along with what is
-/// written elsewhere, to something that refuses smaller tokens than it has seen ([`FenceGate`](crate::FenceGate)).
+/// **What it guarantees.** While this process runs, [`lost`](Self::lost) completes before the cluster grants the lock
+/// to another client because the session ended. After a forced release, it completes soon.
+///
+/// **What no lock can guarantee.** After a pause of the process, the machine or the network, running code cannot know
+/// that it has lost the lock. So let the resource decide. Write to the cluster with [`txn`](Self::txn). For other
+/// resources, send the [`token`](Self::token) along and let a [`FenceGate`](crate::FenceGate) refuse older tokens.
+///
+/// **Errors.** After an error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) the lock is lost: stop
+/// the protected work and acquire the lock again. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// use quorate::Op;
 /// let guard = client.lock("jobs/nightly").acquire().await?;
 /// tokio::select! {
-///     lost = guard.lost() => println!("stop working: {lost}"),
+///     _ = guard.lost() => return guard.check(),
 ///     () = async { /* work */ } => {}
 /// }
 /// let written = client.txn(guard.txn().then(Op::put("/jobs/nightly/last", "today"))).await?;
@@ -36,83 +40,50 @@ use crate::txn::{Compare, Txn};
 /// ```
 #[must_use = "the lock is given back when its guard is dropped"]
 pub struct LockGuard {
-    held: Held,
-    mode: LockMode,
+    pub(super) held: Held,
+    pub(super) mode: LockMode,
 }
 
 impl LockGuard {
-    pub(super) fn new(held: Held, mode: LockMode) -> Self {
-        Self { held, mode }
-    }
-
-    /// The fencing token: larger than that of every conflicting hold before.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::LockGuard) { println!("{}", guard.token()); }
-    /// ```
+    /// The fencing token. It is larger than that of every earlier conflicting hold.
     pub fn token(&self) -> Token {
-        self.held.token()
+        self.held.token
     }
 
-    /// The key that exists for as long as the lock is held. Its create revision is the token.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::LockGuard) { println!("{}", String::from_utf8_lossy(guard.key())); }
-    /// ```
+    /// The contender key, which exists while the lock is held. Its `create_revision` is the token.
     pub fn key(&self) -> &[u8] {
-        self.held.key()
+        &self.held.key
     }
 
     /// The name of the lock.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::LockGuard) { println!("{}", String::from_utf8_lossy(guard.name())); }
-    /// ```
     pub fn name(&self) -> &[u8] {
-        &self.held.place().name
+        &self.held.claim.name
     }
 
-    /// The lease of its session. One of the lock's own is for the lock alone: other keys go with
-    /// [`Lock::session`](crate::Lock::session).
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::LockGuard) { println!("{}", guard.lease()); }
-    /// ```
+    /// The lease of the session. If the session belongs to this lock alone, attach no other keys to it: use
+    /// [`Lock::session`](crate::Lock::session) for that.
     pub fn lease(&self) -> LeaseId {
-        self.held.lease()
+        self.held.lease.id
     }
 
-    /// How it is held.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::LockGuard) { println!("{:?}", guard.mode()); }
-    /// ```
+    /// The mode in which the lock is held.
     pub fn mode(&self) -> LockMode {
         self.mode
     }
 
-    /// Completes when the lock is lost. Safe to drop and to call again at any time.
-    ///
-    /// ```no_run
-    /// # async fn example(guard: quorate::LockGuard) { println!("{}", guard.lost().await); }
-    /// ```
+    /// Completes when the lock is lost. The future may be dropped and called again at any time.
     pub async fn lost(&self) -> Lost {
         self.held.until_lost().await
     }
 
-    /// An error if it is lost. Looks at the clock: right also after the process was paused.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::LockGuard) -> quorate::Result<()> {
-    /// guard.check()?;
-    /// # Ok(()) }
-    /// ```
+    /// Returns an error if the lock is lost. This reads the clock, so it is also right after a pause of the process.
     pub fn check(&self) -> Result<()> {
         self.held.check()
     }
 
-    /// A transaction that happens only if the lock is held still, when the cluster decides. Add operations with
-    /// [`Txn::then`], and more conditions with [`Txn::and`].
+    /// Starts a transaction that succeeds only if the lock is still held when the cluster applies it. Otherwise it
+    /// writes nothing, and `succeeded` in its answer is false. Add operations with [`Txn::then`] and conditions with
+    /// [`Txn::and`].
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, guard: quorate::LockGuard) -> quorate::Result<()> {
@@ -123,7 +94,7 @@ impl LockGuard {
         Txn::when(self.fence())
     }
 
-    /// The conditions of [`txn`](Self::txn) alone, for a transaction that depends on several locks.
+    /// The conditions of [`txn`](Self::txn), for a transaction that depends on several locks.
     ///
     /// ```no_run
     /// # fn example(a: quorate::LockGuard, b: quorate::LockGuard) {
@@ -134,50 +105,37 @@ impl LockGuard {
         self.held.fence(self.mode == LockMode::Exclusive)
     }
 
-    /// Turns an exclusive hold into a shared one, without letting go in between: those that wait for a shared hold next in
-    /// the queue get theirs. The token stays.
-    ///
-    /// ```no_run
-    /// # async fn example(mut guard: quorate::LockGuard) -> quorate::Result<()> {
-    /// guard.downgrade().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Changes an exclusive hold into a shared one without releasing it. Shared waiters at the head of the queue get
+    /// the lock too. The token stays the same.
     pub async fn downgrade(&mut self) -> Result<()> {
         self.check()?;
-        let place = self.held.place();
-        let request = v1::DowngradeRequest {
-            name: place.name.clone(),
-            lease_id: place.lease_id,
-            acquire_id: place.id,
-            token: self.token().0,
-        };
-        match self.held.client().run(request, CallOptions::default()).await {
+        let Claim { name, lease_id, id: acquire_id, .. } = self.held.claim.clone();
+        let request = v1::DowngradeRequest { name, lease_id, acquire_id, token: self.token().0 };
+        match self.held.client.run(request, CallOptions::default()).await {
             Ok(_) => {
                 self.mode = LockMode::Shared;
                 Ok(())
             }
-            Err(error) if error.reason() == Some(Reason::LockLost) => {
-                self.held.lose(Lost::Gone);
-                self.check()
-            }
+            Err(error) if error.reason() == Some(Reason::LockLost) => self.held.gone(),
             Err(error) => Err(error),
         }
     }
 
-    /// Gives the lock back. An error of kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) says that it was lost
-    /// before: what was done under it may have met the work of another. After any error, and if this future is dropped, it
-    /// is given back in the background.
+    /// Usually revokes the lease of the hold, and does not call `Lock.Release`. The lock's own session owns the
+    /// contender key, so that ending the session releases the lock in one write. `Lock.Release` is only called for a
+    /// shared session or a [`lock_delay`](crate::Lock::lock_delay).
     ///
-    /// ```no_run
-    /// # async fn example(guard: quorate::LockGuard) -> quorate::Result<()> {
-    /// guard.release().await?;
-    /// # Ok(()) }
-    /// ```
+    /// An error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) means that the lock was lost earlier: the
+    /// protected work may have overlapped with that of another holder. After any error, and if this future is dropped, the
+    /// lock is released in the background.
+    ///
+    /// With a shared session or a lock delay, `Ok` is no proof that the lock was held until now. If the answer to the
+    /// first attempt was lost, the client cannot tell its own release from a forced one.
     pub async fn release(self) -> Result<()> {
         self.held.release().await
     }
 
-    /// Its session has ended, and the lock with it: there is nothing to give back.
+    /// The session was already revoked, and the lock with it: nothing is left to release.
     pub(crate) fn ended(self) {
         self.held.ended();
     }

@@ -1,7 +1,8 @@
-//! Locks against fakes: one id for all attempts, no deadline, nothing left behind, loss noticed.
+//! Locks against fakes: all attempts share one id, waits have no deadline, nothing is left behind, and a loss is
+//! noticed.
 //!
 //! Invariants:
-//! - Every test names in its story what the member does and what the caller must see.
+//! - Every test states what the member does and what the caller must see.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,22 +12,13 @@ use parking_lot::Mutex;
 use quorate_proto::v1;
 use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind as WireKind};
 
-use crate::fake::{Locks, OWN_LEASE, Script, Turn, WatchPipe, refusal};
+use crate::fake::{Locks, OWN_LEASE, Script, Turn, WatchPipe, refusal, until};
 use crate::{Client, Error, ErrorKind, LockGuard, Lost, Reason};
 
-/// So long that no pause of a busy machine ends a lease that a test holds.
+/// Long enough that no pause of a busy machine ends the lease of a test.
 const TTL_MS: u64 = 2000;
 const TTL: Duration = Duration::from_millis(TTL_MS);
 const PATIENCE: Duration = Duration::from_secs(10);
-
-async fn until(what: impl Fn() -> bool) {
-    let within = tokio::time::timeout(PATIENCE, async {
-        while !what() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    within.await.unwrap();
-}
 
 fn busy() -> tonic::Status {
     refusal(WireKind::LockBusy, WireHappened::No, 0)
@@ -88,7 +80,7 @@ async fn a_dropped_wait_leaves_nothing_behind() {
     let dropped = tokio::time::timeout(Duration::from_millis(200), client.lock("jobs").acquire()).await;
     assert!(dropped.is_err());
     until(|| locks.seen.lock().cancelled == 1 && locks.seen.lock().releases.len() == 1).await;
-    // With a session that goes on.
+    // Now with a session that continues.
     let session = client.lease(PATIENCE).grant().await.unwrap();
     let dropped =
         tokio::time::timeout(Duration::from_millis(200), client.lock("jobs").session(&session).acquire()).await;
@@ -102,8 +94,8 @@ async fn a_dropped_wait_leaves_nothing_behind() {
     session.check().unwrap();
 }
 
-/// It was tried for the time of one call. When the cluster came back the session went on, and with it a lock that nobody
-/// held.
+/// The client tried to release the lock only for the time of one call. When the cluster was reachable again, the
+/// session continued, and with it a lock that no client held.
 #[tokio::test]
 async fn what_was_dropped_while_the_cluster_was_away_is_given_up_when_it_is_back() {
     let locks = Locks::default();
@@ -113,7 +105,7 @@ async fn what_was_dropped_while_the_cluster_was_away_is_given_up_when_it_is_back
     let guard = client.lock("jobs").session(&session).acquire().await.unwrap();
     locks.cut_off.store(true, Ordering::Release);
     drop(guard);
-    // Many times as long as a call may take.
+    // This is many times longer than a call may take.
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(locks.seen.lock().releases.is_empty());
     locks.cut_off.store(false, Ordering::Release);
@@ -161,10 +153,10 @@ async fn a_limit_holds_even_when_the_member_is_silent() {
 
 #[tokio::test]
 async fn a_lock_whose_session_died_while_waiting_is_not_reported_as_held() {
-    // The cluster ends the lease; the member that grants does not know yet.
+    // The cluster has ended the lease, but the granting member does not know it yet.
     let script = || Script::default().on_keep_alive(|_, _| Some(0));
     let locks = Locks::on_attempt(|nth| match nth {
-        // Until its own session has to be renewed before it is relied on.
+        // The wait is so long that the session must be renewed before use.
         0 => Turn::Refuse(refusal(WireKind::NoQuorum, WireHappened::Unknown, TTL_MS / 2)),
         _ => Turn::Grant(12),
     });
@@ -184,7 +176,7 @@ async fn a_lock_whose_session_died_while_waiting_is_not_reported_as_held() {
 
 #[tokio::test]
 async fn it_is_lost_before_its_time_when_nothing_is_confirmed() {
-    // When the member last heard of the session: its time runs from then on.
+    // The moment at which the member last heard of the session. Its time to live runs from then.
     let heard = Arc::new(Mutex::new(Instant::now()));
     let (asked, renewed) = (heard.clone(), heard.clone());
     let locks = Locks::on_attempt(move |_| {
@@ -213,7 +205,7 @@ async fn it_is_lost_before_its_time_when_nothing_is_confirmed() {
     assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Reacquire);
 }
 
-/// A watch of which nothing comes.
+/// A watch without events.
 async fn stands(_: usize, _: v1::WatchCreate, pipe: WatchPipe) {
     pipe.created(15).await;
     std::future::pending::<()>().await;
@@ -247,7 +239,7 @@ async fn it_is_lost_when_its_key_is_deleted_also_after_the_watch_broke() {
 
 #[tokio::test]
 async fn when_history_is_compacted_the_key_itself_decides() {
-    // The fake's store has no such key.
+    // The fake's store does not contain the key.
     let fake = Script::default()
         .on_watch(|_, _, pipe| async move {
             pipe.end(v1::watch_end::Reason::Compacted, 100).await;
@@ -301,7 +293,7 @@ async fn a_delay_lease_is_kept_alive_and_outlives_a_loss() {
 async fn work_is_cancelled_when_its_lock_is_lost() {
     let fake = Script::default().on_keep_alive(|nth, _| Some(if nth == 0 { TTL_MS } else { 0 })).start();
     let client = fake.client();
-    // As a task of its own: the future can be sent.
+    // A task of its own proves that the future is `Send`.
     let working = tokio::spawn(async move {
         client
             .lock("jobs")

@@ -1,16 +1,18 @@
-//! A barrier: while its key is there, everybody waits.
+//! A barrier: clients wait while its key exists.
 //!
 //! Invariants:
-//! - Whoever waits goes on once the key was seen to be absent, by a linearizable read or a watch from one.
+//! - A waiting client continues only after the key was absent, according to a linearizable read or a watch that follows
+//!   one.
 
 use bytes::Bytes;
 
-use super::{Of, changed};
+use super::changed;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::lease::LeaseGuard;
 
-/// A barrier; made by [`Client::barrier`]. Raised, it makes everybody wait until it is lifted.
+/// A barrier; made by [`Client::barrier`]. While it is raised, clients wait. For errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -22,61 +24,33 @@ use crate::lease::LeaseGuard;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Barrier {
-    client: Client,
-    key: Bytes,
+    pub(super) client: Client,
+    pub(super) key: Bytes,
 }
 
 impl Barrier {
-    pub(super) fn new(client: Client, key: Bytes) -> Self {
-        Self { client, key }
-    }
-
-    /// Raises it. `false` when it was up already.
-    ///
-    /// ```no_run
-    /// # async fn example(barrier: quorate::Barrier) -> quorate::Result<()> {
-    /// barrier.raise().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Raises the barrier. Returns `false` if it was already raised.
     pub async fn raise(&self) -> Result<bool> {
         done(self.client.put(&self.key, "").expect_absent().await)
     }
 
-    /// Raises it until it is lifted or the session ends. `false` when it was up already.
-    ///
-    /// ```no_run
-    /// # async fn example(barrier: quorate::Barrier, session: quorate::LeaseGuard) -> quorate::Result<()> {
-    /// barrier.raise_with(&session).await?;
-    /// # Ok(()) }
-    /// ```
+    /// Raises the barrier until it is lifted or the session ends. Returns `false` if it was already raised.
     pub async fn raise_with(&self, session: &LeaseGuard) -> Result<bool> {
         done(self.client.put(&self.key, "").lease(session).expect_absent().await)
     }
 
-    /// Lifts it. `false` when it was not up.
-    ///
-    /// ```no_run
-    /// # async fn example(barrier: quorate::Barrier) -> quorate::Result<()> {
-    /// barrier.lift().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Lifts the barrier. Returns `false` if it was not raised.
     pub async fn lift(&self) -> Result<bool> {
         Ok(self.client.delete(&self.key).await?.deleted > 0)
     }
 
-    /// Waits until it is not up; at once when it is not. Safe to drop.
-    ///
-    /// ```no_run
-    /// # async fn example(barrier: quorate::Barrier) -> quorate::Result<()> {
-    /// barrier.wait().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Waits until the barrier is not raised. The future may be dropped at any time.
     pub async fn wait(&self) -> Result<()> {
         let now = self.client.get(&self.key).await?;
         if now.kv.is_none() {
             return Ok(());
         }
-        changed(&self.client, &self.key, false, Of::Deletes, now.header.revision).await
+        changed(self.client.watch(&self.key).no_puts(), now.header.revision).await
     }
 }
 

@@ -1,15 +1,15 @@
-//! A double barrier: all begin together and end together.
+//! A double barrier: all participants start together and finish together.
 //!
-//! Below its key stand `members/<lease>-<random>`, one for each participant, and `ready` from when all are there until all
-//! have left. So a participant that comes while the last round is still ending waits for the next.
+//! Each participant has a key `members/<lease>-<random>` below the barrier's key. The key `ready` exists from when all
+//! have entered until all have left. A participant that comes while a round is ending waits for the next round.
 //!
 //! Invariants:
-//! - `ready` comes only when so many participants were there at one time, and goes only when none is.
-//! - A participant whose session ends counts as having left.
+//! - `ready` is written only when all participants are present at the same time, and deleted only when none is left.
+//! - A participant whose session has ended counts as having left.
 
 use bytes::Bytes;
 
-use super::{Of, below, changed};
+use super::{below, changed};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::lease::LeaseGuard;
@@ -17,13 +17,16 @@ use crate::txn::{Compare, Op, OpResult, Txn};
 
 /// A double barrier; made by [`Client::double_barrier`]. Participants wait for each other before and after their work.
 ///
+/// After an error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) the participant has lost its session or
+/// its place: call [`enter`](Self::enter) again with a live session. For other errors, see [`ErrorKind`](crate::ErrorKind).
+///
 /// ```no_run
 /// # async fn example(client: quorate::Client, session: quorate::LeaseGuard) -> quorate::Result<()> {
 /// let mut barrier = client.double_barrier("/training/round", 8);
 /// barrier.enter(&session).await?;
-/// // All eight are at work.
+/// // All eight participants are working.
 /// barrier.leave().await?;
-/// // All eight are done.
+/// // All eight participants have finished.
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
@@ -42,13 +45,8 @@ impl DoubleBarrier {
         Self { client, members, ready, all, participants, own: None }
     }
 
-    /// Enters, and waits until all have. Dropping this future leaves the place: enter again, or let the session end.
-    ///
-    /// ```no_run
-    /// # async fn example(mut barrier: quorate::DoubleBarrier, session: quorate::LeaseGuard) -> quorate::Result<()> {
-    /// barrier.enter(&session).await?;
-    /// # Ok(()) }
-    /// ```
+    /// Enters, and waits until all participants have entered. If this future is dropped, the participant stays entered:
+    /// call `enter` again, or end the session.
     pub async fn enter(&mut self, session: &LeaseGuard) -> Result<()> {
         if self.own.is_none() {
             self.own = Some(below(&self.members, &format!("{}-{:016x}", session.id(), rand::random::<u64>())));
@@ -59,17 +57,17 @@ impl DoubleBarrier {
             .otherwise(Op::get(&own));
         loop {
             let answer = self.client.txn(join.clone()).await?;
-            // Of an earlier call that was dropped, and whose round has begun meanwhile.
+            // An earlier call was dropped after it had entered, and the round has started meanwhile.
             let there = matches!(answer.results.as_slice(), [OpResult::Get(Some(_))]);
             if answer.succeeded || there {
                 break;
             }
-            // The last round is ending, or all of it died.
+            // The last round is still ending, or all its participants have died.
             self.clear().await?;
             let now = self.client.get(&self.ready).await?;
             if now.kv.is_some() {
                 session.check()?;
-                changed(&self.client, &self.all, true, Of::Deletes, now.header.revision).await?;
+                changed(self.client.watch(&self.all).prefix().no_puts(), now.header.revision).await?;
             }
         }
         loop {
@@ -79,25 +77,22 @@ impl DoubleBarrier {
                 return Ok(());
             }
             if !now.kvs.iter().any(|kv| kv.key == own) {
-                // The place was lost, or the round is over already without us having looked in between.
+                // The participant's key was lost, or the round has already ended.
                 self.own = None;
-                return Err(Error::HoldLost { name: "the place at the barrier".to_owned(), reason: crate::Lost::Gone });
+                return Err(Error::HoldLost {
+                    name: "the place in the double barrier".to_owned(),
+                    reason: crate::Lost::Gone,
+                });
             }
             if now.kvs.len() as u64 >= u64::from(self.participants) {
                 self.begin(&own).await?;
                 continue;
             }
-            changed(&self.client, &self.all, true, Of::All, now.header.revision).await?;
+            changed(self.client.watch(&self.all).prefix(), now.header.revision).await?;
         }
     }
 
-    /// Leaves, and waits until all have.
-    ///
-    /// ```no_run
-    /// # async fn example(mut barrier: quorate::DoubleBarrier) -> quorate::Result<()> {
-    /// barrier.leave().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Leaves, and waits until all participants have left.
     pub async fn leave(&mut self) -> Result<()> {
         let Some(own) = &self.own else { return Ok(()) };
         let entered = self.client.get(&self.ready).await?.kv.map(|kv| kv.create_revision);
@@ -109,18 +104,18 @@ impl DoubleBarrier {
             if now.kv.as_ref().map(|kv| kv.create_revision) != entered || now.kv.is_none() {
                 return Ok(());
             }
-            changed(&self.client, &self.all, true, Of::Deletes, now.header.revision).await?;
+            changed(self.client.watch(&self.all).prefix().no_puts(), now.header.revision).await?;
         }
     }
 
-    /// All are there: the round begins.
+    /// Starts the round, because all participants are present.
     async fn begin(&self, own: &Bytes) -> Result<()> {
         let both = vec![Compare::absent(&self.ready), Compare::exists(own)];
         self.client.txn(Txn::when(both).then(Op::put(&self.ready, ""))).await?;
         Ok(())
     }
 
-    /// Ends the round if nobody is left in it.
+    /// Ends the round if no participant is left.
     async fn clear(&self) -> Result<()> {
         let nobody = Compare::absent(&self.members).for_prefix();
         self.client.txn(Txn::when(nobody).then(Op::delete(&self.ready))).await?;

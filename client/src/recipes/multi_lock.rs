@@ -1,9 +1,8 @@
-//! Several locks at once.
+//! Acquires several locks together.
 //!
 //! Invariants:
-//! - Locks are acquired in the order of their names, whatever order they are given in, so that no two who want the same
-//!   wait for each other.
-//! - Either all are held, or none.
+//! - Locks are acquired in the order of their names, so that two clients that want the same locks cannot deadlock.
+//! - The client holds either all the locks or none.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,20 +10,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::claim;
+use crate::claim::TTL_DEFAULT;
 use crate::client::Client;
 use crate::error::{Error, Lost, Reason, Result};
 use crate::lease::LeaseGuard;
 use crate::lock::LockGuard;
 use crate::txn::Txn;
 
-/// Several locks to be acquired; made by [`Client::multi_lock`].
+/// Several locks that are ready to be acquired; made by [`Client::multi_lock`].
+///
+/// An error with [`Reason::LockBusy`] means that the wait limit has passed: try again later. For other errors, see
+/// [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// use quorate::Op;
 /// let both = client.multi_lock(["accounts/8", "accounts/7"]).acquire().await?;
-/// client.txn(both.txn().then(Op::put("/accounts/7", "90")).then(Op::put("/accounts/8", "110"))).await?;
+/// let transfer = both.txn().then(Op::put("/accounts/7", "90")).then(Op::put("/accounts/8", "110"));
+/// if !client.txn(transfer).await?.succeeded { println!("nothing was written: a lock was lost"); }
 /// both.release().await?;
 /// # Ok(()) }
 /// ```
@@ -40,37 +43,32 @@ pub struct MultiLock {
 
 impl MultiLock {
     pub(super) fn new(client: Client, names: impl Iterator<Item = Bytes>) -> Self {
-        Self { client, names: names.collect(), ttl: claim::TTL_DEFAULT, owner: String::new(), wait: None }
+        Self { client, names: names.collect(), ttl: TTL_DEFAULT, owner: String::new(), wait: None }
     }
 
-    /// The time to live of the session that all of them share; 10 s when left out.
+    /// Sets the time to live of the session that all the locks share; by default 10 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Who this is, for people who look.
+    /// Names the owner, for operators.
     pub fn owner(mut self, owner: impl Into<String>) -> Self {
         self.owner = owner.into();
         self
     }
 
-    /// Waits so long at most for all together; then it is an error with [`Reason::LockBusy`], and none is held.
+    /// Waits at most this long for all the locks together. After that, [`acquire`](Self::acquire) fails with
+    /// [`Reason::LockBusy`], and no lock is held.
     pub fn wait(mut self, limit: Duration) -> Self {
         self.wait = Some(limit);
         self
     }
 
-    /// Waits until all are held. Dropping this future gives up what it has.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// let guard = client.multi_lock(["a", "b"]).acquire().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Waits until all the locks are held. Dropping this future releases those it already has.
     pub async fn acquire(self) -> Result<MultiLockGuard> {
         if self.names.is_empty() {
-            return Err(Error::invalid("no locks are named; give at least one"));
+            return Err(Error::invalid("no lock is named; name at least one"));
         }
         let deadline = self.wait.and_then(|limit| Instant::now().checked_add(limit));
         let session = self.client.lease(self.ttl).grant().await?;
@@ -83,25 +81,20 @@ impl MultiLock {
             match lock.acquire().await {
                 Ok(guard) => guards.push(guard),
                 Err(error) => {
-                    // All at once; if it fails, it is done in the background, and the error that counts is the first.
+                    // Ending the session releases all. If that fails, it continues in the background, and the caller
+                    // gets the first error.
                     let _ = end(session, guards).await;
                     return Err(error);
                 }
             }
         }
         let held = MultiLockGuard { guards, session };
-        // One may have been lost while another was waited for.
+        // A lock may have been lost while the client waited for another.
         held.check()?;
         Ok(held)
     }
 
-    /// Takes all of them if all are free: `None` when one is not.
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// let guard = client.multi_lock(["a", "b"]).try_acquire().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Takes the locks if all are free, else returns `None`.
     pub async fn try_acquire(mut self) -> Result<Option<MultiLockGuard>> {
         self.wait.get_or_insert(Duration::ZERO);
         match self.acquire().await {
@@ -112,7 +105,10 @@ impl MultiLock {
     }
 }
 
-/// Several locks that are held together; made by [`MultiLock::acquire`]. Dropping it gives all of them back.
+/// Several locks that are held together; made by [`MultiLock::acquire`]. Dropping the guard releases all of them.
+///
+/// After an error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) at least one lock is lost: stop the
+/// protected work and acquire all again. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # fn example(guard: quorate::MultiLockGuard) {
@@ -127,37 +123,23 @@ pub struct MultiLockGuard {
 }
 
 impl MultiLockGuard {
-    /// Each of the locks, in the order of their names.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::MultiLockGuard) { println!("{}", guard.locks().len()); }
-    /// ```
+    /// The guard of each lock, in the order of their names.
     pub fn locks(&self) -> &[LockGuard] {
         &self.guards
     }
 
-    /// Completes when one of them is lost.
-    ///
-    /// ```no_run
-    /// # async fn example(guard: quorate::MultiLockGuard) { println!("{}", guard.lost().await); }
-    /// ```
+    /// Completes when one of the locks is lost.
     pub async fn lost(&self) -> Lost {
         let each = self.guards.iter().map(|guard| Box::pin(guard.lost()));
         futures::future::select_all(each).await.0
     }
 
-    /// An error if one of them is lost.
-    ///
-    /// ```no_run
-    /// # fn example(guard: quorate::MultiLockGuard) -> quorate::Result<()> {
-    /// guard.check()?;
-    /// # Ok(()) }
-    /// ```
+    /// Returns an error if one of the locks is lost.
     pub fn check(&self) -> Result<()> {
         self.guards.iter().try_for_each(LockGuard::check)
     }
 
-    /// A transaction that happens only if all are held still.
+    /// Starts a transaction that succeeds only if all the locks are still held when the cluster applies it.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, guard: quorate::MultiLockGuard) -> quorate::Result<()> {
@@ -168,14 +150,8 @@ impl MultiLockGuard {
         self.guards.iter().fold(Txn::new(), |txn, guard| txn.and(guard.fence()))
     }
 
-    /// Gives all of them back, in one revision. An error of kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) says
-    /// that one was lost before.
-    ///
-    /// ```no_run
-    /// # async fn example(guard: quorate::MultiLockGuard) -> quorate::Result<()> {
-    /// guard.release().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Releases all the locks in one revision, by revoking their common lease. An error of the kind
+    /// [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) means that a lock was lost earlier.
     pub async fn release(self) -> Result<()> {
         let checked = self.check();
         let Self { guards, session } = self;
@@ -190,7 +166,7 @@ impl MultiLockGuard {
     }
 }
 
-/// Ends the session, and with it all locks; how many there were.
+/// Ends the session and with it all the locks. Returns the number of deleted keys.
 async fn end(session: LeaseGuard, guards: Vec<LockGuard>) -> Result<u64> {
     let ended = session.revoke().await;
     if ended.is_ok() {

@@ -1,37 +1,37 @@
-//! A queue: what is pushed first is popped first, by one consumer each.
+//! A queue: items are popped in the order of their pushes, each by one consumer.
 //!
-//! Items stand below `<path>/items`, named by numbers that only grow. So the numbers that are there have no smaller one
-//! coming: the first is the oldest, and "nothing was pushed since" is a compare on the range behind the last.
+//! Items are keys below `<path>/items`, named by numbers that only grow. So the first key is the oldest item, and no
+//! item can appear before an existing one. Whether something was pushed is a compare on the range after the last key.
 //!
 //! Invariants:
-//! - An item is popped by the transaction that deletes it, and by no other.
-//! - A push goes in only if the queue was not full when it was counted and nothing was pushed since.
+//! - An item is popped only by the transaction that deletes it.
+//! - With a capacity, a push succeeds only if the queue had room when it was counted and nothing was pushed since.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::{Key, Revision};
 
-use super::{Of, below, changed};
+use super::{below, changed};
 use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Reason, Result};
-use crate::kv::RangeResponse;
-use crate::txn::{Compare, Op, OpResult, Relation, Txn};
-use crate::types::{IntoBytes, KeyValue};
+use crate::txn::{Compare, Op, Relation, Txn};
+use crate::types::IntoBytes;
 
-/// Longest pause before the next attempt when others were faster.
+/// The longest pause before the next attempt, after another client was faster.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// A queue; made by [`Client::queue`]. Producers and consumers may be anywhere.
+/// A queue; made by [`Client::queue`]. Producers and consumers may be on any machine.
 ///
-/// A consumer that dies after a pop takes its item with it: where that matters, keep a job's state at a key of its own.
-/// An error of [`pop`](Self::pop) whose [`happened`](crate::Error::happened) is `Unknown` may have taken an item.
+/// If a consumer dies after a pop, its item is lost. Where that matters, keep the state of each job at a key of its
+/// own. If a [`pop`](Self::pop) fails and [`Error::happened`](crate::Error::happened) is `Unknown`, an item may have
+/// been removed. For other errors, see [`ErrorKind`](crate::ErrorKind).
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// let queue = client.queue("/mail/outgoing").capacity(1000);
-/// queue.push("to everybody").await?;
+/// queue.push("hello").await?;
 /// let first = queue.pop().await?;
 /// # Ok(()) }
 /// ```
@@ -42,7 +42,7 @@ pub struct Queue {
     capacity: Option<u32>,
 }
 
-/// An item was not taken, because the queue is full.
+/// The item was not pushed, because the queue is full. Try again later, or wait for room with [`Queue::push`].
 ///
 /// ```no_run
 /// # async fn example(queue: quorate::Queue) -> quorate::Result<()> {
@@ -52,7 +52,7 @@ pub struct Queue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the queue is full: it holds {items} items")]
 pub struct QueueFull {
-    /// How many it holds.
+    /// The number of items in the queue.
     pub items: u64,
 }
 
@@ -61,44 +61,33 @@ impl Queue {
         Self { items: below(path, "/items"), client, capacity: None }
     }
 
-    /// At most so many items; all producers must say the same. Without it there is no limit, and a push is one write.
+    /// Limits the number of items. All producers must set the same limit. Without a limit, a push is a single write.
     #[must_use]
     pub fn capacity(mut self, items: u32) -> Self {
         self.capacity = Some(items.max(1));
         self
     }
 
-    /// Puts an item at the end, when there is room for it. Dropping this future while it waits pushes nothing.
-    ///
-    /// ```no_run
-    /// # async fn example(queue: quorate::Queue) -> quorate::Result<()> {
-    /// queue.push("to everybody").await?;
-    /// # Ok(()) }
-    /// ```
+    /// Appends an item, and waits for room if the queue is full. Dropping this future while it waits pushes nothing.
     pub async fn push(&self, item: impl IntoBytes) -> Result<()> {
         let item = item.into_bytes();
         loop {
             match self.put(&item).await? {
                 Ok(()) => return Ok(()),
                 Err((_, revision)) => {
-                    changed(&self.client, &self.prefix(), true, Of::Deletes, revision).await?;
+                    changed(self.client.watch(self.prefix()).prefix().no_puts(), revision).await?;
                 }
             }
         }
     }
 
-    /// Puts an item at the end if there is room for it.
-    ///
-    /// ```no_run
-    /// # async fn example(queue: quorate::Queue) -> quorate::Result<()> {
-    /// queue.try_push("to everybody").await?.expect("there is room");
-    /// # Ok(()) }
-    /// ```
+    /// Appends an item if the queue has room.
     pub async fn try_push(&self, item: impl IntoBytes) -> Result<Result<(), QueueFull>> {
         Ok(self.put(&item.into_bytes()).await?.map_err(|(full, _)| full))
     }
 
-    /// Takes the first item, when there is one. Dropping this future while it waits takes nothing.
+    /// Removes the first item, and waits for one if the queue is empty. Dropping this future while it waits removes
+    /// nothing.
     ///
     /// ```no_run
     /// # async fn example(queue: quorate::Queue) -> quorate::Result<()> {
@@ -112,29 +101,17 @@ impl Queue {
         loop {
             match self.take().await? {
                 Ok(item) => return Ok(item),
-                Err(revision) => changed(&self.client, &self.prefix(), true, Of::Puts, revision).await?,
+                Err(revision) => changed(self.client.watch(self.prefix()).prefix().no_deletes(), revision).await?,
             }
         }
     }
 
-    /// Takes the first item if there is one.
-    ///
-    /// ```no_run
-    /// # async fn example(queue: quorate::Queue) -> quorate::Result<()> {
-    /// while let Some(item) = queue.try_pop().await? { println!("{} bytes", item.len()); }
-    /// # Ok(()) }
-    /// ```
+    /// Removes the first item, or returns `None` if the queue is empty.
     pub async fn try_pop(&self) -> Result<Option<Bytes>> {
         Ok(self.take().await?.ok())
     }
 
-    /// How many items it holds.
-    ///
-    /// ```no_run
-    /// # async fn example(queue: quorate::Queue) -> quorate::Result<()> {
-    /// println!("{}", queue.len().await?);
-    /// # Ok(()) }
-    /// ```
+    /// The number of items in the queue.
     pub async fn len(&self) -> Result<u64> {
         Ok(self.count().await?.0)
     }
@@ -151,7 +128,7 @@ impl Queue {
         };
         let mut attempts = 0;
         loop {
-            // The last first: what is counted later is not less than what is there if nothing was pushed since.
+            // The last key is read before the count. So if nothing was pushed since, the count is not too low.
             let last = self.client.prefix(self.prefix()).keys_only().descending().limit(1).page().await?;
             let (items, revision) = self.count().await?;
             if items >= u64::from(capacity) {
@@ -180,42 +157,21 @@ impl Queue {
         }
     }
 
-    /// The first item, or the revision as of which there is none.
+    /// Removes the first item, or returns the revision at which the queue was empty.
     async fn take(&self) -> Result<Result<Bytes, Revision>> {
         let mut attempts = 0;
-        let mut page = self.first().await?;
         loop {
+            let page = self.client.prefix(self.prefix()).limit(1).page().await?;
             let Some(first) = page.kvs.into_iter().next() else { return Ok(Err(page.header.revision)) };
-            match self.claim(&first).await? {
-                None => return Ok(Ok(first.value)),
-                Some(next) => page = next,
+            let there = Compare::mod_revision(&first.key, Relation::Equal, first.mod_revision);
+            if self.client.txn(Txn::when(there).then(Op::delete(&first.key))).await?.succeeded {
+                return Ok(Ok(first.value));
             }
+            // Another client was faster. The first retry does not pause.
             if attempts > 0 {
                 tokio::time::sleep(backoff(attempts, PAUSE_MAX)).await;
-                page = self.first().await?;
             }
             attempts += 1;
-        }
-    }
-
-    async fn first(&self) -> Result<RangeResponse> {
-        self.client.prefix(self.prefix()).limit(1).page().await
-    }
-
-    /// Takes an item if nobody was faster; what is first now when somebody was.
-    async fn claim(&self, item: &KeyValue) -> Result<Option<RangeResponse>> {
-        let there = Compare::mod_revision(&item.key, Relation::Equal, item.mod_revision);
-        let look = self.client.prefix(self.prefix()).limit(1);
-        let answer = self.client.txn(Txn::when(there).then(Op::delete(&item.key)).otherwise(look)).await?;
-        if answer.succeeded {
-            return Ok(None);
-        }
-        match answer.results.into_iter().next() {
-            // The headers inside are empty.
-            Some(OpResult::Range(page)) if !answer.replayed => {
-                Ok(Some(RangeResponse { header: answer.header, ..page }))
-            }
-            _ => Ok(Some(self.first().await?)),
         }
     }
 }

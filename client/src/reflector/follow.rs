@@ -1,7 +1,7 @@
-//! Reads a subtree at one revision, follows it by a watch, and starts over when history was compacted past it.
+//! Reads a subtree, follows it with a watch, and reads it again if the history of the watch is compacted.
 //!
 //! Invariants:
-//! - The watch begins with the revision after the one that was read.
+//! - The watch starts at the revision after the one that was read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,38 +16,31 @@ use super::{Tree, is_path};
 use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::types::KeyValue;
-use crate::watch::{ProgressRequester, WatchStream};
+use crate::watch::WatchStream;
 
-/// How often an idle watch is told how far it has come, so that it can resume after a compaction of what it need not see.
+/// How often an idle watch receives a progress mark. The mark lets it resume after a compaction of changes that do not
+/// match.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// Longest pause before the subtree is read again after a failure.
+/// The longest pause before the subtree is read again after a failure.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct Follow {
-    client: Client,
-    path: Bytes,
-    deadline: Option<Duration>,
-    watch: WatchStream,
+/// The subtree to read.
+#[derive(Debug, Clone)]
+pub(super) struct Subtree {
+    pub(super) client: Client,
+    pub(super) path: Bytes,
+    pub(super) deadline: Option<Duration>,
 }
 
-impl Follow {
-    /// Reads the subtree and starts to watch it.
-    pub(super) async fn start(client: Client, path: Bytes, deadline: Option<Duration>) -> Result<(Self, Tree)> {
-        let source = Source { client: &client, path: &path, deadline };
-        let (revision, kvs, watch) = source.begin().await?;
-        let tree = Tree { revision, kvs: Arc::new(kvs) };
-        Ok((Self { client, path, deadline, watch }, tree))
+impl Subtree {
+    fn deadline(&self) -> Duration {
+        self.deadline.unwrap_or(self.client.state().config.deadline)
     }
 
-    pub(super) fn requester(&self) -> ProgressRequester {
-        self.watch.requester()
-    }
-
-    /// Keeps the mirror up to date until it cannot.
-    pub(super) async fn run(mut self, mirror: Arc<Mirror>) {
+    /// Keeps the mirror up to date until that fails for good.
+    pub(super) async fn follow(self, mut watch: WatchStream, mirror: Arc<Mirror>) {
         loop {
-            let error = match self.watch.next().await {
+            let error = match watch.next().await {
                 Some(Ok(changes)) => {
                     mirror.take(changes);
                     continue;
@@ -56,74 +49,59 @@ impl Follow {
                 None => Error::Closed,
             };
             let restarted = match error {
-                Error::Compacted { .. } => self.restart(&mirror).await,
+                Error::Compacted { .. } => self.begin_again().await,
                 error => Err(error),
             };
-            if let Err(error) = restarted {
-                tracing::warn!(%error, "reflector ends");
-                return mirror.fail(error);
+            match restarted {
+                Ok((tree, new_watch)) => {
+                    mirror.replace(tree, new_watch.requester());
+                    watch = new_watch;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the reflector has failed");
+                    return mirror.fail(error);
+                }
             }
         }
     }
 
-    async fn restart(&mut self, mirror: &Mirror) -> Result<()> {
+    /// Like `begin`, but continues after a temporary error.
+    async fn begin_again(&self) -> Result<(Tree, WatchStream)> {
         let mut failures = 0;
         loop {
-            let source = Source { client: &self.client, path: &self.path, deadline: self.deadline };
-            match source.begin().await {
-                Ok((revision, kvs, watch)) => {
-                    mirror.set_requester(watch.requester());
-                    mirror.replace(revision, kvs);
-                    self.watch = watch;
-                    return Ok(());
-                }
-                Err(error) if error.is_passing() || matches!(error, Error::Deadline { .. }) => {
+            match self.begin().await {
+                Err(error) if error.is_temporary() || matches!(error, Error::Deadline { .. }) => {
                     tokio::time::sleep(backoff(failures, PAUSE_MAX)).await;
                     failures += 1;
                 }
-                Err(error) => return Err(error),
+                began => return began,
             }
         }
     }
-}
 
-/// Where the subtree is read from.
-struct Source<'a> {
-    client: &'a Client,
-    path: &'a Bytes,
-    deadline: Option<Duration>,
-}
-
-impl Source<'_> {
-    /// The subtree at a revision, and a watch from the next one on.
-    async fn begin(&self) -> Result<(Revision, BTreeMap<Bytes, KeyValue>, WatchStream)> {
+    /// Reads the subtree, and starts a watch from the next revision.
+    pub(super) async fn begin(&self) -> Result<(Tree, WatchStream)> {
         loop {
             let began = async {
-                let (revision, kvs) = self.read().await?;
-                let mut watch = self.client.watch(self.path).subtree().from(revision.next()).progress(PROGRESS_EVERY);
-                if let Some(deadline) = self.deadline {
-                    watch = watch.deadline(deadline);
-                }
-                Ok((revision, kvs, watch.start().await?))
+                let tree = self.read().await?;
+                let from = tree.revision.next();
+                let watch = self.client.watch(&self.path).subtree().from(from).progress(PROGRESS_EVERY);
+                Ok((tree, watch.deadline(self.deadline()).start().await?))
             };
             match began.await {
-                // Compacted between the pages or before the watch: read again, it is new then.
+                // The revision was compacted between two pages or before the watch. A new read gets a newer one.
                 Err(Error::Compacted { .. }) => tokio::task::yield_now().await,
                 other => return other,
             }
         }
     }
 
-    async fn read(&self) -> Result<(Revision, BTreeMap<Bytes, KeyValue>)> {
+    async fn read(&self) -> Result<Tree> {
         let mut below = self.path.to_vec();
         if below != b"/" {
             below.push(b'/');
         }
-        let mut range = self.client.prefix(below);
-        if let Some(deadline) = self.deadline {
-            range = range.deadline(deadline);
-        }
-        let mut pages = range.pages();
+        let mut pages = self.client.prefix(below).deadline(self.deadline()).pages();
         let mut revision = Revision::ZERO;
         let mut kvs = BTreeMap::new();
         while let Some(page) = pages.try_next().await? {
@@ -131,12 +109,9 @@ impl Source<'_> {
             kvs.extend(page.kvs.into_iter().filter(|kv| is_path(&kv.key)).map(|kv| (kv.key.clone(), kv)));
         }
         if self.path.as_ref() != b"/" {
-            let mut get = self.client.get(self.path).at(revision);
-            if let Some(deadline) = self.deadline {
-                get = get.deadline(deadline);
-            }
+            let get = self.client.get(&self.path).at(revision).deadline(self.deadline());
             kvs.extend(get.await?.kv.map(|kv| (kv.key.clone(), kv)));
         }
-        Ok((revision, kvs))
+        Ok(Tree { revision, kvs: Arc::new(kvs) })
     }
 }

@@ -1,14 +1,13 @@
-//! The tree that a reflector shows, and who listens to its changes.
+//! The tree of a reflector, and the subscribers to its changes.
 //!
 //! Invariants:
-//! - The tree changes and is announced under one lock, so that a subscriber misses and repeats nothing.
+//! - The tree changes and the change is published under one lock, so a subscriber misses and repeats nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use quorate_proto::Revision;
+use quorate_proto::{Revision, v1};
 use tokio::sync::{broadcast, watch};
 
 use super::{Tree, is_path};
@@ -16,133 +15,105 @@ use crate::error::Error;
 use crate::types::KeyValue;
 use crate::watch::{Event, EventKind, ProgressRequester, WatchEvents};
 
-/// Transactions that a slow listener may be behind before it gets the whole tree instead.
+/// A slow subscriber may be this many transactions behind. After that it gets the whole tree instead.
 const BEHIND_MAX: usize = 1024;
 
-pub(super) struct Mirror {
-    state: Mutex<State>,
-    position: watch::Sender<Position>,
-    requester: Mutex<ProgressRequester>,
-}
+pub(super) struct Mirror(watch::Sender<MirrorState>);
 
-/// How far the tree has come.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Position {
-    pub(super) revision: Revision,
-    /// It will not come further.
-    pub(super) failed: bool,
-}
-
-struct State {
-    tree: Tree,
+pub(super) struct MirrorState {
+    pub(super) tree: Tree,
+    /// Set when the reflector has failed and will not continue.
+    pub(super) failure: Option<Error>,
+    /// How often the revisions started again, because the cluster was emptied or restored.
+    pub(super) restarts: u32,
     /// `None` once the reflector has failed.
     listeners: Option<broadcast::Sender<Arc<WatchEvents>>>,
-    failure: Option<Error>,
+    requester: ProgressRequester,
 }
 
 impl Mirror {
     pub(super) fn new(tree: Tree, requester: ProgressRequester) -> Self {
-        let position = watch::Sender::new(Position { revision: tree.revision, failed: false });
         let listeners = Some(broadcast::Sender::new(BEHIND_MAX));
-        let state = Mutex::new(State { tree, listeners, failure: None });
-        Self { state, position, requester: Mutex::new(requester) }
+        Self(watch::Sender::new(MirrorState { tree, failure: None, restarts: 0, listeners, requester }))
     }
 
     pub(super) fn tree(&self) -> Tree {
-        self.state.lock().tree.clone()
+        self.0.borrow().tree.clone()
     }
 
-    pub(super) fn revision(&self) -> Revision {
-        self.state.lock().tree.revision
-    }
-
-    pub(super) fn position(&self) -> watch::Receiver<Position> {
-        self.position.subscribe()
+    pub(super) fn state(&self) -> watch::Receiver<MirrorState> {
+        self.0.subscribe()
     }
 
     pub(super) fn request_progress(&self) {
-        self.requester.lock().request();
-    }
-
-    /// There is another watch to ask for progress.
-    pub(super) fn set_requester(&self, requester: ProgressRequester) {
-        *self.requester.lock() = requester;
+        self.0.borrow().requester.request();
     }
 
     pub(super) fn failure(&self) -> Error {
-        self.state.lock().failure.clone().unwrap_or(Error::Closed)
+        self.0.borrow().failure.clone().unwrap_or(Error::Closed)
     }
 
-    /// The tree, and what changes it from then on.
+    /// The current tree, and a receiver of all later changes.
     pub(super) fn subscribe(&self) -> (Tree, broadcast::Receiver<Arc<WatchEvents>>) {
-        let state = self.state.lock();
+        let state = self.0.borrow();
         let receiver = match &state.listeners {
             Some(listeners) => listeners.subscribe(),
-            // Closed at once.
+            // The sender is dropped, so the receiver is closed at once.
             None => broadcast::Sender::new(1).subscribe(),
         };
         (state.tree.clone(), receiver)
     }
 
-    /// Takes in what one revision changed, or a mark of progress.
+    /// Applies the changes of one revision, or a progress mark.
     pub(super) fn take(&self, mut changes: WatchEvents) {
         changes.events.retain(|event| is_path(&event.kv.key));
-        let mut state = self.state.lock();
-        if !changes.events.is_empty() {
-            let kvs = Arc::make_mut(&mut state.tree.kvs);
-            for event in &mut changes.events {
-                event.previous = match event.kind {
-                    EventKind::Put => kvs.insert(event.kv.key.clone(), event.kv.clone()),
-                    EventKind::Delete => kvs.remove(&event.kv.key),
-                };
+        self.0.send_modify(|state| {
+            if !changes.events.is_empty() {
+                let kvs = Arc::make_mut(&mut state.tree.kvs);
+                for event in &mut changes.events {
+                    event.previous = match event.kind {
+                        EventKind::Put => kvs.insert(event.kv.key.clone(), event.kv.clone()),
+                        EventKind::Delete => kvs.remove(&event.kv.key),
+                    };
+                }
             }
-        }
-        state.moved_to(changes);
-        self.position.send_replace(Position { revision: state.tree.revision, failed: false });
+            state.tree.revision = state.tree.revision.max(changes.revision);
+            state.publish(changes);
+        });
     }
 
-    /// Takes in the subtree as it was read anew, and tells the difference.
-    pub(super) fn replace(&self, revision: Revision, kvs: BTreeMap<Bytes, KeyValue>) {
-        let mut state = self.state.lock();
-        let events = difference(&state.tree.kvs, &kvs, revision);
-        state.tree.kvs = Arc::new(kvs);
-        state.moved_to(WatchEvents { revision, events });
-        self.position.send_replace(Position { revision: state.tree.revision, failed: false });
+    /// Replaces the tree after a new read, and publishes the difference. Progress is now requested from a new watch.
+    pub(super) fn replace(&self, tree: Tree, requester: ProgressRequester) {
+        self.0.send_modify(|state| {
+            let events = difference(&state.tree.kvs, &tree.kvs, tree.revision);
+            // After the cluster was emptied, the new revision may be lower.
+            state.restarts += u32::from(tree.revision < state.tree.revision);
+            state.requester = requester;
+            state.publish(WatchEvents { revision: tree.revision, events });
+            state.tree = tree;
+        });
     }
 
-    /// The reflector cannot go on.
+    /// The reflector has failed for good.
     pub(super) fn fail(&self, error: Error) {
-        let mut state = self.state.lock();
-        state.failure = Some(error);
-        state.listeners = None;
-        self.position.send_replace(Position { revision: state.tree.revision, failed: true });
+        self.0.send_modify(|state| (state.failure, state.listeners) = (Some(error), None));
     }
 }
 
-impl State {
-    fn moved_to(&mut self, changes: WatchEvents) {
-        self.tree.revision = self.tree.revision.max(changes.revision);
+impl MirrorState {
+    fn publish(&self, changes: WatchEvents) {
         if let (false, Some(listeners)) = (changes.events.is_empty(), &self.listeners) {
-            // An error says that nobody listens.
+            // An error means that there are no subscribers.
             let _ = listeners.send(Arc::new(changes));
         }
     }
 }
 
-/// What turns one tree into the other, in byte order.
+/// The events that turn the old tree into the new one, in byte order.
 fn difference(old: &BTreeMap<Bytes, KeyValue>, new: &BTreeMap<Bytes, KeyValue>, revision: Revision) -> Vec<Event> {
     let gone = old.values().filter(|kv| !new.contains_key(&kv.key)).map(|kv| Event {
         kind: EventKind::Delete,
-        kv: KeyValue {
-            key: kv.key.clone(),
-            value: Bytes::new(),
-            create_revision: Revision::ZERO,
-            mod_revision: revision,
-            version: 0,
-            lease: None,
-            created_unix_ms: 0,
-            modified_unix_ms: 0,
-        },
+        kv: v1::KeyValue { key: kv.key.clone(), mod_revision: revision.get(), ..Default::default() }.into(),
         previous: Some(kv.clone()),
         lease_ended: false,
     });
@@ -162,7 +133,7 @@ mod tests {
     use super::*;
 
     fn kv(key: &'static str, mod_revision: i64) -> KeyValue {
-        let wire = quorate_proto::v1::KeyValue { key: key.into(), mod_revision, ..Default::default() };
+        let wire = v1::KeyValue { key: key.into(), mod_revision, ..Default::default() };
         wire.into()
     }
 
@@ -194,10 +165,11 @@ mod tests {
         let first = Tree { revision: Revision(5), kvs: Arc::new(tree(&[kv("/a", 2)])) };
         let mirror = Mirror::new(first, ProgressRequester::default());
         let (begin, mut changes) = mirror.subscribe();
-        mirror.replace(Revision(7), tree(&[kv("/a", 6)]));
+        let second = Tree { revision: Revision(7), kvs: Arc::new(tree(&[kv("/a", 6)])) };
+        mirror.replace(second, ProgressRequester::default());
         assert_eq!((begin.revision(), begin.get("/a").unwrap().mod_revision), (Revision(5), Revision(2)));
         let change = changes.recv().await.unwrap();
         assert_eq!((change.revision, change.events.len()), (Revision(7), 1));
-        assert_eq!(mirror.revision(), Revision(7));
+        assert_eq!(mirror.tree().revision(), Revision(7));
     }
 }

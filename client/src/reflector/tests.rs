@@ -1,7 +1,7 @@
 //! Reflectors against fakes.
 //!
 //! Invariants:
-//! - The tree, and the changes from where they begin, always agree.
+//! - The first tree plus all changes gives the current tree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use quorate_proto::v1::watch_end::Reason as End;
 use crate::fake::{Reply, Script, kv, put_event};
 use crate::{Change, EventKind, KeyValue, Revision, Tree, WatchEvents};
 
-/// Answers reads as a store would that has these keys below `/c` at this revision.
+/// Answers reads like a store that has these keys below `/c` at this revision.
 fn reading(item: &Item, revision: i64, kvs: &[v1::KeyValue]) -> Reply {
     let header = Some(v1::Header { revision, ..Default::default() });
     Reply::Answer(match item {
         Item::Range(range) if range.start.is_empty() || range.start == "/c/" => {
             let (first, rest) = kvs.split_at(1);
-            // Two pages, the first of one key.
+            // There are two pages, and the first has one key.
             let kvs = first.to_vec();
             Answer::Range(v1::RangeResponse { header, kvs, more: !rest.is_empty(), count: 1 })
         }
@@ -82,7 +82,7 @@ async fn it_reads_follows_and_starts_over_after_a_compaction() {
     assert_eq!(keys(&reflector.snapshot()), expected);
     assert_eq!(reflector.get("/c/b").unwrap().value_text(), "9");
 
-    // What a listener was told leads from the one to the other.
+    // The changes lead from the first tree to the current one.
     let mut kvs: BTreeMap<Bytes, KeyValue> = first.iter().map(|kv| (kv.key.clone(), kv.clone())).collect();
     let mut reached = first.revision();
     while reached < Revision(95) {
@@ -104,7 +104,7 @@ async fn waiting_for_a_revision_that_changes_nothing_asks_for_progress() {
         .on_item(|_, item| reading(item, 10, &[kv("/c/a", "1", 3)]))
         .on_watch(|_, _, mut pipe| async move {
             pipe.created(10).await;
-            // The member is behind at first.
+            // The member lags behind at first.
             for revision in [12, 15, 20] {
                 pipe.requests.next().await;
                 pipe.progress(revision).await;

@@ -1,22 +1,22 @@
-//! Whole transactions out of the messages of a watch.
+//! Assembles whole transactions from the messages of a watch.
 //!
 //! Invariants:
-//! - Revisions are delivered in growing order, each once; what goes back is an error, not an event.
-//! - A transaction is delivered when its last fragment is here; of one that broke off, nothing is.
+//! - Revisions are delivered once, in growing order. An event of an older revision is an error.
+//! - A transaction is delivered when its last fragment has arrived. An incomplete transaction is never delivered.
 //!
-//! Example: the messages `[7 7 8](fragment)`, `[8 8 9]` are delivered as 7, 8, 9 with two, three and one event; if the
-//! stream breaks between them, 7 was delivered and the watch resumes at 8.
+//! Example: the messages `[7 7 8](fragment)` and `[8 8 9]` become revision 7 with two events, 8 with three and 9 with
+//! one. If the stream breaks between the messages, 7 was delivered and the watch resumes at 8.
 
 use quorate_proto::{Revision, v1};
 
 use super::WatchEvents;
 
-/// Puts transactions together.
+/// Collects the events of the current transaction.
 #[derive(Debug, Default)]
 pub(super) struct Assembler {
-    /// First revision that has not been delivered; 0 while unknown.
+    /// The first revision that was not delivered; 0 while it is unknown.
     next: i64,
-    /// The transaction of which more may come.
+    /// The transaction for which more events may come.
     open: Option<WatchEvents>,
 }
 
@@ -29,17 +29,17 @@ impl Assembler {
         self.next
     }
 
-    /// Everything up to `revision` is delivered or of no interest.
+    /// Skips everything up to `revision`: it was delivered, or the watch does not need it.
     pub(super) fn begin_after(&mut self, revision: i64) {
         self.next = self.next.max(revision.saturating_add(1));
     }
 
-    /// The stream broke: what is not whole will come again.
+    /// The stream broke. The incomplete transaction will be sent again.
     pub(super) fn broke(&mut self) {
         self.open = None;
     }
 
-    /// The transactions that these events complete, or what is wrong with them.
+    /// Returns the transactions that these events complete, or a description of the protocol error.
     pub(super) fn events(&mut self, events: Vec<v1::Event>, fragment: bool) -> Result<Vec<WatchEvents>, String> {
         let mut whole = Vec::new();
         for event in events {
@@ -61,13 +61,13 @@ impl Assembler {
         Ok(whole)
     }
 
-    /// A mark: everything up to `revision` has been sent.
+    /// Takes a progress mark: the member has sent everything up to `revision`.
     pub(super) fn progress(&mut self, revision: i64) -> Result<Option<WatchEvents>, String> {
         if let Some(open) = &self.open {
             return Err(format!("progress to {revision} came within the transaction of revision {}", open.revision));
         }
         if revision < self.next - 1 {
-            // Less than is known already: of an older member, after a resume.
+            // A member that lags behind sends such a mark after a resume.
             return Ok(None);
         }
         self.begin_after(revision);

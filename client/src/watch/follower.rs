@@ -1,8 +1,10 @@
-//! One watch on its way through members that come and go.
+//! Runs one watch, and resumes it at another member when one fails.
 //!
 //! Invariants:
-//! - It resumes at the first revision that was not delivered, at a member that has reached what was seen before.
-//! - Its state changes only after an await returned, so that dropping `next` half-way loses nothing.
+//! - The watch resumes at the first revision that was not delivered, at a member that has reached every revision seen
+//!   so far.
+//! - It never resumes in the history of another cluster, for example after the cluster was emptied or restored.
+//! - State changes only after an await has returned, so that dropping `next` loses nothing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,41 +14,32 @@ use parking_lot::Mutex;
 use quorate_proto::{Revision, v1};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::WatchEvents;
 use super::assembler::Assembler;
-use crate::call::backoff;
 use crate::client::Client;
-use crate::endpoints::Endpoint;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::member_stream::MemberStream;
 
-/// How long a member may take to begin serving a watch.
-const CREATE_WITHIN: Duration = Duration::from_secs(2);
-/// Longest pause between attempts to resume.
+/// The longest pause between attempts to resume.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct Follower {
+pub(super) struct WatchFollower {
     client: Client,
     create: v1::WatchCreate,
     assembler: Assembler,
-    /// Highest revision that any message showed.
+    /// The highest revision in any message so far.
     seen: i64,
-    ready: VecDeque<Result<WatchEvents>>,
-    connection: Option<Connection>,
+    ready: VecDeque<WatchEvents>,
+    stream: MemberStream<v1::WatchResponse>,
     requester: ProgressRequester,
-    failures: u32,
     down_since: Option<Instant>,
     give_up_after: Option<Duration>,
-    ended: bool,
+    /// The error that ends the watch. Events that arrived before it are delivered first.
+    failure: Option<Error>,
 }
 
-struct Connection {
-    endpoint: Arc<Endpoint>,
-    responses: tonic::Streaming<v1::WatchResponse>,
-}
-
-/// Asks for marks of progress on whatever stream the watch has at the moment.
+/// Requests progress marks on the current stream of the watch.
 #[derive(Clone, Default)]
 pub(crate) struct ProgressRequester(Arc<Mutex<Option<mpsc::Sender<v1::WatchRequest>>>>);
 
@@ -54,13 +47,13 @@ impl ProgressRequester {
     pub(crate) fn request(&self) {
         let request = v1::watch_request::Request::Progress(v1::WatchProgress {});
         if let Some(requests) = &*self.0.lock() {
-            // Full: enough are on their way.
+            // If the channel is full, enough requests are already on their way.
             let _ = requests.try_send(v1::WatchRequest { request: Some(request) });
         }
     }
 }
 
-impl Follower {
+impl WatchFollower {
     pub(super) fn new(client: Client, create: v1::WatchCreate, give_up_after: Option<Duration>) -> Self {
         Self {
             assembler: Assembler::new(create.start_revision),
@@ -68,12 +61,11 @@ impl Follower {
             create,
             seen: 0,
             ready: VecDeque::new(),
-            connection: None,
+            stream: MemberStream::new("the watch stream", PAUSE_MAX),
             requester: ProgressRequester::default(),
-            failures: 0,
             down_since: None,
             give_up_after,
-            ended: false,
+            failure: None,
         }
     }
 
@@ -89,14 +81,19 @@ impl Follower {
     pub(super) async fn start(&mut self, after: Duration) -> Result<()> {
         let mut last = None;
         let connected = async {
-            while self.connection.is_none() {
+            while !self.stream.is_open() {
                 match self.connect().await {
                     Ok(()) => {}
-                    Err(error) if error.is_passing() => {
+                    Err(error) if error.is_temporary() => {
+                        let pause = self.disconnect(&error);
+                        let error = error.with_outcome(Happened::No, None);
+                        if self.client.state().endpoints.is_final(&error) {
+                            return Err(error);
+                        }
                         last = Some(Box::new(error));
-                        tokio::time::sleep(self.pause()).await;
+                        tokio::time::sleep(pause).await;
                     }
-                    Err(error) => return Err(error),
+                    Err(error) => return Err(error.with_outcome(Happened::No, None)),
                 }
             }
             Ok(())
@@ -107,37 +104,25 @@ impl Follower {
         }
     }
 
-    /// The next item; `None` after an error was given.
-    pub(super) async fn next(&mut self) -> Option<Result<WatchEvents>> {
+    /// The next item. An error ends the watch.
+    pub(super) async fn next(&mut self) -> Result<WatchEvents> {
         loop {
             if let Some(ready) = self.ready.pop_front() {
-                return Some(ready);
+                return Ok(ready);
             }
-            if self.ended {
-                return None;
+            if let Some(failure) = self.failure.take() {
+                return Err(failure);
             }
-            if let Err(error) = self.step().await {
-                // Behind what came with it.
-                self.ready.push_back(Err(error));
-                self.ended = true;
-                self.disconnect();
-            }
+            self.failure = self.step().await.err();
         }
     }
 
     /// Takes one message, or reconnects. An error ends the watch.
     async fn step(&mut self) -> Result<()> {
-        let Some(connection) = &mut self.connection else {
-            return match self.connect().await {
-                Err(error) => self.broke(error).await,
-                Ok(()) => Ok(()),
-            };
-        };
-        let address = connection.endpoint.address.clone();
-        let taken = match connection.responses.message().await {
-            Ok(Some(response)) => self.take(response, &address),
-            Ok(None) => Err(Error::refused(Reason::ShuttingDown, Happened::No, "the watch stream ended", &address)),
-            Err(status) => Err(Error::from_status(&status, &address)),
+        let taken = if self.stream.is_open() {
+            self.stream.next().await.and_then(|response| self.take(response))
+        } else {
+            self.connect().await
         };
         match taken {
             Ok(()) => Ok(()),
@@ -145,71 +130,28 @@ impl Follower {
         }
     }
 
-    /// Goes on elsewhere after an error that passes.
+    /// Prepares to resume at another member if the error is temporary.
     async fn broke(&mut self, error: Error) -> Result<()> {
-        if let Some(connection) = &self.connection {
-            self.client.shared().endpoints.failed(&connection.endpoint, &error);
-        }
-        self.disconnect();
-        let error = error.of_call(Happened::No, None);
+        let pause = self.disconnect(&error);
+        let error = error.with_outcome(Happened::No, None);
         let down_since = *self.down_since.get_or_insert_with(Instant::now);
         let given_up = self.give_up_after.is_some_and(|limit| down_since.elapsed() >= limit);
-        if !error.is_passing() || given_up {
+        if !error.is_temporary() || given_up {
             return Err(error);
         }
-        tracing::debug!(%error, next = self.assembler.next(), "watch resumes elsewhere");
-        tokio::time::sleep(self.pause()).await;
+        tokio::time::sleep(pause).await;
         Ok(())
     }
 
-    fn pause(&mut self) -> Duration {
-        let pause = backoff(self.failures, PAUSE_MAX);
-        self.failures = self.failures.saturating_add(1);
-        pause
-    }
-
-    fn disconnect(&mut self) {
-        self.connection = None;
+    /// Returns the pause before the next attempt.
+    fn disconnect(&mut self, error: &Error) -> Duration {
         *self.requester.0.lock() = None;
         self.assembler.broke();
+        self.stream.failed(&self.client.state().endpoints, error)
     }
 
-    /// Opens the stream at the endpoint of the moment and waits until the watch exists.
+    /// Opens the stream at the current endpoint and waits until the watch exists.
     async fn connect(&mut self) -> Result<()> {
-        let endpoint = self.client.shared().endpoints.pick();
-        let opened = match tokio::time::timeout(CREATE_WITHIN, self.open(&endpoint)).await {
-            Ok(opened) => opened,
-            Err(_) => Err(Error::Unreachable {
-                endpoint: endpoint.address.clone(),
-                message: "the watch was not taken up in time".to_owned(),
-                happened: Happened::No,
-                write_id: None,
-            }),
-        };
-        match opened {
-            Ok((responses, requests, created)) => {
-                self.client.shared().endpoints.succeeded(&endpoint);
-                let revision = created.header.as_ref().map_or(0, |header| header.revision);
-                if self.assembler.next() == 0 {
-                    self.assembler.begin_after(revision);
-                }
-                self.seen = self.seen.max(revision);
-                *self.requester.0.lock() = Some(requests);
-                self.connection = Some(Connection { endpoint: endpoint.clone(), responses });
-                self.take(created, &endpoint.address)
-            }
-            Err(error) => {
-                self.client.shared().endpoints.failed(&endpoint, &error);
-                Err(error.of_call(Happened::No, None))
-            }
-        }
-    }
-
-    async fn open(
-        &self,
-        endpoint: &Endpoint,
-    ) -> Result<(tonic::Streaming<v1::WatchResponse>, mpsc::Sender<v1::WatchRequest>, v1::WatchResponse)> {
-        let wrong = |status: tonic::Status| Error::from_status(&status, &endpoint.address);
         let (requests, queue) = mpsc::channel(4);
         let create = v1::WatchCreate {
             start_revision: self.assembler.next(),
@@ -217,36 +159,44 @@ impl Follower {
             ..self.create.clone()
         };
         let create = v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) };
-        // There is room for it: the queue is new.
+        // The new channel has room for one message.
         let _ = requests.try_send(create);
-        let mut responses = endpoint.watch().watch(ReceiverStream::new(queue)).await.map_err(wrong)?.into_inner();
-        match responses.message().await.map_err(wrong)? {
-            Some(response) if response.created => Ok((responses, requests, response)),
-            Some(v1::WatchResponse { end: Some(end), .. }) => Err(ended(&end, &endpoint.address)),
-            Some(_) => Err(Error::protocol(&endpoint.address, "a watch message before its creation")),
-            None => {
-                let message = "the watch stream ended";
-                Err(Error::refused(Reason::ShuttingDown, Happened::No, message, &endpoint.address))
-            }
+        let endpoints = &self.client.state().endpoints;
+        let first = self.stream.open_watch(endpoints, queue).await?;
+        if !first.created {
+            let address = self.stream.address();
+            let early = || Error::protocol(address, "a watch message before its creation");
+            return Err(first.end.map_or_else(early, |end| ended(&end, address)));
         }
+        self.stream.succeeded(endpoints);
+        if !self.stream.continues(first.header.as_ref()) {
+            return Err(Error::replaced(Revision(1)));
+        }
+        let revision = first.header.as_ref().map_or(0, |header| header.revision);
+        if self.assembler.next() == 0 {
+            self.assembler.begin_after(revision);
+        }
+        self.seen = self.seen.max(revision);
+        *self.requester.0.lock() = Some(requests);
+        self.take(first)
     }
 
-    fn take(&mut self, response: v1::WatchResponse, address: &str) -> Result<()> {
-        self.failures = 0;
+    fn take(&mut self, response: v1::WatchResponse) -> Result<()> {
         self.down_since = None;
+        let address = self.stream.address();
         let broken = |what| Error::protocol(address, what);
         let whole = self.assembler.events(response.events, response.fragment).map_err(broken)?;
-        self.ready.extend(whole.into_iter().map(Ok));
+        self.ready.extend(whole);
         if response.progress_revision > 0 {
             let mark = self.assembler.progress(response.progress_revision).map_err(broken)?;
-            self.ready.extend(mark.map(Ok));
+            self.ready.extend(mark);
         }
         self.seen = self.seen.max(self.assembler.next() - 1);
         response.end.map_or(Ok(()), |end| Err(ended(&end, address)))
     }
 }
 
-/// What the end of a watch means.
+/// Converts the end of a watch into an error.
 fn ended(end: &v1::WatchEnd, address: &str) -> Error {
     use v1::watch_end::Reason as End;
     let message =
@@ -254,6 +204,7 @@ fn ended(end: &v1::WatchEnd, address: &str) -> Error {
     match end.reason() {
         End::Compacted => Error::Compacted { compact_revision: Revision(end.compact_revision), message },
         End::Invalid => Error::refused(Reason::InvalidArgument, Happened::No, &message, address),
+        End::PermissionDenied => Error::refused(Reason::PermissionDenied, Happened::No, &message, address),
         End::Unavailable | End::Cancelled | End::Unspecified => {
             Error::refused(Reason::NoQuorum, Happened::No, &message, address)
         }

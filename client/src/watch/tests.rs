@@ -1,7 +1,7 @@
 //! Watches against fakes: resuming, fragments, compaction.
 //!
 //! Invariants:
-//! - Whatever the members do, the consumer sees each revision once and in order.
+//! - Whatever the members do, the caller sees each revision once and in order.
 
 use std::time::Duration;
 
@@ -45,10 +45,10 @@ async fn it_resumes_where_it_was_after_an_end_and_after_a_break() {
                 0 => {
                     pipe.events(&[(7, "/a")], false).await;
                     pipe.end(End::Unavailable, 0).await;
-                    // The client goes by itself.
+                    // The client closes the stream itself.
                     std::future::pending::<()>().await;
                 }
-                // Breaks within a transaction.
+                // The stream breaks within a transaction.
                 1 => pipe.events(&[(9, "/a"), (10, "/a")], true).await,
                 _ => {
                     assert_eq!((create.start_revision, create.min_revision), (10, 50));
@@ -111,6 +111,27 @@ async fn a_compaction_is_told_after_what_came_before_it() {
     assert!(watch.next().await.is_none(), "it has ended");
 }
 
+/// An emptied cluster had reached the old revision again, and the watch continued there as if it had missed nothing.
+#[tokio::test]
+async fn a_watch_never_goes_on_in_the_history_of_another_cluster() {
+    let fake = Script::default()
+        .on_watch(|nth, _, pipe| async move {
+            pipe.created_by([7, 7, 8][nth], 50).await;
+            pipe.events(&[(51 + i64::try_from(nth).unwrap(), "/a")], false).await;
+            pipe.end(End::Unavailable, 0).await;
+        })
+        .start();
+    let mut watch = fake.client().watch("/a").start().await.unwrap();
+    assert_eq!(shape(&next(&mut watch).await), (51, 1));
+    assert_eq!(shape(&next(&mut watch).await), (52, 1));
+    let ended = watch.next().await;
+    assert!(
+        matches!(&ended, Some(Err(error @ Error::Compacted { .. })) if error.to_string().contains("emptied")),
+        "{ended:?}"
+    );
+    assert!(watch.next().await.is_none());
+}
+
 #[tokio::test]
 async fn what_comes_twice_is_an_error_not_an_event() {
     let fake = Script::default()
@@ -132,7 +153,7 @@ async fn progress_comes_as_a_mark_and_moves_the_resumption() {
         .on_watch(|nth, _, mut pipe| async move {
             pipe.created(50).await;
             if nth == 0 {
-                // Asked for by the client.
+                // The client requests this mark.
                 pipe.requests.next().await;
                 pipe.progress(60).await;
                 return;
@@ -164,4 +185,38 @@ async fn a_wrong_request_is_refused_at_the_start() {
     let fake = Script::default().on_watch(|_, _, pipe| async move { pipe.end(End::Invalid, 0).await }).start();
     let error = fake.client().watch("a//b").subtree().start().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::FixRequest);
+}
+
+/// The HTTP/2 library closed the connection, and with it all other calls, when enough small messages were unread.
+#[tokio::test]
+async fn watches_that_are_not_read_affect_no_other_call() {
+    const LAST: i64 = 15_000;
+    let (sent, mut all_sent) = tokio::sync::mpsc::channel(2);
+    let fake = Script::default()
+        .on_watch(move |_, _, pipe| {
+            let sent = sent.clone();
+            async move {
+                pipe.created(1).await;
+                for revision in 2..=LAST {
+                    pipe.events(&[(revision, "/a")], false).await;
+                    // Yielding sends each message as a small frame of its own.
+                    tokio::task::yield_now().await;
+                }
+                sent.send(()).await.unwrap();
+                std::future::pending::<()>().await;
+            }
+        })
+        .start();
+    let client = fake.client();
+    let mut watches = [client.watch("/a").start().await.unwrap(), client.watch("/a").start().await.unwrap()];
+    for _ in &watches {
+        all_sent.recv().await.unwrap();
+    }
+    client.get("/a").await.unwrap();
+    for watch in &mut watches {
+        for revision in 2..=LAST {
+            assert_eq!(next(watch).await.revision, Revision(revision));
+        }
+    }
+    assert_eq!(fake.script.seen.lock().watches.len(), 2, "no watch was opened again");
 }

@@ -1,32 +1,33 @@
-//! Cursors of paged listings: opaque to clients, checked when they come back.
+//! Cursors of paged listings. They are opaque to clients, and checked when they come back.
 //!
-//! Layout: version (1), revision (8, big-endian), xxh3-64 of what is listed (8), name after which to go on, and at the
-//! end xxh3-64 of all before (8). Listed is a path, or something that does not begin like one: leases, the keys of one.
+//! Layout: version (1 byte), revision (8, big-endian), xxh3-64 of the name of the listing (8), name after which the
+//! listing continues, and xxh3-64 of all bytes before (8). The name of a listing is a path, or a text that cannot be a
+//! path: for leases, or for the keys of one lease.
 //!
 //! Invariants:
-//! - A cursor that was cut, changed or made up, or that belongs to another listing, is refused and says so.
+//! - A cursor that was cut, changed or invented, or that belongs to another listing, is refused with this reason.
 
 use bytes::Bytes;
 use quorate_proto::Revision;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::errors::Refusal;
+use super::errors::{Refusal, Result};
 
 const VERSION: u8 = 1;
 const HEAD: usize = 17;
 const SUM: usize = 8;
 
-/// Where a listing goes on.
+/// The position at which a listing continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    /// All pages are read as of this revision; where a listing is not of one revision, that of the page before.
+    /// All pages are read at this revision. For listings without a common revision, it is the revision of the page
+    /// before.
     pub revision: Revision,
-    /// The last name given.
     pub after: Bytes,
 }
 
 impl Cursor {
-    /// For the next page of the listing of `listed`.
+    /// The cursor for the next page of the listing `listed`.
     pub fn encode(&self, listed: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(HEAD + self.after.len() + SUM);
         bytes.push(VERSION);
@@ -37,12 +38,12 @@ impl Cursor {
         bytes.into()
     }
 
-    /// What a client gave for a listing of `listed`: nothing, for the first page, or the cursor of the page before.
-    pub fn given(bytes: &Bytes, listed: &[u8]) -> Result<Option<Self>, Refusal> {
+    /// Reads a client's cursor for the listing `listed`. `None` asks for the first page.
+    pub fn given(bytes: &Bytes, listed: &[u8]) -> Result<Option<Self>> {
         if bytes.is_empty() { Ok(None) } else { Self::decode(bytes, listed).map(Some) }
     }
 
-    fn decode(bytes: &Bytes, listed: &[u8]) -> Result<Self, Refusal> {
+    fn decode(bytes: &Bytes, listed: &[u8]) -> Result<Self> {
         let malformed =
             || Refusal::invalid("the page cursor is malformed; pass next_cursor of the page before unchanged");
         let at = bytes.len().checked_sub(SUM).filter(|at| *at >= HEAD).ok_or_else(malformed)?;
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_comes_back_as_it_left() {
+    fn a_cursor_is_decoded_as_it_was_encoded() {
         let cursor = Cursor { revision: Revision(77), after: "name".into() };
         assert_eq!(Cursor::given(&cursor.encode(b"/a"), b"/a"), Ok(Some(cursor)));
         assert_eq!(Cursor::given(&Bytes::new(), b"/a"), Ok(None));

@@ -1,36 +1,51 @@
-//! The one table from what went wrong inside to gRPC codes and error details.
+//! The one table from internal errors to gRPC codes and error details.
 //!
 //! Invariants:
-//! - Every refusal of a write says whether it has happened; `No` is said only where it is proven.
-//! - A code says what to do: `INVALID_ARGUMENT` fix the request, `UNAVAILABLE` another member, `RESOURCE_EXHAUSTED`
-//!   later, the others decide anew.
+//! - Every refusal of a write says whether the write has happened. `No` is used only where this is proven.
+//! - The code tells the client what to do. `INVALID_ARGUMENT`: correct the request. `UNAVAILABLE`: try another member.
+//!   `RESOURCE_EXHAUSTED`: try later. `UNAUTHENTICATED`: log in again. Other codes: make a new decision.
 
-use prost::Message as _;
-use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind};
+use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::v1::{BatchError, ErrorDetail};
 use quorate_proto::{KeyError, PathError};
-use quorate_state::outcome::Rejection;
+use quorate_state::outcome::{AccessError, Done, Rejection};
 use quorate_state::view::ReadError;
 use tonic::{Code, Status};
 
-use crate::error::{ConsensusError, Happened};
-use crate::recipes::RecipeError;
-use crate::recipes::discovery::DiscoveryError;
+use crate::discovery::DiscoveryError;
+use crate::error::{ConsensusError, Happened, RequestError};
+use crate::locks::LockError;
+use crate::member::UNEXPECTED;
+use crate::security::limits::LimitReached;
 
-/// Why a request was not done.
+/// Corrects the gRPC library's error for a message over its limit. With its code, `OutOfRange`, etcd's clients believe
+/// that the revision they asked for is compacted. Other gRPC libraries use `ResourceExhausted`.
+pub fn relabel_too_large(status: Status) -> Status {
+    if status.code() != Code::OutOfRange || !status.message().contains("message length too large") {
+        return status;
+    }
+    let numbers = status.message().split(|character: char| !character.is_ascii_digit());
+    let [bytes, bytes_max] = *numbers.filter(|number| !number.is_empty()).collect::<Vec<_>>() else { return status };
+    let message = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
+    Refusal::new(Code::ResourceExhausted, Kind::TooLarge, Happened::No, message).into()
+}
+
+/// The result of a step that can refuse the request.
+pub type Result<T, E = Refusal> = std::result::Result<T, E>;
+
+/// Why a request was refused.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refusal {
-    /// gRPC code.
     pub code: Code,
-    /// What happened, to what, and what to do.
+    /// What happened, to what, and what to do about it.
     pub message: String,
-    /// The rest, for programs.
+    /// Details for programs.
     pub detail: ErrorDetail,
 }
 
 impl Refusal {
     fn new(code: Code, kind: Kind, happened: Happened, message: impl Into<String>) -> Self {
-        let detail = ErrorDetail { kind: kind.into(), happened: wire(happened).into(), ..ErrorDetail::default() };
+        let detail = ErrorDetail { kind: kind.into(), happened: happened.into(), ..ErrorDetail::default() };
         Self { code, message: message.into(), detail }
     }
 
@@ -44,38 +59,40 @@ impl Refusal {
         Self::new(Code::InvalidArgument, Kind::TooLarge, Happened::No, message)
     }
 
-    /// Something that must not happen did.
+    /// The cluster is not in the state that the request needs.
+    pub fn precondition(message: impl Into<String>) -> Self {
+        Self::new(Code::FailedPrecondition, Kind::Precondition, Happened::No, message)
+    }
+
+    /// The credentials are wrong.
+    pub fn unauthenticated(message: impl Into<String>) -> Self {
+        Self::new(Code::Unauthenticated, Kind::Unauthenticated, Happened::No, message)
+    }
+
+    /// An error that no request should be able to cause.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Code::Internal, Kind::Internal, Happened::Unknown, message)
     }
 
-    /// This member cannot do it now; nothing was changed.
+    /// This member cannot serve the request now. Nothing was changed.
     pub fn member_failed(message: impl Into<String>) -> Self {
         Self::new(Code::Unavailable, Kind::MemberFailed, Happened::No, message)
     }
 
-    /// The member is stopping.
     pub fn shutting_down() -> Self {
         ConsensusError::ShuttingDown { happened: Happened::No }.into()
     }
 
-    /// As an answer in a batch stream.
+    /// The refusal as an answer in a batch stream.
     pub fn into_batch_error(self) -> BatchError {
         BatchError { code: self.code.into(), message: self.message, detail: Some(self.detail) }
     }
 }
 
-fn wire(happened: Happened) -> WireHappened {
-    match happened {
-        Happened::No => WireHappened::No,
-        Happened::Yes => WireHappened::Yes,
-        Happened::Unknown => WireHappened::Unknown,
-    }
-}
-
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
-        Self::with_details(refusal.code, refusal.message, refusal.detail.encode_to_vec().into())
+        let details = refusal.detail.to_status_details(refusal.code.into(), &refusal.message);
+        Self::with_details(refusal.code, refusal.message, details.into())
     }
 }
 
@@ -91,27 +108,23 @@ impl From<PathError> for Refusal {
     }
 }
 
-/// Why a walk through the rooms came to nothing. Each door has its own words for it.
-#[derive(Debug, thiserror::Error)]
-pub enum Trouble {
-    /// No outcome.
-    #[error(transparent)]
-    Consensus(#[from] ConsensusError),
-    /// Refused by the state machine.
-    #[error(transparent)]
-    Rejected(#[from] Rejection),
-    /// Not readable.
-    #[error(transparent)]
-    Unreadable(#[from] ReadError),
+impl From<RequestError> for Refusal {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Consensus(error) => error.into(),
+            RequestError::Rejected(rejection) => rejection.into(),
+            RequestError::Unreadable(error) => error.into(),
+            RequestError::Invalid(reason) => Self::invalid(reason),
+            RequestError::Limited(reached) => reached.into(),
+        }
+    }
 }
 
-impl From<Trouble> for Refusal {
-    fn from(trouble: Trouble) -> Self {
-        match trouble {
-            Trouble::Consensus(error) => error.into(),
-            Trouble::Rejected(rejection) => rejection.into(),
-            Trouble::Unreadable(error) => error.into(),
-        }
+impl From<LimitReached> for Refusal {
+    fn from(reached: LimitReached) -> Self {
+        let mut refusal = Self::new(Code::ResourceExhausted, Kind::Overloaded, Happened::No, reached.to_string());
+        refusal.detail.retry_after_ms = reached.retry_after_ms;
+        refusal
     }
 }
 
@@ -152,6 +165,7 @@ impl From<Rejection> for Refusal {
             | Rejection::Overlap { .. }
             | Rejection::RequestIdReused
             | Rejection::Invalid(_) => (Code::InvalidArgument, Kind::InvalidArgument),
+            Rejection::Access(error) => for_access(error),
         };
         let happened = match rejection {
             Rejection::RequestExpired => Happened::Unknown,
@@ -167,6 +181,24 @@ impl From<Rejection> for Refusal {
     }
 }
 
+fn for_access(error: &AccessError) -> (Code, Kind) {
+    match error {
+        AccessError::NoUser | AccessError::OldRevision | AccessError::TokenEnded => {
+            (Code::Unauthenticated, Kind::Unauthenticated)
+        }
+        AccessError::Denied(_) => (Code::PermissionDenied, Kind::PermissionDenied),
+        AccessError::UserExists(_) | AccessError::RoleExists(_) => (Code::AlreadyExists, Kind::AccountExists),
+        AccessError::UserNotFound(_) | AccessError::RoleNotFound(_) | AccessError::TokenNotFound => {
+            (Code::NotFound, Kind::AccountNotFound)
+        }
+        AccessError::InvalidChange(_)
+        | AccessError::NoRootUser
+        | AccessError::NoRootRole
+        | AccessError::RoleNotGranted(_)
+        | AccessError::RightNotGranted(_) => (Code::FailedPrecondition, Kind::Precondition),
+    }
+}
+
 impl From<ReadError> for Refusal {
     fn from(error: ReadError) -> Self {
         let text = error.to_string();
@@ -177,21 +209,21 @@ impl From<ReadError> for Refusal {
                 refusal
             }
             ReadError::Future { .. } => Self::new(Code::OutOfRange, Kind::FutureRevision, Happened::No, text),
-            // Also what a view gets whose store was replaced by a snapshot: another try reads the new one.
+            // A view also gets this error when a snapshot has replaced its store. Another attempt reads the new store.
             ReadError::Fault(_) => Self::new(Code::Unavailable, Kind::MemberFailed, Happened::No, text),
         }
     }
 }
 
-impl From<RecipeError> for Refusal {
-    /// A lock that is busy, or that does not go together with what was asked, is `FAILED_PRECONDITION`: nothing comes of
-    /// trying again at once. A hold that was lost is `ABORTED`: begin anew.
-    fn from(error: RecipeError) -> Self {
+impl From<LockError> for Refusal {
+    /// `FAILED_PRECONDITION`: the lock is busy, or does not fit the request, so an immediate retry would fail too.
+    /// `ABORTED`: the lock was lost, so begin again.
+    fn from(error: LockError) -> Self {
         let (code, kind) = match error {
-            RecipeError::Trouble(trouble) => return trouble.into(),
-            RecipeError::Busy { .. } => (Code::FailedPrecondition, Kind::LockBusy),
-            RecipeError::Conflict(_) => (Code::FailedPrecondition, Kind::LockConflict),
-            RecipeError::Lost { .. } => (Code::Aborted, Kind::LockLost),
+            LockError::Request(error) => return error.into(),
+            LockError::Busy { .. } => (Code::FailedPrecondition, Kind::LockBusy),
+            LockError::Conflict(_) => (Code::FailedPrecondition, Kind::LockConflict),
+            LockError::Lost { .. } => (Code::Aborted, Kind::LockLost),
         };
         Self::new(code, kind, Happened::No, error.to_string())
     }
@@ -201,8 +233,7 @@ impl From<DiscoveryError> for Refusal {
     fn from(error: DiscoveryError) -> Self {
         let text = error.to_string();
         let (code, kind) = match error {
-            DiscoveryError::Trouble(trouble) => return trouble.into(),
-            DiscoveryError::Refused(refusal) => return refusal,
+            DiscoveryError::Request(error) => return error.into(),
             DiscoveryError::Invalid(_) => (Code::InvalidArgument, Kind::InvalidArgument),
             DiscoveryError::TooLarge(_) => (Code::InvalidArgument, Kind::TooLarge),
             DiscoveryError::NotFound { .. } => (Code::NotFound, Kind::InstanceNotFound),
@@ -215,6 +246,12 @@ impl From<DiscoveryError> for Refusal {
     }
 }
 
+/// The error for an outcome of another command.
+pub fn unexpected_outcome(done: &Done) -> Refusal {
+    tracing::error!(?done, "{UNEXPECTED}");
+    Refusal::internal(UNEXPECTED)
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -224,40 +261,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn details_travel_in_the_status() {
+    fn details_are_part_of_the_status() {
         let key = Key::new("/a").unwrap();
         let rejection = Rejection::Precondition { key, reason: "it is there".into(), current: Revision(7) };
         let status = Status::from(Refusal::from(rejection));
         assert_eq!(status.code(), Code::FailedPrecondition);
-        let detail = ErrorDetail::decode(status.details()).unwrap();
-        assert_eq!((detail.kind(), detail.happened()), (Kind::Precondition, WireHappened::No));
+        let detail = ErrorDetail::from_status_details(status.details()).unwrap();
+        assert_eq!((detail.kind(), detail.happened()), (Kind::Precondition, Happened::No));
         assert_eq!(detail.current_mod_revision, 7);
     }
 
     #[test]
-    fn whether_it_happened_is_told_as_consensus_knows_it() {
+    fn a_refusal_says_whether_the_write_happened() {
         let unknown = Happened::Unknown;
-        let cases: Vec<(ConsensusError, Code, WireHappened)> = vec![
-            (
-                ConsensusError::NoQuorum { reason: "x".into(), happened: unknown },
-                Code::Unavailable,
-                WireHappened::Unknown,
-            ),
+        let cases: Vec<(ConsensusError, Code, Happened)> = vec![
+            (ConsensusError::NoQuorum { reason: "x".into(), happened: unknown }, Code::Unavailable, Happened::Unknown),
             (
                 ConsensusError::Deadline { waiting_for: "x", happened: Happened::No },
                 Code::DeadlineExceeded,
-                WireHappened::No,
+                Happened::No,
             ),
-            (ConsensusError::ShuttingDown { happened: Happened::No }, Code::Unavailable, WireHappened::No),
-            (
-                ConsensusError::DiskSpace { member: MemberId::new(1).unwrap() },
-                Code::ResourceExhausted,
-                WireHappened::No,
-            ),
+            (ConsensusError::ShuttingDown { happened: Happened::No }, Code::Unavailable, Happened::No),
+            (ConsensusError::DiskSpace { member: MemberId::new(1).unwrap() }, Code::ResourceExhausted, Happened::No),
             (
                 ConsensusError::Overloaded { queue: "x", retry_after: Duration::from_millis(30) },
                 Code::ResourceExhausted,
-                WireHappened::No,
+                Happened::No,
             ),
         ];
         for (error, code, happened) in cases {
@@ -267,8 +296,26 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_of_access_control_says_whether_a_login_or_a_right_is_missing() {
+        let cases = [
+            (AccessError::NoUser, Code::Unauthenticated, Kind::Unauthenticated),
+            (AccessError::OldRevision, Code::Unauthenticated, Kind::Unauthenticated),
+            (AccessError::TokenEnded, Code::Unauthenticated, Kind::Unauthenticated),
+            (AccessError::Denied("a may not write b".into()), Code::PermissionDenied, Kind::PermissionDenied),
+            (AccessError::RoleExists("r".into()), Code::AlreadyExists, Kind::AccountExists),
+            (AccessError::TokenNotFound, Code::NotFound, Kind::AccountNotFound),
+            (AccessError::NoRootUser, Code::FailedPrecondition, Kind::Precondition),
+        ];
+        for (error, code, kind) in cases {
+            let refusal = Refusal::from(Rejection::from(error.clone()));
+            assert_eq!((refusal.code, refusal.detail.kind()), (code, kind), "{error}");
+            assert_eq!((refusal.message, refusal.detail.happened()), (error.to_string(), Happened::No));
+        }
+    }
+
+    #[test]
     fn an_expired_request_id_leaves_the_outcome_unknown() {
         let refusal = Refusal::from(Rejection::RequestExpired);
-        assert_eq!((refusal.code, refusal.detail.happened()), (Code::Aborted, WireHappened::Unknown));
+        assert_eq!((refusal.code, refusal.detail.happened()), (Code::Aborted, Happened::Unknown));
     }
 }

@@ -1,58 +1,91 @@
-//! `grpc.health.v1`: whether this member serves, and the task that finds out.
+//! `grpc.health.v1`: whether this member serves. A task finds out.
 //!
 //! Invariants:
-//! - Not serving = no leader was heard of for three election timeouts; the same moment ends the watches here.
+//! - A member stops serving when it has not heard of a leader for three election timeouts. Its watches end at the same
+//!   moment.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{Stream, StreamExt as _};
+use futures::stream::StreamExt as _;
+use quorate_proto::MemberId;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::api::ReplyStream;
+use crate::api::errors::Refusal;
 use crate::consensus::Consensus;
+use crate::member::Member;
 use crate::tasks::{Task, Tasks};
 use crate::watch::Hub;
 
-/// So many election timeouts without a leader, and contact counts as lost.
+/// Contact with the leader counts as lost after this many election timeouts.
 const TIMEOUTS: u32 = 3;
 
-/// Keeps the hub told whether contact with a leader is lost.
+/// Reports to the hub whether contact with the leader is lost. Logs this, and who leads.
 pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout: Duration, tasks: &Tasks, on: &Handle) {
-    let stopping = tasks.clone();
-    tasks.spawn(Task::Contact, on, async move {
+    tasks.spawn_until_stopped(Task::Contact, on, async move {
         let started = Instant::now();
-        let watch = async {
-            loop {
-                let heard = consensus.leader_contact().unwrap_or(started);
-                hub.set_contact_lost(heard.elapsed() > TIMEOUTS * election_timeout);
-                sleep(election_timeout / 2).await;
+        let mut leadership = consensus.leadership();
+        let mut logged = None;
+        loop {
+            let heard = consensus.leader_contact().unwrap_or(started);
+            let lost = heard.elapsed() > TIMEOUTS * election_timeout;
+            // An empty member waits for its cluster, and logs that elsewhere.
+            if hub.set_contact_lost(lost) && consensus.is_initialised() {
+                log_quorum(lost);
             }
-        };
-        tokio::select! {
-            biased;
-            () = stopping.stopped() => Ok::<(), Infallible>(()),
-            () = watch => Ok(()),
+            log_leader(&consensus, &mut logged);
+            // An error means that consensus has ended, and with it this member.
+            if let Ok(Err(_)) = timeout(election_timeout / 2, leadership.changed()).await {
+                return Ok::<(), Infallible>(());
+            }
         }
     });
 }
 
-/// The service.
-pub fn service(hub: &Arc<Hub>) -> HealthServer<HealthDoor> {
-    HealthServer::new(HealthDoor(Arc::clone(hub)))
+fn log_quorum(lost: bool) {
+    if lost {
+        tracing::warn!(
+            "no quorum: a majority of the members does not answer; writes and linearizable reads wait for it"
+        );
+    } else {
+        tracing::info!("a quorum answers again");
+    }
 }
 
-/// Answers for the whole member and for each service of the native API.
-pub struct HealthDoor(Arc<Hub>);
+/// Logs the leader once in each term. A restarted member remembers an old leader, and logs it only when it hears from
+/// it.
+fn log_leader(consensus: &Consensus, logged: &mut Option<(MemberId, u64)>) {
+    let status = consensus.status();
+    let Some(leader) = status.leader else { return };
+    let now = Some((leader, status.term));
+    if *logged == now {
+        return;
+    }
+    *logged = now;
+    let name = status.members.into_iter().find(|member| member.id == leader).map(|member| member.name);
+    if leader == consensus.id() {
+        tracing::info!(%leader, name, term = status.term, "this member leads");
+    } else {
+        tracing::info!(%leader, name, term = status.term, "another member leads");
+    }
+}
+
+pub fn service(member: &Arc<Member>) -> HealthServer<HealthService> {
+    HealthServer::new(HealthService(Arc::clone(member)))
+}
+
+/// Answers for the whole member, and for each service of the native API.
+pub struct HealthService(Arc<Member>);
 
 fn is_known(service: &str) -> bool {
-    let known = ["Kv", "Batch", "Watch", "Lease", "Lock", "Election", "Discovery", "Cluster", "Admin"];
+    let known = ["Kv", "Batch", "Watch", "Lease", "Lock", "Election", "Discovery", "Cluster", "Admin", "Auth"];
     service.is_empty() || service.strip_prefix("quorate.v1.").is_some_and(|name| known.contains(&name))
 }
 
@@ -62,12 +95,12 @@ fn response(contact_lost: bool) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl Health for HealthDoor {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+impl Health for HealthService {
+    type WatchStream = ReplyStream<HealthCheckResponse>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         if is_known(&request.get_ref().service) {
-            Ok(Response::new(response(*self.0.contact_lost().borrow())))
+            Ok(Response::new(response(*self.0.hub.contact_lost().borrow())))
         } else {
             Err(Status::not_found("there is no such service here"))
         }
@@ -78,9 +111,11 @@ impl Health for HealthDoor {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             return Ok(Response::new(Box::pin(futures::stream::iter([Ok(unknown)]))));
         }
-        let mut states = self.0.contact_lost();
+        let mut states = self.0.hub.contact_lost();
         let now = *states.borrow_and_update();
-        let states = futures::stream::iter([now]).chain(states.into_changes());
-        Ok(Response::new(Box::pin(states.map(|lost| Ok(response(lost))))))
+        let states = futures::stream::iter([now]).chain(states.into_changes()).map(|lost| Ok(response(lost)));
+        // An open stream would delay the end of a member that stops.
+        let ended = futures::stream::once(async { Err(Refusal::shutting_down().into()) });
+        Ok(Response::new(Box::pin(states.take_until(self.0.until_closing()).chain(ended))))
     }
 }

@@ -1,10 +1,13 @@
-//! The doors: what clients speak to. Each door decodes, validates, and translates to commands and reads.
+//! The APIs for clients: native gRPC, etcd's gRPC, and DNS. They decode and validate requests, and translate them to
+//! commands and reads.
 //!
 //! Invariants:
-//! - What depends on nothing but the request is checked here, before anything is proposed; inside it is trusted.
-//! - Every request has a deadline, and nothing is begun after it.
+//! - All checks that need only the request are made here, before anything is proposed. Other parts of the member rely
+//!   on them.
+//! - Every request has a deadline, and no new step begins after it.
 //! - Every refusal says whether the write has happened.
 
+mod compatible_errors;
 mod convert;
 mod cursor;
 mod deadline;
@@ -14,16 +17,29 @@ mod etcd;
 mod health;
 mod limits;
 pub mod native;
-mod request_ids;
-mod rooms;
 mod streams;
 mod validate;
 mod validate_txn;
 mod watches;
 
-pub(crate) use deadline::{MARGIN_MAX as DEADLINE_MARGIN, default as deadline_default};
-pub use errors::{Refusal, Trouble};
+use crate::error::RequestError;
+
+pub(crate) use compatible_errors::CompatibleErrors;
 pub use health::watch_contact;
-pub(crate) use rooms::unexpected;
-pub use rooms::{Identity, Rooms, StoreView, Weight, Written};
-pub use validate::mint_lease;
+
+/// A refusal by the client port itself, in the form that the API of this path has.
+pub(crate) fn refusal(path: &str, error: RequestError) -> tonic::Status {
+    let is_of_etcd = etcd::PACKAGES.iter().any(|package| path.starts_with(package));
+    if is_of_etcd { etcd::refusal(error) } else { errors::Refusal::from(error).into() }
+}
+
+/// The result of a gRPC method.
+type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
+
+/// A stream of answers.
+type ReplyStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;
+
+/// Whether a request was refused because its client has not logged in, although the code does not say so.
+pub(crate) fn asks_for_login(status: &tonic::Status) -> bool {
+    etcd::asks_for_login(status)
+}

@@ -1,53 +1,65 @@
-//! What the streams of both doors share: requests that may have ended, and keep-alives.
+//! Request streams, keep-alives and observed leaders, for the native and the etcd API.
 //!
 //! Invariants:
-//! - A client that has ended its own side is still answered.
+//! - A client that has ended its own side still gets its answers.
 //! - Keep-alives are answered in the order of their requests.
-//! - An error ends a stream of keep-alives: the client goes on at another member.
+//! - An error ends a stream of keep-alives. The client then continues at another member.
 
 use std::future::Future;
-use std::pin::Pin;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use futures::stream::{FuturesOrdered, Stream, StreamExt as _};
+use futures::stream::{self, FuturesOrdered, Stream, StreamExt as _};
 use tonic::{Status, Streaming};
 
+use super::errors::relabel_too_large;
 use super::limits::KEEP_ALIVES_MAX;
+use crate::api::ReplyStream;
+use crate::locks::{LockError, Observed, Observer};
 
-/// The next request of a client, `Ok(None)` when it ends its side. Never completes after that. Safe to drop.
+/// The next request of a client, or `Ok(None)` when the client ends its side. Never completes after that. Safe to drop.
 pub async fn next_request<T>(requests: &mut Option<Streaming<T>>) -> Result<Option<T>, Status> {
     match requests {
-        Some(requests) => requests.message().await,
+        Some(requests) => requests.message().await.map_err(relabel_too_large),
         None => std::future::pending().await,
     }
 }
 
-/// The answers to a stream of keep-alives. `over` completes when the stream is to end, with what is said then.
+/// The answers to a stream of keep-alives. `over` completes when the stream has to end, with the status for the client.
 pub fn keep_alives<Q, A, F>(
     requests: Streaming<Q>,
     over: BoxFuture<'static, Status>,
     renew: impl Fn(Q) -> F + Send + 'static,
-) -> Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>
+) -> ReplyStream<A>
 where
     Q: Send + 'static,
     A: Send + 'static,
     F: Future<Output = Result<A, Status>> + Send + 'static,
 {
-    let alive = KeepAlives { over, requests: Some(requests), renew, under_way: FuturesOrdered::new() };
-    Box::pin(futures::stream::unfold(Some(alive), |alive| async move {
-        let mut alive = alive?;
-        let answer = alive.next().await?;
-        let alive = answer.is_ok().then_some(alive);
-        Some((answer, alive))
+    let alive = KeepAlives { over, requests: Some(requests), renew, in_flight: FuturesOrdered::new() };
+    Box::pin(stream::try_unfold(alive, |mut alive| async move {
+        let answer = alive.next().await.transpose()?;
+        Ok::<_, Status>(answer.map(|answer| (answer, alive)))
     }))
+}
+
+/// The current leader of an election, and each new one. An error ends the stream. `Err(None)` means that this member
+/// stops.
+pub fn leaders(observer: Observer, first: Observed) -> impl Stream<Item = Result<Observed, Option<LockError>>> + Send {
+    let others = stream::try_unfold(observer, |mut observer| async move {
+        match observer.next().await {
+            Some(Ok(leader)) => Ok(Some((leader, observer))),
+            over => Err(over.and_then(Result::err)),
+        }
+    });
+    stream::once(async { Ok(first) }).chain(others)
 }
 
 struct KeepAlives<Q, A, R> {
     over: BoxFuture<'static, Status>,
     requests: Option<Streaming<Q>>,
     renew: R,
-    under_way: FuturesOrdered<BoxFuture<'static, Result<A, Status>>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, Result<A, Status>>>,
 }
 
 impl<Q, A, R, F> KeepAlives<Q, A, R>
@@ -57,12 +69,12 @@ where
 {
     async fn next(&mut self) -> Option<Result<A, Status>> {
         loop {
-            let room = self.requests.is_some() && self.under_way.len() < KEEP_ALIVES_MAX;
+            let room = self.requests.is_some() && self.in_flight.len() < KEEP_ALIVES_MAX;
             tokio::select! {
                 biased;
-                Some(answer) = self.under_way.next(), if !self.under_way.is_empty() => return Some(answer),
+                Some(answer) = self.in_flight.next(), if !self.in_flight.is_empty() => return Some(answer),
                 message = next_request(&mut self.requests), if room => match message {
-                    Ok(Some(request)) => self.under_way.push_back((self.renew)(request).boxed()),
+                    Ok(Some(request)) => self.in_flight.push_back((self.renew)(request).boxed()),
                     Ok(None) => self.requests = None,
                     Err(status) => return Some(Err(status)),
                 },

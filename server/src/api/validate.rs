@@ -1,23 +1,23 @@
-//! From requests to commands and reads, checking what depends on nothing but the request.
+//! Translates requests to commands and reads, and makes all checks that need only the request.
 //!
 //! Invariants:
-//! - What passes here is within all bounds; every refusal says what was wrong, and what to do instead.
+//! - A request that passes is within all limits. Every refusal says what is wrong, and what to do instead.
 
 use bytes::Bytes;
 use quorate_proto::v1;
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
 use quorate_state::command::{Command, CopyTree, Delete, Expect, Owner, Put, RangeQuery, Refine, RequestId, Span};
 
-use super::errors::Refusal;
+use super::errors::{Refusal, Result};
 use super::limits::{ANSWER_BYTES_MAX, CHANGES_MAX, PAGE_DEFAULT, PAGE_MAX, TTL_MS_MAX, TTL_MS_MIN};
-use crate::chance;
 use crate::config::Limits;
+use crate::member::new_lease_id;
 
-/// `/` and twenty digits: what a sequential put adds to its directory.
+/// `/` and twenty digits, which a sequential put adds to its directory.
 const SEQUENCE_BYTES: usize = 21;
 
-/// A write's own id, if the client gave one.
-pub fn request_id(id: Option<&v1::WriteId>) -> Result<Option<RequestId>, Refusal> {
+/// The id of a write, if the client has set one.
+pub fn request_id(id: Option<&v1::WriteId>) -> Result<Option<RequestId>> {
     let Some(id) = id else { return Ok(None) };
     let client = ClientId::new(id.client_id)
         .ok_or_else(|| Refusal::invalid("id.client_id is 0; choose a random one for each client process"))?;
@@ -38,8 +38,8 @@ pub fn request_id(id: Option<&v1::WriteId>) -> Result<Option<RequestId>, Refusal
     }))
 }
 
-/// A revision to read at; 0 for the newest.
-pub fn at_revision(revision: i64) -> Result<Option<Revision>, Refusal> {
+/// The revision of a read. `None` means the newest.
+pub fn at_revision(revision: i64) -> Result<Option<Revision>> {
     match revision {
         0 => Ok(None),
         1.. => Ok(Some(Revision(revision))),
@@ -47,36 +47,26 @@ pub fn at_revision(revision: i64) -> Result<Option<Revision>, Refusal> {
     }
 }
 
-/// A lease that must be named.
-pub fn lease(id: i64) -> Result<LeaseId, Refusal> {
+/// A lease id that must be set.
+pub fn lease(id: i64) -> Result<LeaseId> {
     LeaseId::new(id).ok_or_else(|| Refusal::invalid("lease_id is 0, which names no lease"))
 }
 
-/// A time to live.
-pub fn ttl(ttl_ms: u64) -> Result<u64, Refusal> {
+pub fn ttl(ttl_ms: u64) -> Result<u64> {
     if (TTL_MS_MIN..=TTL_MS_MAX).contains(&ttl_ms) {
         return Ok(ttl_ms);
     }
     Err(Refusal::invalid(format!("ttl_ms {ttl_ms} is not between {TTL_MS_MIN} (500 ms) and {TTL_MS_MAX} (10 years)")))
 }
 
-/// A new lease's id: positive, as other doors show it.
-pub fn mint_lease() -> LeaseId {
-    loop {
-        if let Some(lease) = LeaseId::new(chance::draw().cast_signed() & i64::MAX) {
-            return lease;
-        }
-    }
-}
-
-/// Bytes of a directory: a path, or `/`.
-pub fn directory(path: impl Into<Bytes>) -> Result<Bytes, Refusal> {
+/// A directory: a path, or `/`.
+pub fn directory(path: impl Into<Bytes>) -> Result<Bytes> {
     let path = path.into();
     if &path[..] == b"/" { Ok(path) } else { Ok(Path::new(path)?.into_key().into_bytes()) }
 }
 
-/// How many keys or children an answer may have.
-pub fn page(limit: u32) -> Result<usize, Refusal> {
+/// The number of keys or children in an answer.
+pub fn page(limit: u32) -> Result<usize> {
     match usize::try_from(limit).unwrap_or(usize::MAX) {
         0 => Ok(PAGE_DEFAULT),
         limit if limit <= PAGE_MAX => Ok(limit),
@@ -84,8 +74,8 @@ pub fn page(limit: u32) -> Result<usize, Refusal> {
     }
 }
 
-/// `[start, end)`, either open when empty.
-pub fn bounds(start: Bytes, end: Bytes) -> Result<Span, Refusal> {
+/// `[start, end)`. An empty `start` or `end` means no limit on that side.
+pub fn bounds(start: Bytes, end: Bytes) -> Result<Span> {
     for (name, bound) in [("start", &start), ("end", &end)] {
         if bound.len() > Key::BYTES_MAX {
             return Err(Refusal::invalid(format!(
@@ -101,8 +91,7 @@ pub fn bounds(start: Bytes, end: Bytes) -> Result<Span, Refusal> {
     Ok(Span::Range { start, end: (!end.is_empty()).then_some(end) })
 }
 
-/// A put, without its id.
-pub fn put(request: v1::PutRequest, limits: &Limits) -> Result<Put, Refusal> {
+pub fn put(request: v1::PutRequest, limits: &Limits) -> Result<Put> {
     let key = Key::new(request.key)?;
     if request.value.len() > limits.value_bytes_max {
         return Err(Refusal::too_large(format!(
@@ -127,7 +116,7 @@ pub fn put(request: v1::PutRequest, limits: &Limits) -> Result<Put, Refusal> {
     let owner = match request.owner {
         None | Some(v1::put_request::Owner::KeepLease(false)) => Owner::None,
         Some(v1::put_request::Owner::LeaseId(id)) => Owner::Lease(lease(id)?),
-        Some(v1::put_request::Owner::TtlMs(ttl_ms)) => Owner::Ttl { lease: mint_lease(), ttl_ms: ttl(ttl_ms)? },
+        Some(v1::put_request::Owner::TtlMs(ttl_ms)) => Owner::Ttl { lease: new_lease_id(), ttl_ms: ttl(ttl_ms)? },
         Some(v1::put_request::Owner::KeepLease(true)) => Owner::Keep,
     };
     Ok(Put {
@@ -141,7 +130,7 @@ pub fn put(request: v1::PutRequest, limits: &Limits) -> Result<Put, Refusal> {
     })
 }
 
-fn expect(expect: Option<v1::Expect>) -> Result<Expect, Refusal> {
+fn expect(expect: Option<v1::Expect>) -> Result<Expect> {
     use v1::expect::What;
     match expect.and_then(|expect| expect.what) {
         None => Ok(Expect::Anything),
@@ -157,8 +146,7 @@ fn expect(expect: Option<v1::Expect>) -> Result<Expect, Refusal> {
     }
 }
 
-/// A delete, without its id.
-pub fn delete(request: v1::DeleteRequest) -> Result<Delete, Refusal> {
+pub fn delete(request: v1::DeleteRequest) -> Result<Delete> {
     use v1::delete_request::Scope;
     let scope = Scope::try_from(request.scope).map_err(|_| unknown("scope", request.scope))?;
     let expect = expect(request.expect)?;
@@ -183,8 +171,7 @@ pub fn delete(request: v1::DeleteRequest) -> Result<Delete, Refusal> {
     })
 }
 
-/// A range, without its read options.
-pub fn range(request: v1::RangeRequest) -> Result<RangeQuery, Refusal> {
+pub fn range(request: v1::RangeRequest) -> Result<RangeQuery> {
     use v1::range_request::Order;
     let order = Order::try_from(request.order).map_err(|_| unknown("order", request.order))?;
     Ok(RangeQuery {
@@ -200,8 +187,8 @@ pub fn range(request: v1::RangeRequest) -> Result<RangeQuery, Refusal> {
     })
 }
 
-/// A copy, or a move.
-pub fn copy(from: String, to: String, keep_leases: bool, remove_source: bool) -> Result<Command, Refusal> {
+/// A copy, or a move if `remove_source` is set.
+pub fn copy(from: String, to: String, keep_leases: bool, remove_source: bool) -> Result<Command> {
     let (from, to) = (Path::new(from)?, Path::new(to)?);
     let inside = |inner: &Path, outer: &Path| {
         inner.as_bytes().strip_prefix(outer.as_bytes()).is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
@@ -212,7 +199,7 @@ pub fn copy(from: String, to: String, keep_leases: bool, remove_source: bool) ->
     Ok(Command::CopyTree(CopyTree { from, to, keep_leases, remove_source, limit: CHANGES_MAX }))
 }
 
-/// An enumeration's value that this version does not know.
+/// The error for an enum value that this version does not know.
 pub fn unknown(field: &str, value: i32) -> Refusal {
     Refusal::invalid(format!("{field} {value} is not known to this version"))
 }

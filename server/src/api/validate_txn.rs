@@ -1,8 +1,8 @@
-//! Transactions: bounds on all levels together, and keys that would be changed twice.
+//! Checks transactions: limits for all levels together, and keys that would be changed twice.
 //!
 //! Invariants:
-//! - A key that is put twice, or put and deleted, on one path of execution is refused where the request shows it; what
-//!   only apply can see (sequential names, subtrees), apply refuses.
+//! - A key must not be put twice, or put and deleted, on one path of execution. The check here covers what the request
+//!   shows. Apply checks sequential names and subtrees.
 
 use std::collections::HashSet;
 
@@ -11,13 +11,12 @@ use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::{Compare, Put, RangeQuery, Relation, Span, Target, Txn, TxnOp};
 use quorate_state::outcome::Rejection;
 
-use super::errors::Refusal;
+use super::errors::{Refusal, Result};
 use super::limits::{ANSWER_BYTES_MAX, TXN_DEPTH_MAX};
 use super::validate::{at_revision, bounds, delete, put, range, unknown};
 use crate::config::Limits;
 
-/// A transaction, without its id.
-pub fn txn(request: v1::TxnRequest, limits: &Limits) -> Result<Txn, Refusal> {
+pub fn txn(request: v1::TxnRequest, limits: &Limits) -> Result<Txn> {
     let mut bound = Bound { limits, ops: 0, compares: 0 };
     let txn = bound.txn(request, 1)?;
     changed_once(&txn, &Changed::default())?;
@@ -31,7 +30,7 @@ struct Bound<'a> {
 }
 
 impl Bound<'_> {
-    fn txn(&mut self, request: v1::TxnRequest, depth: usize) -> Result<Txn, Refusal> {
+    fn txn(&mut self, request: v1::TxnRequest, depth: usize) -> Result<Txn> {
         let ops_max = self.limits.txn_ops_max;
         self.ops += request.then.len() + request.otherwise.len();
         self.compares += request.compares.len();
@@ -41,7 +40,7 @@ impl Bound<'_> {
             )));
         }
         if depth > TXN_DEPTH_MAX {
-            return Err(Refusal::too_large(format!("transactions stand more than {TXN_DEPTH_MAX} deep in each other")));
+            return Err(Refusal::too_large(format!("transactions are nested more than {TXN_DEPTH_MAX} levels deep")));
         }
         Ok(Txn {
             compares: request.compares.into_iter().map(compare).collect::<Result<_, _>>()?,
@@ -50,11 +49,11 @@ impl Bound<'_> {
         })
     }
 
-    fn ops(&mut self, ops: Vec<v1::TxnOp>, depth: usize) -> Result<Vec<TxnOp>, Refusal> {
+    fn ops(&mut self, ops: Vec<v1::TxnOp>, depth: usize) -> Result<Vec<TxnOp>> {
         ops.into_iter().map(|op| self.op(op, depth)).collect()
     }
 
-    fn op(&mut self, op: v1::TxnOp, depth: usize) -> Result<TxnOp, Refusal> {
+    fn op(&mut self, op: v1::TxnOp, depth: usize) -> Result<TxnOp> {
         use v1::txn_op::Op;
         let op = op.op.ok_or_else(|| Refusal::invalid("an operation of the transaction is empty"))?;
         let (id, read) = match &op {
@@ -77,7 +76,7 @@ impl Bound<'_> {
     }
 }
 
-fn get(request: v1::GetRequest) -> Result<RangeQuery, Refusal> {
+fn get(request: v1::GetRequest) -> Result<RangeQuery> {
     Ok(RangeQuery {
         revision: at_revision(request.revision)?,
         bytes_max: Some(ANSWER_BYTES_MAX),
@@ -85,7 +84,7 @@ fn get(request: v1::GetRequest) -> Result<RangeQuery, Refusal> {
     })
 }
 
-fn compare(request: v1::Compare) -> Result<Compare, Refusal> {
+fn compare(request: v1::Compare) -> Result<Compare> {
     use v1::compare::{Relation as Wire, Target as WireTarget};
     let span = if request.to_end && !request.range_end.is_empty() {
         return Err(Refusal::invalid("a compare has range_end or to_end, not both"));
@@ -115,15 +114,15 @@ fn compare(request: v1::Compare) -> Result<Compare, Refusal> {
     Ok(Compare { span, empty_as_missing: false, relation, target })
 }
 
-/// Keys changed so far on one path of execution.
+/// The keys changed so far on one path of execution.
 #[derive(Default, Clone)]
 struct Changed<'a> {
     put: HashSet<&'a Key>,
     deleted: HashSet<&'a Key>,
 }
 
-/// Checks both branches, each after what was changed before, and gives what either changes.
-fn changed_once<'a>(txn: &'a Txn, before: &Changed<'a>) -> Result<Changed<'a>, Refusal> {
+/// Checks both branches against the changes made before. Returns the changes of either branch.
+fn changed_once<'a>(txn: &'a Txn, before: &Changed<'a>) -> Result<Changed<'a>> {
     let mut after = before.clone();
     for branch in [&txn.then, &txn.otherwise] {
         let mut changed = before.clone();

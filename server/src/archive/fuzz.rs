@@ -1,13 +1,13 @@
-//! Damaged archives: as they are, and with all checksums put right, so that damage comes past them.
+//! Damaged archives, as they are and with corrected checksums, so that the damage gets past the checks.
 
 use super::*;
 use crate::fuzzing::fuzz_in;
-use quorate_state::testing::fuzz::Room;
+use quorate_state::testing::fuzz::MemoryLimit;
 
-/// A file is read through one buffer.
-const ROOM: Room = Room { base: 2 * CHUNK_BYTES as u64, ..Room::DECODER };
+/// An unpacked file goes through one buffer.
+const ROOM: MemoryLimit = MemoryLimit { base: 2 * CHUNK_BYTES as u64, ..MemoryLimit::DECODER };
 
-/// Makes the checksums right, as far as the parts can be told apart.
+/// Corrects the checksums, as far as the parts can be recognised.
 fn seal(bytes: &mut [u8]) -> Option<()> {
     let number = |bytes: &[u8], at: usize, length: usize| {
         let digits = bytes.get(at..at.checked_add(length)?)?;
@@ -43,14 +43,13 @@ fn archives() {
             assert!(!raw);
             return false;
         };
-        // What passes can be unpacked, and packed again has the same files. Disks are slow: not each time.
+        // An accepted archive can be unpacked, and packing it again gives the same files. Not each time, because disks
+        // are slow.
         unpacked.set(unpacked.get() + 1);
         if unpacked.get() % 64 == 1 {
             let target = dir.path().join(unpacked.get().to_string());
             assert_eq!(unpack(&*sealed, &target).unwrap(), contents);
-            let mut packed = Vec::new();
-            Packer::new(&target, &contents.note).unwrap().write_to(&mut packed).unwrap();
-            let again = verify(&*packed).unwrap();
+            let again = verify(&*super::tests::pack(&target, &contents.note)).unwrap();
             let sorted = |mut files: Vec<(String, u64)>| {
                 files.sort();
                 files
@@ -66,7 +65,7 @@ fn archives() {
 fn a_name_that_stands_there_twice_is_refused_by_the_check_as_well() {
     let corpus = include_str!("../../../tests/corpus/archives.txt");
     let mut twice = quorate_state::testing::fuzz::inputs(corpus).remove(0);
-    // The second file, `b.c`, becomes one of the name of the first.
+    // The second file, `b.c`, gets the name of the first.
     let at = twice.windows(5).position(|window| window == b"\x00\x03b.c").unwrap();
     twice.splice(at..at + 5, *b"\x00\x01f");
     seal(&mut twice).unwrap();

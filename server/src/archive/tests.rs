@@ -1,4 +1,4 @@
-//! An archive comes back as it was, or not at all.
+//! An archive is restored completely, or refused.
 
 use super::*;
 
@@ -10,14 +10,13 @@ fn directory(files: &[(&str, Vec<u8>)]) -> tempfile::TempDir {
     dir
 }
 
-fn pack(dir: &Path, note: &str) -> Vec<u8> {
-    let mut packed = Vec::new();
-    Packer::new(dir, note).unwrap().write_to(&mut packed).unwrap();
-    packed
+pub(super) fn pack(dir: &Path, note: &str) -> Vec<u8> {
+    let mut packer = Packer::new(dir, note).unwrap();
+    std::iter::from_fn(|| packer.next_chunk().unwrap()).flatten().collect()
 }
 
 #[test]
-fn it_comes_back_as_it_was() {
+fn an_archive_gives_back_the_packed_files() {
     let large: Vec<u8> = (0..CHUNK_BYTES * 2 + 17).map(|i| u8::try_from(i % 251).unwrap()).collect();
     let exact = vec![7; CHUNK_BYTES];
     let dir = directory(&[("a.sst", large.clone()), ("empty", vec![]), ("exact", exact.clone())]);
@@ -69,7 +68,7 @@ fn a_name_cannot_leave_the_directory() {
 }
 
 #[test]
-fn what_is_no_archive_is_told_apart() {
+fn other_files_are_not_archives() {
     assert!(matches!(verify(&b"PK\x03\x04 something else entirely"[..]), Err(ArchiveError::NotAnArchive)));
     let mut newer = pack(tempfile::tempdir().unwrap().path(), "");
     newer[MAGIC.len()] = 2;
@@ -77,7 +76,7 @@ fn what_is_no_archive_is_told_apart() {
 }
 
 #[test]
-fn a_directory_with_something_in_it_is_refused() {
+fn a_directory_with_content_is_refused() {
     let packed = pack(tempfile::tempdir().unwrap().path(), "");
     let target = directory(&[("mine", vec![])]);
     assert!(matches!(unpack(&packed[..], target.path()), Err(ArchiveError::NotEmpty { .. })));

@@ -1,22 +1,18 @@
-//! Damaged beginnings of connections: the same comes out in whatever pieces they come, and nothing is lost.
+//! Damaged beginnings of connections. The output does not depend on how the bytes are split, and no byte is lost.
 
 use super::*;
 use crate::fuzzing::fuzz;
 
-/// What the reader gets when the bytes come so many at a time.
+/// What the reader gets if this many bytes arrive at a time.
 fn through(input: &[u8], step: usize) -> Vec<u8> {
-    let mut look = Look { held: BytesMut::new(), passing: PREFACE_BYTES, found: false };
-    let (mut ready, mut looking) = (BytesMut::new(), true);
+    let (mut passing, mut held, mut out) = (PREFACE_BYTES, BytesMut::new(), Vec::new());
     for piece in input.chunks(step) {
-        if looking {
-            look.held.extend_from_slice(piece);
-            looking = look.advance(&mut ready);
-        } else {
-            ready.extend_from_slice(piece);
-        }
+        held.extend_from_slice(piece);
+        let ready = mend(&mut passing, &mut held);
+        out.extend_from_slice(&held.split_to(ready));
     }
-    ready.extend_from_slice(&look.held);
-    ready.to_vec()
+    out.extend_from_slice(&held);
+    out
 }
 
 #[test]

@@ -1,19 +1,18 @@
-//! Damaged configuration files: refused with a reason, or a configuration within its bounds.
+//! Damaged configuration files are refused with a reason, or give a configuration within its limits.
 
 use super::*;
 use crate::fuzzing::fuzz_in;
-use quorate_state::testing::fuzz::Room;
+use quorate_state::testing::fuzz::MemoryLimit;
 
-/// The parser of TOML keeps all tokens, and errors show the line.
-const ROOM: Room = Room { base: 256 << 10, each: 1_024 };
+/// The TOML parser keeps all tokens, and its errors quote the line.
+const ROOM: MemoryLimit = MemoryLimit { base: 256 << 10, each: 1_024 };
 
 #[test]
 fn configurations() {
     let corpus = include_str!("../../../tests/corpus/configurations.txt");
     fuzz_in(ROOM, "configurations", corpus, |input| {
-        let Ok(text) = std::str::from_utf8(input) else { return false };
         let mut settings = Settings::default();
-        if let Err(error) = settings.read_text(text, Path::new("quorate.toml")) {
+        if let Err(error) = file::read_bytes(&mut settings, input, Path::new("quorate.toml")) {
             assert!(error.to_string().contains("quorate.toml"));
             return false;
         }

@@ -1,15 +1,19 @@
-//! What a member can be told: every public setting with its unit, default and bounds, and where its value came from.
+//! The configuration of a member: every setting with its unit, default and limits, and the source of its value.
 //!
-//! A value may come from the builder, a file, the environment or a flag; the later of these wins. All of them are
-//! text here and are parsed in one place, so that an error can name the setting, the source and what to write instead.
+//! A value comes from the program itself, a file, the environment or a flag. The later of these wins. All values are
+//! text here and are parsed in one place, so that an error names the setting, its source and what to write instead.
 //!
 //! Invariants:
-//! - A [`Config`] is valid: bounds hold and its parts do not contradict each other.
-//! - At most 25 settings; what nobody should need to change is a constant where it is used.
+//! - A [`Config`] is valid: every value is within its limits, and no two values contradict each other.
+//! - There are at most 40 settings. A value that nobody should need to change is a constant where it is used.
 
+mod file;
+mod log_filter;
 mod parse;
+mod quantity;
 mod table;
 
+use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,69 +21,99 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
-use crate::recipes::discovery::Networks;
 pub use table::{SETTINGS, Setting};
+
+/// Networks that health checks may connect to.
+#[derive(Debug, Clone, Default)]
+pub struct Networks(pub Vec<IpNet>);
 
 /// A valid configuration of a member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Name of this member, unique in its cluster.
+    /// The name of this member, unique in its cluster.
     pub name: String,
-    /// Where it keeps everything.
+    /// The directory of the log and the state.
     pub data_dir: PathBuf,
-    /// `host:port` on which clients are served.
+    /// `host:port` on which this member serves clients.
     pub listen: String,
-    /// `host:port` that clients are told; none: where it listens.
+    /// `host:port` that this member announces to clients. `None`: the address on which it listens.
     pub advertise: Option<String>,
-    /// `host:port` on which other members are served.
+    /// `host:port` on which this member serves other members.
     pub peer_listen: String,
-    /// `host:port` that members are told; none: where it listens.
+    /// `host:port` that this member announces to other members. `None`: the address on which it listens.
     pub peer_advertise: Option<String>,
-    /// How an empty member begins.
+    /// How a member with an empty data directory starts.
     pub start: Start,
-    /// Raft's clocks.
+    /// The intervals of heartbeats and elections.
     pub timing: Timing,
-    /// Bounds on what a client may ask.
+    /// Limits for the requests of clients.
     pub limits: Limits,
-    /// When history is compacted without being asked.
+    /// When history is compacted automatically.
     pub auto_compaction: AutoCompaction,
-    /// Threads that serve clients.
+    /// The number of threads that serve clients.
     pub door_threads: usize,
-    /// Below so many free bytes on a member that the quorum needs, growing writes are refused.
+    /// If a member that the quorum needs has less free disk space than this, writes that grow the store are refused.
     pub disk_reserve_bytes: u64,
-    /// A snapshot is taken after so many bytes of log.
+    /// A snapshot is taken after this many bytes of log.
     pub snapshot_log_bytes: u64,
-    /// Bytes of recent changes kept in memory for watchers.
+    /// The memory for recent changes, from which watchers are served.
     pub watch_window_bytes: usize,
-    /// Of the store, in memory: keys that are read often, and blocks of its files.
+    /// The memory for the store: one half for keys that are read often, the other half for blocks of its files.
     pub cache_bytes: usize,
-    /// `host:port` on which names of services are answered; none: nowhere.
+    /// `host:port` on which DNS queries are answered. `None`: DNS is off.
     pub dns_listen: Option<String>,
-    /// The domain of those names.
+    /// The DNS domain of the services.
     pub dns_domain: Name,
-    /// Where health checks may connect to.
+    /// The networks to which health checks may connect.
     pub check_networks: Networks,
+    /// TLS on the client port. `None`: plain text.
+    pub client_tls: Option<PortTls>,
+    /// TLS on the peer port. `None`: plain text.
+    pub peer_tls: Option<PortTls>,
+    /// After this time, a user who has logged in with a password must do so again.
+    pub session_ttl: Duration,
+    /// What one connection of a client may use.
+    pub connection_limits: UsageLimits,
+    /// What one user may use at this member, over all connections together. An API token counts like a user.
+    pub user_limits: UsageLimits,
+    /// Where the audit log goes.
+    pub audit_log: AuditTarget,
+    /// The audit log has a line for each read too.
+    pub audit_reads: bool,
+    /// A filter in the syntax of `tracing`. It is for the program that runs the member and sets up its log.
+    pub log: String,
 }
 
-/// How an empty member begins. One that has data goes on where it was.
+/// TLS on one port of a member, and on its connections to the same port of other members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortTls {
+    /// The folder with `ca.crt`, `member.crt` and `member.key`.
+    pub dir: PathBuf,
+    /// Connections without TLS work too. For clusters that change to TLS member by member.
+    pub optional: bool,
+    /// Each connection with TLS needs a certificate of a CA in `ca.crt`. On the peer port this is always true.
+    pub must_authenticate: bool,
+}
+
+/// How a member with an empty data directory starts. A member that has data continues with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
-    /// As a cluster of one.
+    /// As a new cluster of one member.
     Single,
-    /// With these members, `(name, peer address)`; its own name is among them.
+    /// With these members as a new cluster. Each entry is `(name, peer address)`. The list includes this member.
     Cluster(Vec<(String, String)>),
-    /// By asking the member with this client address.
+    /// By joining the cluster of the member with this client address.
     Join(String),
 }
 
-/// Raft's clocks.
+/// The intervals of heartbeats and elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// The leader says so often that it leads.
+    /// The leader sends heartbeats at this interval.
     pub heartbeat: Duration,
-    /// A follower waits at least so long for it before it asks for votes.
+    /// A follower waits at least this long for a heartbeat before it asks for votes.
     pub election_min: Duration,
-    /// And at most so long.
+    /// A follower waits at most this long for a heartbeat before it asks for votes.
     pub election_max: Duration,
 }
 
@@ -93,16 +127,16 @@ impl Default for Timing {
     }
 }
 
-/// Bounds on what a client may ask.
+/// Limits for the requests of clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest value in bytes.
+    /// The longest value in bytes.
     pub value_bytes_max: usize,
-    /// Most operations in a transaction, nested ones counted.
+    /// The number of operations in a transaction, including nested ones.
     pub txn_ops_max: usize,
-    /// Largest request message in bytes.
+    /// The largest request message in bytes.
     pub request_bytes_max: usize,
-    /// How often an etcd watch that asked for it hears how far it is, while nothing matches.
+    /// An idle etcd watch that asked for progress reports gets one at this interval.
     pub watch_progress: Duration,
 }
 
@@ -117,109 +151,116 @@ impl Default for Limits {
     }
 }
 
-/// When history is compacted without being asked.
+/// How much a client may use at one member. `None`: as much as it wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct UsageLimits {
+    /// Requests per second.
+    pub requests: Option<u64>,
+    /// Bytes of requests that are in progress.
+    pub bytes: Option<u64>,
+    /// Open watches.
+    pub watches: Option<u64>,
+    /// Leases that exist.
+    pub leases: Option<u64>,
+}
+
+/// Where the audit log goes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum AuditTarget {
+    /// There is no audit log.
+    #[default]
+    Off,
+    /// To stderr, between the lines of the log.
+    Stderr,
+    /// To the end of this file.
+    File(PathBuf),
+}
+
+/// When history is compacted automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AutoCompaction {
-    /// Changes older than this go; none: age does not matter.
+    /// Older changes are compacted. `None`: age does not matter.
     pub age: Option<Duration>,
-    /// Only so many revisions are kept; none: number does not matter.
+    /// Only this many revisions are kept. `None`: the number does not matter.
     pub revisions: Option<u64>,
 }
 
-/// Where a value came from. A later variant wins over an earlier one.
+/// The source of a value. A later variant wins over an earlier one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Set by the program that embeds the member.
+    /// The program that embeds the member.
     Builder,
     /// A TOML file.
     File(PathBuf),
-    /// `QUORATE_<NAME>`.
+    /// The environment variable `QUORATE_<NAME>`.
     Environment,
-    /// `--<name>`.
+    /// The flag `--<name>`.
     Flag,
 }
 
-/// Why a configuration was refused.
+/// Why a configuration is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// No such setting.
+    /// There is no setting of this name.
     #[error("{origin}: there is no setting {name:?}{hint}; `quorate serve --help` lists them")]
     Unknown {
-        /// What was given.
+        /// The name that was given.
         name: String,
-        /// From where.
+        /// The source of the name.
         origin: String,
-        /// A name that is near.
+        /// A similar name that exists.
         hint: String,
     },
-    /// A value that cannot be used.
+    /// The value cannot be used.
     #[error("{origin}: {value:?} cannot be used: {reason}")]
     Value {
-        /// Setting and source, as the user wrote it.
+        /// The setting and its source, as the user wrote them.
         origin: String,
-        /// What was given.
+        /// The value that was given.
         value: String,
-        /// What is wrong and what to write.
+        /// What is wrong, and what to write instead.
         reason: String,
     },
-    /// Two settings that exclude each other.
+    /// Two settings contradict each other.
     #[error("{0}")]
     Contradiction(String),
     /// The file cannot be read.
     #[error("{}: {reason}", path.display())]
     File {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong, and what to write instead.
         reason: String,
     },
 }
 
-/// Values as they were given, not yet checked.
+/// Values as they were given, before any check.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     values: BTreeMap<&'static str, (Source, String)>,
 }
 
 impl Settings {
-    /// Gives a setting a value. A value from a stronger source that is there already stays.
+    /// Sets a value. A value from a stronger source stays.
     pub fn set(&mut self, name: &str, value: impl Into<String>, source: Source) -> Result<(), ConfigError> {
-        let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
+        let Some(setting) = table::find(name) else {
             let hint = table::nearest(name).map_or_else(String::new, |near| format!(" (do you mean {near:?}?)"));
             return Err(ConfigError::Unknown { name: name.to_owned(), origin: source.origin(name), hint });
         };
-        let stays = self.values.get(setting.name).is_some_and(|(there, _)| *there > source);
-        if !stays {
+        let has_stronger = self.values.get(setting.name).is_some_and(|(there, _)| *there > source);
+        if !has_stronger {
             self.values.insert(setting.name, (source, value.into()));
         }
         Ok(())
     }
 
-    /// Takes all values of a TOML file: one `name = value` a line, names as those of the flags.
+    /// Reads all values of a TOML file. Each line is `name = value`, with the names of the flags.
     pub fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
-        let failed = |reason: String| ConfigError::File { path: path.to_owned(), reason };
-        let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-        self.read_text(&text, path)
+        file::read(self, path)
     }
 
-    fn read_text(&mut self, text: &str, path: &Path) -> Result<(), ConfigError> {
-        let failed = |reason: String| ConfigError::File { path: path.to_owned(), reason };
-        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| failed(error.to_string()))?;
-        for (name, value) in table {
-            let value = match value {
-                toml::Value::String(text) => text,
-                toml::Value::Integer(number) => number.to_string(),
-                toml::Value::Boolean(flag) => flag.to_string(),
-                other => {
-                    return Err(failed(format!("{name} is a {}; write a string or a number", other.type_str())));
-                }
-            };
-            self.set(&name, value, Source::File(path.to_owned()))?;
-        }
-        Ok(())
-    }
-
-    /// Takes `QUORATE_<NAME>` from `variables`; those of other programs, and those of the client's verbs, are passed over.
+    /// Reads `QUORATE_<NAME>` from `variables`. Variables of other programs and of the client commands are ignored. An
+    /// empty variable counts as not set, unless the setting may be empty.
     pub fn read_environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -227,21 +268,29 @@ impl Settings {
         for (variable, value) in variables {
             let Some(name) = variable.strip_prefix("QUORATE_") else { continue };
             let name = name.to_ascii_lowercase().replace('_', "-");
-            if !table::NOT_SETTINGS.contains(&name.as_str()) {
-                self.set(&name, value, Source::Environment)?;
+            let is_unset = value.trim().is_empty() && table::find(&name).is_some_and(|setting| !setting.may_be_empty());
+            if !is_unset && !table::NOT_SETTINGS.contains(&name.as_str()) {
+                self.set(&name, unquoted(&value), Source::Environment)?;
             }
         }
         Ok(())
     }
 
-    /// Checks everything and fills in the defaults.
+    /// Checks all values and fills in the defaults.
     pub fn resolve(&self) -> Result<Config, ConfigError> {
         parse::resolve(self)
     }
 }
 
+/// Removes quotes: Docker's `--env-file` passes on `NAME="value"` with its quotes.
+fn unquoted(value: &str) -> &str {
+    let value = value.trim();
+    let inside = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).unwrap_or(value)
+}
+
 impl Source {
-    /// How the user wrote it: `--name`, `QUORATE_NAME`, `file.toml: name`.
+    /// The setting as the user wrote it: `--name`, `QUORATE_NAME`, `file.toml: name`.
     fn origin(&self, name: &str) -> String {
         match self {
             Self::Builder => name.to_owned(),

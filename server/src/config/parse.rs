@@ -1,7 +1,7 @@
-//! From text to a valid [`Config`].
+//! Parses and checks the values of a [`Config`].
 //!
 //! Invariants:
-//! - Every refusal names the setting as the user wrote it, its value, and what to write instead.
+//! - Every error names the setting as the user wrote it, its value, and what to write instead.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -9,25 +9,29 @@ use std::time::Duration;
 use hickory_proto::rr::Name;
 use ipnet::IpNet;
 
+use super::Networks;
 use super::table::{SETTINGS, Setting};
-use super::{AutoCompaction, Config, ConfigError, Limits, Settings, Source, Start, Timing};
-use crate::recipes::discovery::Networks;
+use super::{
+    AuditTarget, AutoCompaction, Config, ConfigError, Limits, PortTls, Settings, Source, Start, Timing, UsageLimits,
+    log_filter, quantity,
+};
 
-/// Longest domain.
+/// The longest DNS domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 128;
 
-/// What the table says, for those who set nothing.
+/// The configuration if no value is given.
 pub fn defaults() -> Config {
     #[expect(clippy::expect_used, reason = "a test resolves the table's own defaults")]
     resolve(&Settings::default()).expect("the table's defaults are valid")
 }
 
-/// Checks everything and fills in the defaults.
+/// Checks all values and fills in the defaults.
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     let name = settings.text("name");
     if name.is_empty() || name.len() > 64 || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
         return Err(settings.refuse("name", "a name has 1 to 64 letters, digits, '-', '_' or '.'"));
     }
+    let [client_tls, peer_tls] = tls(settings)?;
     Ok(Config {
         start: start(settings, &name)?,
         name,
@@ -50,6 +54,14 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         dns_listen: settings.optional_address("dns-listen")?,
         dns_domain: dns_domain(settings)?,
         check_networks: check_networks(settings)?,
+        client_tls,
+        peer_tls,
+        session_ttl: Duration::from_secs(settings.number("session-ttl")?),
+        connection_limits: usage_limits(settings, "connection-limits")?,
+        user_limits: usage_limits(settings, "user-limits")?,
+        audit_log: audit_log(settings),
+        audit_reads: audit_reads(settings)?,
+        log: log_filter::parse(&settings.text("log")).map_err(|reason| settings.refuse("log", &reason))?,
     })
 }
 
@@ -62,13 +74,13 @@ fn dns_domain(settings: &Settings) -> Result<Name, ConfigError> {
     }
     let mut name = Name::from_ascii(text.to_ascii_lowercase()).map_err(|_| refused())?;
     name.set_fqdn(true);
-    // Room for the names below it.
+    // The names of services need room below the domain.
     if name.is_root() || name.len() > DOMAIN_BYTES_MAX { Err(refused()) } else { Ok(name) }
 }
 
 fn check_networks(settings: &Settings) -> Result<Networks, ConfigError> {
     let text = settings.text("check-networks");
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+    let parts = text.split([',', ' ']).map(str::trim).filter(|part| !part.is_empty());
     let network = |part: &str| {
         let bare = || part.parse::<IpAddr>().map(IpNet::from).ok();
         part.parse::<IpNet>().ok().or_else(bare).ok_or_else(|| {
@@ -76,6 +88,42 @@ fn check_networks(settings: &Settings) -> Result<Networks, ConfigError> {
         })
     };
     Ok(Networks(parts.map(network).collect::<Result<_, _>>()?))
+}
+
+/// TLS of the client port and of the peer port.
+fn tls(settings: &Settings) -> Result<[Option<PortTls>; 2], ConfigError> {
+    let mode = settings.text("tls");
+    let optional = match mode.as_str() {
+        "off" => None,
+        "" | "required" => Some(false),
+        "optional" => Some(true),
+        _ => return Err(settings.refuse("tls", "write required, optional or off")),
+    };
+    let clients_must = match settings.text("client-auth").as_str() {
+        "required" => true,
+        "optional" => false,
+        _ => return Err(settings.refuse("client-auth", "write required or optional")),
+    };
+    let port = |own: &str, must_authenticate| {
+        let dir = [own, "tls-dir"].into_iter().map(|name| settings.text(name)).find(|dir| !dir.is_empty())?;
+        Some(PortTls { dir: dir.into(), optional: optional?, must_authenticate })
+    };
+    let ports = [port("client-tls-dir", clients_must), port("peer-tls-dir", true)];
+    if optional.is_some() && !mode.is_empty() && ports == [None, None] {
+        return Err(ConfigError::Contradiction(format!(
+            "{} is {mode}, but there are no certificates; make some with `quorate cert`, and name their folder with \
+             tls-dir",
+            settings.origin("tls")
+        )));
+    }
+    if clients_must && ports[0].is_none() {
+        return Err(ConfigError::Contradiction(format!(
+            "{} is required, but clients present certificates only by TLS; name the folder of the member's \
+             certificates with tls-dir",
+            settings.origin("client-auth")
+        )));
+    }
+    Ok(ports)
 }
 
 fn data_dir(settings: &Settings) -> Result<std::path::PathBuf, ConfigError> {
@@ -102,16 +150,19 @@ fn start(settings: &Settings, name: &str) -> Result<Start, ConfigError> {
 
 fn cluster_members(settings: &Settings, cluster: &str, name: &str) -> Result<Start, ConfigError> {
     let mut members: Vec<(String, String)> = Vec::new();
-    for part in cluster.split(',') {
+    for part in cluster.split(',').filter(|part| !part.trim().is_empty()) {
         let Some((member, address)) = part.split_once('=') else {
             return Err(settings.refuse("cluster", "write NAME=HOST:PORT for each member, separated by ','"));
         };
-        let (member, address) = (member.trim(), address.trim());
-        check_address(address).map_err(|reason| settings.refuse("cluster", &format!("{member}: {reason}")))?;
-        if members.iter().any(|(there, at)| there == member || at == address) {
-            return Err(settings.refuse("cluster", &format!("{member}={address} stands there twice in part")));
+        let member = member.trim();
+        let address = parse_address(address);
+        let address = address.map_err(|reason| settings.refuse("cluster", &format!("{member}: {reason}")))?;
+        if members.iter().any(|(there, at)| there == member || *at == address) {
+            return Err(
+                settings.refuse("cluster", &format!("the name or the address of {member}={address} occurs twice"))
+            );
         }
-        members.push((member.to_owned(), address.to_owned()));
+        members.push((member.to_owned(), address));
     }
     if !members.iter().any(|(member, _)| member == name) {
         return Err(ConfigError::Contradiction(format!(
@@ -161,6 +212,57 @@ fn limits(settings: &Settings) -> Result<Limits, ConfigError> {
     Ok(limits)
 }
 
+/// Limits that are not named keep their defaults.
+fn usage_limits(settings: &Settings, name: &str) -> Result<UsageLimits, ConfigError> {
+    let is_off = |text: &str| text.trim().eq_ignore_ascii_case("off");
+    let (setting, _) = settings.entry(name);
+    let given = settings.text(name);
+    let mut limits = UsageLimits::default();
+    if is_off(&given) || given == "0" {
+        return Ok(limits);
+    }
+    let wrong = |part: &str| {
+        let advice = "write for example requests=1000,bytes=64MiB,watches=500,leases=100; off means no limit";
+        settings.refuse(name, &format!("{part:?} is no limit; {advice}"))
+    };
+    for part in setting.default.split(',').chain(given.split(',').filter(|part| !part.trim().is_empty())) {
+        let (limit, number) = part.split_once('=').ok_or_else(|| wrong(part))?;
+        let (limit, unit) = match limit.trim() {
+            "requests" => (&mut limits.requests, "COUNT"),
+            "bytes" => (&mut limits.bytes, "BYTES"),
+            "watches" => (&mut limits.watches, "COUNT"),
+            "leases" => (&mut limits.leases, "COUNT"),
+            _ => return Err(wrong(part)),
+        };
+        let number = if is_off(number) { Some(0) } else { quantity::parse(number, unit) };
+        *limit = Some(number.ok_or_else(|| wrong(part))?).filter(|number| *number > 0);
+    }
+    Ok(limits)
+}
+
+fn audit_log(settings: &Settings) -> AuditTarget {
+    match settings.text("audit-log").as_str() {
+        "off" | "" => AuditTarget::Off,
+        "stderr" => AuditTarget::Stderr,
+        file => AuditTarget::File(file.into()),
+    }
+}
+
+fn audit_reads(settings: &Settings) -> Result<bool, ConfigError> {
+    let reads = match settings.text("audit-reads").as_str() {
+        "on" | "true" => true,
+        "off" | "false" => false,
+        _ => return Err(settings.refuse("audit-reads", "write on or off")),
+    };
+    if reads && audit_log(settings) == AuditTarget::Off {
+        return Err(ConfigError::Contradiction(format!(
+            "{} is on, but there is no audit log; name its file with audit-log",
+            settings.origin("audit-reads")
+        )));
+    }
+    Ok(reads)
+}
+
 fn door_threads(asked: usize) -> usize {
     match asked {
         0 => std::thread::available_parallelism().map_or(1, usize::from).min(4),
@@ -168,14 +270,18 @@ fn door_threads(asked: usize) -> usize {
     }
 }
 
-fn check_address(address: &str) -> Result<(), String> {
+/// Accepts `HOST:PORT`, and the URL that etcd's settings have in its place.
+fn parse_address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let address = text.strip_prefix("http://").map_or(text, |rest| rest.trim_end_matches('/'));
     let wrong = || "write HOST:PORT, for example 127.0.0.1:2379".to_owned();
     let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
     let bracketed = host.starts_with('[') && host.ends_with(']');
-    if host.is_empty() || (host.contains(':') && !bracketed) || host.contains(['/', ' ', '@']) {
+    if host.is_empty() || (host.contains(':') && !bracketed) || host.contains(['/', ' ', '@', ',']) {
         return Err(wrong());
     }
-    port.parse::<u16>().map(|_| ()).map_err(|_| format!("{port:?} is not a port (0 to 65535)"))
+    port.parse::<u16>().map_err(|_| format!("{port:?} is not a port (0 to 65535)"))?;
+    Ok(address.to_owned())
 }
 
 impl Settings {
@@ -200,9 +306,7 @@ impl Settings {
     }
 
     fn address(&self, name: &str) -> Result<String, ConfigError> {
-        let text = self.text(name);
-        check_address(&text).map_err(|reason| self.refuse(name, &reason))?;
-        Ok(text)
+        parse_address(&self.text(name)).map_err(|reason| self.refuse(name, &reason))
     }
 
     fn optional_address(&self, name: &str) -> Result<Option<String>, ConfigError> {
@@ -212,11 +316,15 @@ impl Settings {
     fn number(&self, name: &str) -> Result<u64, ConfigError> {
         let (setting, _) = self.entry(name);
         let (least, most) = setting.bounds.unwrap_or((0, u64::MAX));
-        self.text(name).replace('_', "").parse::<u64>().ok().filter(|n| (least..=most).contains(n)).ok_or_else(|| {
-            self.refuse(
-                name,
-                &format!("write a whole number of {} from {least} to {most}", setting.value.to_lowercase()),
-            )
+        let number = quantity::parse(&self.text(name), setting.value).filter(|n| (least..=most).contains(n));
+        number.ok_or_else(|| {
+            let or_unit = match setting.value {
+                "MS" | "SECONDS" => ", or a duration such as 5s",
+                "BYTES" => ", or a size such as 64 MiB",
+                _ => "",
+            };
+            let unit = setting.value.to_lowercase();
+            self.refuse(name, &format!("write a whole number of {unit} from {least} to {most}{or_unit}"))
         })
     }
 

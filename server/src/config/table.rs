@@ -1,25 +1,47 @@
-//! The table of settings: what help texts, the file, the environment and the parser all read.
+//! The table of settings. Help texts, the file, the environment and the parser use it.
 //!
 //! Invariants:
-//! - Every default is a value that the parser takes and that lies within the bounds.
+//! - Every default is accepted by the parser and within its limits.
 
 /// One setting.
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {
-    /// As a flag and in the file; in the environment `QUORATE_` and upper case.
+    /// The name as a flag and in the file. The environment variable has capital letters and begins with `QUORATE_`.
     pub name: &'static str,
-    /// What stands for its value in help texts; says the unit.
+    /// Stands for the value in help texts. It names the unit.
     pub value: &'static str,
-    /// As text; empty for none.
+    /// The default as text. Empty if there is none.
     pub default: &'static str,
-    /// Smallest and largest value, for numbers and durations (in the unit of `value`).
+    /// The smallest and largest value, in the unit of `value`.
     pub bounds: Option<(u64, u64)>,
-    /// One sentence, and when to change it.
+    /// One sentence about the setting, and when to change it.
     pub about: &'static str,
 }
 
-/// `QUORATE_*` variables that belong to the client's verbs or to `serve` itself.
-pub const NOT_SETTINGS: &[&str] = &["endpoints", "timeout", "output", "config", "log", "color"];
+impl Setting {
+    /// Whether an empty value has a meaning: no address, or no network.
+    pub(super) fn may_be_empty(&self) -> bool {
+        self.default.is_empty() || self.name == "check-networks"
+    }
+}
+
+/// `QUORATE_*` variables of the client commands and of `serve` itself.
+pub const NOT_SETTINGS: &[&str] = &[
+    "endpoints",
+    "at",
+    "ca",
+    "cert",
+    "key",
+    "server-name",
+    "user",
+    "password",
+    "password-file",
+    "token",
+    "timeout",
+    "output",
+    "config",
+    "color",
+];
 
 const fn text(name: &'static str, value: &'static str, default: &'static str, about: &'static str) -> Setting {
     Setting { name, value, default, bounds: None, about }
@@ -44,14 +66,14 @@ pub const SETTINGS: &[Setting] = &[
         "advertise",
         "HOST:PORT",
         "",
-        "What clients are told to connect to. Change it when they cannot reach `listen` by its own name.",
+        "The address that this member announces to clients. Change it when they cannot reach `listen` by its own name.",
     ),
     text("peer-listen", "HOST:PORT", "127.0.0.1:2380", "Where other members are served."),
     text(
         "peer-advertise",
         "HOST:PORT",
         "",
-        "What members are told to connect to. Change it when they cannot reach `peer-listen` by its own name.",
+        "The address that this member announces to other members. Change it when they cannot reach `peer-listen` by its own name.",
     ),
     text(
         "cluster",
@@ -70,21 +92,21 @@ pub const SETTINGS: &[Setting] = &[
         "MS",
         "75",
         (10, 5_000),
-        "How often the leader says that it leads. Raise it with the election timeouts when members are far apart.",
+        "How often the leader sends heartbeats. Raise it with the election timeouts when members are far apart.",
     ),
     number(
         "election-min-ms",
         "MS",
         "250",
         (30, 50_000),
-        "A follower waits at least so long for the leader; at least twice the heartbeat. Raise it when a busy network causes elections.",
+        "A follower waits at least this long for the leader; at least twice the heartbeat. Raise it when a busy network causes elections.",
     ),
     number(
         "election-max-ms",
         "MS",
         "500",
         (60, 100_000),
-        "A follower waits at most so long; at least 1.2 times the minimum.",
+        "A follower waits at most this long; at least 1.2 times the minimum.",
     ),
     number(
         "value-bytes-max",
@@ -93,14 +115,14 @@ pub const SETTINGS: &[Setting] = &[
         (1_024, 16_777_216),
         "Longest value. Raise it with care: a value travels to every member and watcher.",
     ),
-    number("txn-ops-max", "COUNT", "128", (1, 10_000), "Most operations in a transaction, nested ones counted."),
+    number("txn-ops-max", "COUNT", "128", (1, 10_000), "Most operations in a transaction, including nested ones."),
     number("request-bytes-max", "BYTES", "16777216", (65_536, 67_108_864), "Largest request message."),
     number(
         "watch-progress-s",
         "SECONDS",
         "600",
         (1, 86_400),
-        "How often an idle etcd watch that asked for it hears how far it is. Lower it to 5 for a Kubernetes API server.",
+        "How often an idle etcd watch that asked for progress reports gets one. Lower it to 5 for a Kubernetes API server.",
     ),
     number(
         "compact-age-s",
@@ -114,7 +136,7 @@ pub const SETTINGS: &[Setting] = &[
         "COUNT",
         "0",
         (0, 1_000_000_000_000),
-        "Only so many revisions are kept; 0: number does not matter.",
+        "Only this many revisions are kept; 0: the number does not matter.",
     ),
     number("door-threads", "COUNT", "0", (0, 64), "Threads that serve clients; 0: one a core, at most 4."),
     number(
@@ -122,65 +144,108 @@ pub const SETTINGS: &[Setting] = &[
         "BYTES",
         "268435456",
         (1_048_576, 1_099_511_627_776),
-        "Below so much free disk on a member that the quorum needs, growing writes are refused.",
+        "If a member that the quorum needs has less free disk space, writes that grow the store are refused.",
     ),
     number(
         "snapshot-log-bytes",
         "BYTES",
         "268435456",
         (1_048_576, 68_719_476_736),
-        "A snapshot is taken, and the log purged, after so many bytes of log.",
+        "A snapshot is taken, and the log purged, after this many bytes of log.",
     ),
     number(
         "watch-window-bytes",
         "BYTES",
         "16777216",
         (65_536, 4_294_967_296),
-        "Recent changes kept in memory for watchers; slower ones are fed from history.",
+        "Memory for recent changes, from which watchers are served; slower watchers read history.",
     ),
     number(
         "cache-bytes",
         "BYTES",
         "33554432",
         (1_048_576, 68_719_476_736),
-        "Of the store, in memory: half keys that are read often, the rest blocks of its files. Raise it when reads miss.",
+        "Memory for the store: half for keys that are read often, half for blocks of its files. Raise it when reads miss.",
     ),
     text(
         "dns-listen",
         "HOST:PORT",
         "",
-        "Where names of services are answered, over UDP and TCP; empty: nowhere. Set it to let programs find services by DNS.",
+        "Where DNS queries for services are answered, over UDP and TCP; empty: nowhere. Set it to let programs find services by DNS.",
     ),
-    text("dns-domain", "DOMAIN", "quorate", "The domain of those names: SERVICE.service.DOMAIN."),
+    text("dns-domain", "DOMAIN", "quorate", "The DNS domain of the services: SERVICE.service.DOMAIN."),
     text(
         "check-networks",
         "CIDR,...",
         "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,fc00::/7",
-        "Networks that health checks may connect to; the default is private networks. Add 127.0.0.0/8 only where whoever registers may reach what listens on this machine.",
+        "Networks that health checks may connect to; the default is private networks. Add 127.0.0.0/8 only if everyone who can register a service may reach the ports of this machine.",
+    ),
+    text(
+        "tls-dir",
+        "DIR",
+        "",
+        "Folder with ca.crt, member.crt and member.key, for TLS on both ports. `quorate cert member` makes it. Changed files are loaded without a restart.",
+    ),
+    text(
+        "tls",
+        "MODE",
+        "",
+        "required: only connections with TLS are accepted; optional: others too, while a cluster changes to TLS; off: none with TLS. Without this setting, TLS is required on each port that has certificates.",
+    ),
+    text("client-tls-dir", "DIR", "", "Like tls-dir, for the client port only."),
+    text("peer-tls-dir", "DIR", "", "Like tls-dir, for the peer port only."),
+    text(
+        "client-auth",
+        "MODE",
+        "optional",
+        "required: each client that uses TLS must present a certificate of a CA in ca.crt; optional: a certificate is checked if there is one.",
+    ),
+    number(
+        "session-ttl",
+        "SECONDS",
+        "86400",
+        (1, 31_536_000),
+        "How long a login with a password is valid. Client libraries then log in again by themselves.",
+    ),
+    text(
+        "connection-limits",
+        "NAME=NUMBER,...",
+        "requests=1000000,bytes=1GiB,watches=1000000,leases=1000000",
+        "What one connection of a client may use: requests a second, bytes of requests in progress, open watches, and leases. off: no limits; requests=off: none for requests. Lower a limit to protect a member from a faulty program.",
+    ),
+    text(
+        "user-limits",
+        "NAME=NUMBER,...",
+        "requests=4000000,bytes=4GiB,watches=4000000,leases=4000000",
+        "Like connection-limits, for all connections of a user or an API token to one member. Lower a limit when teams share a cluster.",
+    ),
+    text(
+        "audit-log",
+        "FILE",
+        "off",
+        "Where each write and each refusal is recorded; stderr: there, off: nowhere. A line of JSON says who sent it, from where, and which keys it names, but no values.",
+    ),
+    text("audit-reads", "MODE", "off", "on: reads are recorded in the audit log too."),
+    text(
+        "log",
+        "FILTER",
+        "info",
+        "What is logged to stderr: off, error, warn, info, debug, trace, or levels of single modules as in `warn,quorate_server=info`.",
     ),
 ];
 
-/// The name of a setting that differs from `name` in at most two places.
+/// Finds a setting. The name may have underscores and capital letters.
+pub fn find(name: &str) -> Option<&'static Setting> {
+    let name = name.trim().to_ascii_lowercase().replace('_', "-");
+    SETTINGS.iter().find(|setting| setting.name == name)
+}
+
+/// The name of a setting that differs from `name` in at most two characters.
 pub fn nearest(name: &str) -> Option<&'static str> {
     SETTINGS
         .iter()
-        .map(|setting| (distance(setting.name, name), setting.name))
+        .map(|setting| (strsim::levenshtein(setting.name, name), setting.name))
         .filter(|(distance, _)| *distance <= 2)
         .min()
         .map(|(_, name)| name)
-}
-
-/// Levenshtein's distance, on bytes.
-fn distance(left: &str, right: &str) -> usize {
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.bytes().enumerate() {
-            let change = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
 }

@@ -1,130 +1,86 @@
-//! The room between the doors and the state machine: commands in, outcomes out, in one order for all members.
+//! Consensus: puts the commands of all members in one order, and applies them at every member.
 //!
-//! What the other rooms see of it is here: [`Consensus`], the handle; [`ApplySink`], who is told what was applied;
-//! [`LeaseClock`], whom it asks about leases when a follower forwards such a question.
+//! One Put at a follower takes these steps:
+//! 1. `handle.rs`: `submit` sends the command to the leader.
+//! 2. `leader_call/`: one stream carries it there, and `answer` at the leader receives it.
+//! 3. `propose/proposer.rs`: `enqueue` lets it wait; `run_batch` turns all waiting commands into one log entry.
+//! 4. `log/` syncs the entry to disk, while `peers/network.rs` sends it to the followers.
+//! 5. `apply/`: once a quorum has the entry, the apply thread executes its commands and answers the callers.
 //!
 //! Invariants:
-//! - An outcome is handed out only for an entry that is committed (fsynced at a quorum) and applied here or at the
-//!   leader that answered.
-//! - A read barrier serves only those who asked before its round started, at each hop.
+//! - An outcome is answered only after its entry is committed (synced at a quorum) and applied at the member that
+//!   proposed it.
+//! - A read barrier serves only callers that asked before its round started. This holds at each hop.
 
-pub mod applier;
-pub mod apply_thread;
-pub mod assemble;
-pub mod backlog;
-pub mod barrier;
-pub mod bootstrap;
-pub mod codec;
-mod come_back;
-pub mod contact;
-pub mod digests;
-pub mod disk_watch;
+pub mod apply;
+mod bounded_queue;
+pub mod cluster;
+mod errors;
 mod flaws;
-pub mod forward;
-pub mod forward_lane;
-pub mod forward_queue;
-pub mod forward_server;
-pub mod forward_wire;
-mod gathering;
-pub mod handle;
-pub mod hot;
-mod intake;
-pub mod leader_end;
-pub mod links;
+pub(crate) mod handle;
+pub mod leader_call;
 pub mod log;
-pub mod log_disk;
-pub mod log_size;
-pub mod log_synced;
-pub mod membership;
-pub mod network;
-pub mod observer;
-pub mod peer_door;
 pub mod peers;
-pub mod proposer;
-pub mod purger;
-mod raft_runtime;
-pub mod reclaim;
-pub mod report;
-pub mod rhythm;
-pub mod rpc_codec;
-pub mod scrub;
-pub mod snapshot;
-pub mod snapshot_send;
-pub mod snapshotter;
+pub(crate) mod propose;
 pub mod start;
-pub mod state_dir;
-pub mod state_version;
-pub mod status;
-pub mod thrift;
-mod transfer;
+pub mod store;
 pub mod types;
 
 pub use handle::Consensus;
-pub use intake::Haste;
 pub use start::{Params, StartError};
 
 use tokio::time::Instant;
 
 use futures::future::BoxFuture;
-use quorate_proto::{LeaseId, MemberId, Revision, peer};
+use quorate_proto::{LeaseId, MemberId, Revision};
+use quorate_state::accounts::AuthStatus;
 use quorate_state::outcome::{Changes, LeaseChange, Outcome};
 
 use crate::error::ConsensusError;
 
-/// What became of a command that was proposed.
+/// A command that was committed and applied. Its outcome may still be a refusal by the state machine.
 #[derive(Debug, Clone)]
-pub struct Proposed {
-    /// The decision.
+pub struct Committed {
     pub outcome: Outcome,
-    /// Index of the log entry that carried it.
+    /// Index of the log entry that carried the command.
     pub log_index: u64,
     /// Term of the leader that answered.
     pub term: u64,
 }
 
-/// Told of every applied entry, on the apply thread, in order, after it is in the store. Must not block.
+/// Receives the changes of every applied entry, in order, once they are in the store. Runs on the apply thread, so it
+/// must not block.
 pub trait ApplySink: Send + Sync + 'static {
-    /// An entry was applied.
+    /// Rights may have ended. This comes before the changes of the same entry, so that no change outruns it. The first
+    /// call has the state at the start.
+    fn accounts_changed(&self, _auth: AuthStatus) {}
     fn applied(&self, changes: Changes, leases: &[LeaseChange]);
-    /// The store was replaced by a snapshot: all that was remembered of it is void.
+    /// A snapshot has replaced the store: everything derived from earlier changes is void.
     fn installed(&self, revision: Revision, compact_revision: Revision);
-    /// Whether anybody waits for the next change.
-    fn is_heard(&self) -> bool;
 }
 
-/// The leader's clocks of leases, asked by followers through the forward stream. Errors when not leading.
+/// The leader's lease clocks. All calls fail at a member that does not lead.
 pub trait LeaseClock: Send + Sync + 'static {
-    /// Renews after a quorum round that began after this call. 0 when the lease does not exist. In ms.
+    /// Renews after a quorum round that began after this call. Gives the TTL in ms, 0 when the lease does not exist.
     fn keep_alive(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<u64, ConsensusError>>;
     /// `(granted, remaining)` in ms; `(0, 0)` when the lease does not exist.
     fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<(u64, u64), ConsensusError>>;
 }
 
-/// The lines of locks and elections, asked by followers through the forward stream. Errors when not leading.
-pub trait Turns: Send + Sync + 'static {
-    /// Waits until a contender holds.
-    fn turn(&self, asked: peer::Turn, deadline: Instant) -> BoxFuture<'_, Result<peer::TurnDone, ConsensusError>>;
-}
-
-/// Whether this member leads, and since when. Jobs of the leader start on `Leading` and end, awaited, on anything else.
+/// Whether this member leads. The leader's jobs start on `Leading`, and are stopped and awaited on any other value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leadership {
-    /// Another member leads, or none.
     Following {
         /// The leader, if one is known.
         leader: Option<MemberId>,
     },
     /// This member leads, and has applied the first entry of its own term.
-    Leading {
-        /// Its term.
-        term: u64,
-    },
+    Leading { term: u64 },
 }
 
-/// One member of the cluster as the membership has it.
+/// One member of the cluster, as the membership lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    /// Id.
+pub struct MemberRecord {
     pub id: MemberId,
     /// Name that the operator gave.
     pub name: String,
@@ -132,25 +88,22 @@ pub struct Member {
     pub peer_address: String,
     /// `host:port` for clients.
     pub client_address: String,
-    /// Without a vote, or its vote is not in force yet.
+    /// The member has no vote, or its vote is not in force yet.
     pub learner: bool,
 }
 
-/// What this member knows of consensus now.
+/// What this member currently knows about consensus.
 #[derive(Debug, Clone)]
 pub struct ConsensusStatus {
-    /// Current term.
     pub term: u64,
     /// The leader, if one is known.
     pub leader: Option<MemberId>,
-    /// Last applied index.
     pub applied_index: u64,
-    /// Last committed index known here.
+    /// Last index known here to be committed.
     pub committed_index: u64,
     /// Last index in the local log.
     pub last_log_index: u64,
-    /// All members.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberRecord>,
     /// Bytes of the log on disk.
     pub log_bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! Damaged identities: as they are, and with the checksum put right.
+//! Damaged identities, as they are and with a corrected checksum.
 
 use super::*;
 use crate::fuzzing::fuzz;

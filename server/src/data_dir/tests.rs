@@ -1,4 +1,6 @@
-//! What a data directory keeps, and everything that it refuses, with what its message says to do.
+//! What a data directory keeps, and every reason for refusing one, with the advice in the message.
+
+use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
 
@@ -11,7 +13,7 @@ fn refused(path: &Path, name: &str) -> String {
 }
 
 /// A directory that a member has used.
-fn used() -> (tempfile::TempDir, Identity) {
+fn used() -> (tempfile::TempDir, StoredIdentity) {
     let dir = tempfile::tempdir().unwrap();
     let identity = DataDir::open(dir.path(), "a").unwrap().identity();
     (dir, identity)
@@ -25,6 +27,15 @@ fn an_identity_is_minted_once_and_stays() {
     assert_eq!(again.identity(), first);
     assert!(again.log().is_dir() && again.state().is_dir() && again.snapshots().is_dir());
     assert_ne!(used().1.member, first.member);
+}
+
+#[test]
+fn other_users_of_the_machine_cannot_read_the_data_of_a_new_member() {
+    let (dir, _) = used();
+    for part in DIRECTORIES {
+        let mode = std::fs::metadata(dir.path().join(part)).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, DIRECTORY_MODE, "{part}");
+    }
 }
 
 #[test]
@@ -67,9 +78,47 @@ fn the_root_of_a_file_system_and_a_first_start_cut_short_are_empty() {
     std::fs::write(dir.path().join("LOCK"), "").unwrap();
     std::fs::write(dir.path().join("FORMAT.new"), "quor").unwrap();
     DataDir::open(dir.path(), "a").unwrap();
-    // Stopped after the format and the parts, before the identity.
+    // The first start was interrupted after the format and the subdirectories, before the identity.
     std::fs::remove_file(dir.path().join("identity")).unwrap();
     DataDir::open(dir.path(), "a").unwrap();
+}
+
+/// Directories on NFS, and directories that Finder or git had visited, did not count as empty: the member refused to
+/// start.
+#[test]
+fn entries_that_the_system_leaves_do_not_count() {
+    let names = [
+        ".snapshot",
+        ".gitkeep",
+        ".DS_Store",
+        ".nfs000000000012",
+        "._log",
+        ".Trash-1000",
+        ".fuse_hidden0000a1",
+        "lost+found",
+        "Thumbs.db",
+        "thumbs.db",
+        "Desktop.ini",
+        "$RECYCLE.BIN",
+        "System Volume Information",
+        "@eaDir",
+        "#recycle",
+    ];
+    for name in names {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(name), "x").unwrap();
+        // The same inside a subdirectory, when the first start was interrupted before the identity.
+        std::fs::create_dir(dir.path().join("log")).unwrap();
+        std::fs::write(dir.path().join("log").join(name), "x").unwrap();
+        std::fs::write(dir.path().join("FORMAT"), "quorate data directory, format 1\n").unwrap();
+        assert!(DataDir::open(dir.path(), "a").is_ok(), "{name} counts");
+        assert_eq!(std::fs::read_to_string(dir.path().join(name)).unwrap(), "x", "it stays");
+    }
+    for name in ["backup", "log.txt", "lost", "quorate.toml"] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(name), "x").unwrap();
+        assert!(refused(dir.path(), "a").contains(name));
+    }
 }
 
 #[test]
@@ -156,10 +205,10 @@ fn names_that_break_the_file_are_refused() {
 #[test]
 fn golden_identity() {
     let identity =
-        Identity { member: MemberId::new(0xa1).unwrap(), cluster: None, name: "a".to_owned(), removed: false };
+        StoredIdentity { member: MemberId::new(0xa1).unwrap(), cluster: None, name: "a".to_owned(), removed: false };
     let lines = "quorate identity 1\nmember 00000000000000a1\ncluster none\nname a\nremoved false\n";
     assert_eq!(encode_identity(&identity), format!("{lines}check {:016x}\n", xxh3_64(lines.as_bytes())));
-    let later = Identity { cluster: Some(cluster(0xbeef)), removed: true, ..identity };
+    let later = StoredIdentity { cluster: Some(cluster(0xbeef)), removed: true, ..identity };
     assert!(encode_identity(&later).contains("\ncluster 000000000000beef\nname a\nremoved true\n"));
     assert_eq!(decode_identity(&encode_identity(&later)), Some(later));
 }

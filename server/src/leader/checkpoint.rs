@@ -1,9 +1,11 @@
-//! Notes how much time long leases have left, so that elections do not make them immortal.
+//! Stores in the log how much time leases have left. Without these checkpoints, each election or restart would give
+//! every lease its full time again.
 //!
 //! Invariants:
-//! - Only leases of a minute and more, and of those only ones that nobody renewed for half their time (at most five
-//!   minutes): a session that is well costs nothing.
-//! - While a note is being proposed its lease is not renewed; so no renewal is answered before a note that forgets it.
+//! - A new leader checkpoints every lease that it took over, until the lease is renewed or ends.
+//! - After that, a leader checkpoints only leases of a minute or more that nobody has renewed for half their time to
+//!   live. So sessions that renew in time cost nothing while the leader stays.
+//! - A lease is not renewed while its checkpoint is being proposed. So no checkpoint hides a renewal that was answered.
 
 use std::time::Duration;
 
@@ -14,40 +16,42 @@ use super::lessor::Lessor;
 use super::quorum::Quorum;
 use crate::error::Happened;
 
-/// How often leases are looked through.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// How many notes one command takes, and how many commands one round.
-const BATCH_MAX: usize = 500;
+/// How often the job looks for leases to checkpoint.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The number of checkpoints in a command, and of commands in an interval. After an election with 100 000 sessions,
+/// this leaves most of the processor to their renewals.
+const BATCH_MAX: usize = 1_000;
 const BATCHES_MAX: usize = 4;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs until it is dropped, at the end of the term.
+/// Runs until the future is dropped, at the end of the term.
 pub async fn run(lessor: &Lessor, quorum: &dyn Quorum, term: u64) {
     loop {
         sleep(INTERVAL).await;
         for _ in 0..BATCHES_MAX {
-            if note_batch(lessor, quorum, term).await < BATCH_MAX {
+            if propose_batch(lessor, quorum, term).await < BATCH_MAX {
                 break;
             }
         }
     }
 }
 
-/// Notes one batch; gives its size.
-pub(super) async fn note_batch(lessor: &Lessor, quorum: &dyn Quorum, term: u64) -> usize {
-    let notes = lessor.clocks().take_notes(Instant::now(), BATCH_MAX);
-    if notes.is_empty() {
+/// Proposes one batch and returns its size.
+pub(super) async fn propose_batch(lessor: &Lessor, quorum: &dyn Quorum, term: u64) -> usize {
+    let checkpoints = lessor.clocks().take_checkpoints(Instant::now(), BATCH_MAX);
+    if checkpoints.is_empty() {
         return 0;
     }
-    let command = Command::LeaseCheckpoint(notes.iter().map(|(lease, left_ms)| (*lease, Some(*left_ms))).collect());
-    let proposed = quorum.propose(term, command, Instant::now() + PROPOSE_TIMEOUT).await;
-    let maybe = match &proposed {
+    let command =
+        Command::LeaseCheckpoint(checkpoints.iter().map(|(lease, left_ms)| (*lease, Some(*left_ms))).collect());
+    let proposed = quorum.submit(term, command, Instant::now() + PROPOSE_TIMEOUT).await;
+    let may_be_stored = match &proposed {
         Ok(_) => true,
         Err(error) => error.happened() != Happened::No,
     };
     if let Err(error) = proposed {
-        tracing::warn!(%error, leases = notes.len(), "remaining times of leases were not noted; they will be again");
+        tracing::warn!(%error, leases = checkpoints.len(), "remaining times of leases were not stored; they will be again");
     }
-    lessor.note_settled(notes.iter().map(|(lease, _)| *lease), maybe);
-    notes.len()
+    lessor.checkpoint_settled(checkpoints.iter().map(|(lease, _)| *lease), may_be_stored);
+    checkpoints.len()
 }

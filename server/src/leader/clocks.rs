@@ -1,72 +1,72 @@
-//! The clocks of leases: plain data and arithmetic, no waiting.
+//! The clocks of leases: only data and arithmetic, no waiting.
 //!
-//! Time here is *lease time*: the monotonic clock less all lateness noticed so far. When the tick that expires leases
-//! runs late (the process was paused, the machine was busy), keep-alives that arrived meanwhile may not have been read
-//! yet; adding the lateness to every deadline is then one addition.
+//! Times here are in *lease time*: the monotonic clock less the total lateness so far. The task that expires leases
+//! runs late when the process was paused or the machine was busy. Keep-alives that arrived meanwhile may not have been
+//! read yet, so all deadlines move by that lateness. In lease time, this is one addition.
 //!
 //! Invariants:
-//! - A lease is never due before its time to live has passed since it was granted, last renewed (as received), or
-//!   taken over from another leader.
-//! - Each lease stands in the heap of deadlines at most once with its current generation; a renewal moves nothing, the
-//!   old place is found to be early when it comes up. Places of ended leases are dropped at the latest when they are
-//!   more than half of the heap.
-//! - A lease that is being renewed is not due; one that is due is not renewed any more.
-//!
-//! Example: lease 7 with 10 s is granted at 0 s and renewed at 8 s. The heap has (10 s, 7). At 10 s that place comes
-//! up, the deadline is found to be 18 s, and the place becomes (18 s, 7).
+//! - A lease is never due before its time to live has passed since it was granted, last renewed (as received), or taken
+//!   over from another leader.
+//! - A lease that is being renewed is not due. A lease that is due is not renewed any more.
+//! - A lease that nobody renews ends, even if each leader leads only for a short time. A leader checkpoints the
+//!   remaining time of leases that it took over, and the next leader starts from there.
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use quorate_proto::LeaseId;
 use quorate_state::flaw::Flaw;
 use tokio::time::Instant;
 
-/// Leases shorter than this are never noted: a new leader starts them afresh.
-pub const NOTE_TTL_MIN: Duration = Duration::from_mins(1);
-/// The longest time that a lease goes without a note of its remaining time.
-const NOTE_AGE_MAX: Duration = Duration::from_mins(5);
-
-/// One heap: (when, which lease, its generation).
-type Places = BinaryHeap<Reverse<(Instant, LeaseId, u64)>>;
+/// A lease that this leader has granted or renewed is checkpointed only if its time to live is at least this long.
+pub const CHECKPOINT_TTL_MIN: Duration = Duration::from_mins(1);
+/// A lease that was taken over gets its first checkpoint after this time. It is short because a process that is
+/// restarted every three seconds leads for about two.
+const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The longest time between two checkpoints of a lease.
+const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 /// The clocks of all leases.
 pub struct Clocks {
     leases: HashMap<LeaseId, Clock>,
-    deadlines: Places,
-    notes: Places,
-    note_ttl_min: Duration,
+    /// The leases that can come due: those that are neither being renewed nor ended.
+    deadlines: BTreeSet<(Instant, LeaseId)>,
+    /// When to look whether a lease needs a checkpoint.
+    checkpoints: BTreeSet<(Instant, LeaseId)>,
+    checkpoint_ttl_min: Duration,
     late: Duration,
     generations: u64,
 }
 
 impl Default for Clocks {
     fn default() -> Self {
-        Self::noting_from(NOTE_TTL_MIN)
+        Self::checkpointing_from(CHECKPOINT_TTL_MIN)
     }
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own, and all combinations occur")]
 struct Clock {
+    /// Changes when a lease is granted again under its old id.
     generation: u64,
     ttl: Duration,
-    /// In lease time.
     deadline: Instant,
     expiring: bool,
-    /// Renewals under way.
     renewing: u32,
-    /// Came up while it was being renewed; stands in no heap until that is over.
-    held: bool,
-    /// The log holds, or may hold, a note of the remaining time that binds the next leader.
-    noted: bool,
-    /// Such a note is being proposed.
-    noting: bool,
-    /// Of the last renewal or note, in lease time.
-    noted_at: Instant,
+    /// The log contains, or may contain, a checkpoint that the next leader would use.
+    checkpointed: bool,
+    /// A checkpoint is being proposed.
+    checkpointing: bool,
+    /// The time of the last renewal or checkpoint, in lease time.
+    checkpointed_at: Instant,
+    /// Its entry in [`Clocks::checkpoints`].
+    next_checkpoint: Option<Instant>,
+    /// When this leader took the lease over from an earlier one, in lease time. `None` once it was renewed here.
+    taken_over: Option<Instant>,
+    /// The lease is checkpointed even after this leader has granted or renewed it.
+    is_long: bool,
 }
 
-/// Names a renewal that is under way.
+/// A renewal that is in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Renewal {
     lease: LeaseId,
@@ -74,169 +74,169 @@ pub struct Renewal {
     received: Instant,
 }
 
-/// What a renewal may do.
+/// The result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewed {
-    /// Done; the time to live counts from receipt.
-    Done {
-        /// In full.
-        ttl_ms: u64,
-    },
-    /// The lease is over, or about to be.
+    /// The time to live counts from the receipt of the keep-alive.
+    Done { ttl_ms: u64 },
+    /// The lease has ended, or is about to end.
     Gone,
-    /// A note is being proposed: wait until it is settled, try again.
-    NoteUnsettled,
-    /// A note must be cleared first.
-    Noted,
+    /// A checkpoint is being proposed. Wait until its outcome is known, then try again.
+    CheckpointPending,
+    /// A checkpoint must be cleared first.
+    Checkpointed,
 }
 
 impl Clocks {
-    /// None yet. Leases with a time to live shorter than this are never noted.
-    pub fn noting_from(note_ttl_min: Duration) -> Self {
+    /// Leases with a shorter time to live are not checkpointed after this leader has granted or renewed them.
+    pub fn checkpointing_from(checkpoint_ttl_min: Duration) -> Self {
         Self {
             leases: HashMap::new(),
-            deadlines: Places::new(),
-            notes: Places::new(),
-            note_ttl_min,
+            deadlines: BTreeSet::new(),
+            checkpoints: BTreeSet::new(),
+            checkpoint_ttl_min,
             late: Duration::ZERO,
             generations: 0,
         }
     }
 
-    /// Starts the clock of a lease, with what it has left if that was noted.
-    pub fn start(&mut self, lease: LeaseId, ttl_ms: u64, remaining_ms: Option<u64>, now: Instant) {
+    /// Starts the clock of a lease that was just granted.
+    pub fn start(&mut self, lease: LeaseId, ttl_ms: u64, now: Instant) {
+        self.insert(lease, ttl_ms, None, None, self.lease_time(now));
+    }
+
+    /// Starts the clock of a lease of an earlier leader: with the remaining time in the log, or else with the full time
+    /// to live, because the earlier leader may have just renewed it.
+    pub fn take_over(&mut self, lease: LeaseId, ttl_ms: u64, remaining_ms: Option<u64>, now: Instant) {
+        let at = self.lease_time(now);
+        self.insert(lease, ttl_ms, remaining_ms, Some(at), at);
+    }
+
+    fn insert(
+        &mut self,
+        lease: LeaseId,
+        ttl_ms: u64,
+        remaining_ms: Option<u64>,
+        taken_over: Option<Instant>,
+        at: Instant,
+    ) {
+        self.end(lease);
         self.generations += 1;
-        let (generation, at) = (self.generations, self.lease_time(now));
         let ttl = Duration::from_millis(ttl_ms);
         let left = remaining_ms.map_or(ttl, |left| Duration::from_millis(left).min(ttl));
-        let deadline = at + left;
-        let clock = Clock {
-            generation,
+        let mut clock = Clock {
+            generation: self.generations,
             ttl,
-            deadline,
+            deadline: at + left,
             expiring: false,
             renewing: 0,
-            held: false,
-            noted: remaining_ms.is_some(),
-            noting: false,
-            noted_at: at,
+            checkpointed: remaining_ms.is_some(),
+            checkpointing: false,
+            checkpointed_at: at,
+            next_checkpoint: None,
+            taken_over,
+            is_long: ttl >= self.checkpoint_ttl_min,
         };
-        if ttl >= self.note_ttl_min {
-            self.notes.push(Reverse((clock.note_due(), lease, generation)));
-        }
+        clock.next_checkpoint = clock.checkpoint_due();
+        self.checkpoints.extend(clock.next_checkpoint.map(|next| (next, lease)));
+        self.deadlines.insert((clock.deadline, lease));
         self.leases.insert(lease, clock);
-        self.deadlines.push(Reverse((deadline, lease, generation)));
     }
 
-    /// The lease is over.
     pub fn end(&mut self, lease: LeaseId) {
-        self.leases.remove(&lease);
-        let bound = self.leases.len() * 2 + 64;
-        for places in [&mut self.deadlines, &mut self.notes] {
-            if places.len() > bound {
-                let is_current = |place: &Reverse<(Instant, LeaseId, u64)>| {
-                    self.leases.get(&place.0.1).is_some_and(|clock| clock.generation == place.0.2)
-                };
-                places.retain(is_current);
-            }
+        let Some(clock) = self.leases.remove(&lease) else { return };
+        self.deadlines.remove(&(clock.deadline, lease));
+        if let Some(next) = clock.next_checkpoint {
+            self.checkpoints.remove(&(next, lease));
         }
     }
 
-    /// Whether the end of the lease is proposed.
+    /// Whether the end of the lease was proposed.
     pub fn is_expiring(&self, lease: LeaseId) -> bool {
         self.leases.get(&lease).is_some_and(|clock| clock.expiring)
     }
 
-    /// A note was applied, or cleared.
-    pub fn noted(&mut self, lease: LeaseId, noted: bool) {
+    /// A checkpoint was applied, or cleared.
+    pub fn checkpointed(&mut self, lease: LeaseId, checkpointed: bool) {
         if let Some(clock) = self.leases.get_mut(&lease) {
-            clock.noted = noted;
+            clock.checkpointed = checkpointed;
         }
     }
 
-    /// `(granted, remaining)` in ms.
+    /// The granted and the remaining time in ms.
     pub fn remaining(&self, lease: LeaseId, now: Instant) -> Option<(u64, u64)> {
         let clock = self.leases.get(&lease)?;
         let left = clock.deadline.saturating_duration_since(self.lease_time(now));
         Some((millis(clock.ttl), millis(left)))
     }
 
-    /// A keep-alive was received. From now until [`Clocks::end_renewal`] the lease does not come due.
+    /// Call it when a keep-alive is received. The lease does not come due until [`Clocks::end_renewal`].
     pub fn begin_renewal(&mut self, lease: LeaseId, received: Instant) -> Option<Renewal> {
         let may_be_renewed = |clock: &&mut Clock| !clock.expiring || Flaw::RenewsEnded.is_put_in();
         let clock = self.leases.get_mut(&lease).filter(may_be_renewed)?;
         clock.renewing += 1;
+        self.deadlines.remove(&(clock.deadline, lease));
         Some(Renewal { lease, generation: clock.generation, received })
     }
 
-    /// A quorum confirmed the leader after the receipt: renews, if no note stands in the way.
+    /// Renews the lease, unless a checkpoint prevents it. Call it after a quorum has confirmed the leader since the
+    /// receipt.
     pub fn renew(&mut self, renewal: Renewal) -> Renewed {
         let received = self.lease_time(renewal.received);
         let Some(clock) = self.current(renewal) else { return Renewed::Gone };
         if clock.expiring && !Flaw::RenewsEnded.is_put_in() {
             return Renewed::Gone;
         }
-        if clock.noting {
-            return Renewed::NoteUnsettled;
+        if clock.checkpointing {
+            return Renewed::CheckpointPending;
         }
-        if clock.noted && !Flaw::KeepsNote.is_put_in() {
-            return Renewed::Noted;
+        if clock.checkpointed && !Flaw::KeepsNote.is_put_in() {
+            return Renewed::Checkpointed;
         }
         clock.deadline = clock.deadline.max(received + clock.ttl);
-        clock.noted_at = clock.noted_at.max(received);
+        clock.checkpointed_at = clock.checkpointed_at.max(received);
+        clock.taken_over = None;
         Renewed::Done { ttl_ms: millis(clock.ttl) }
     }
 
-    /// The entry that clears the note was applied. No note was proposed since the renewal began, so none is left.
+    /// The entry that clears the checkpoint was applied. No other checkpoint can exist, because none was proposed since
+    /// the renewal began.
     pub fn cleared(&mut self, renewal: Renewal) {
         if let Some(clock) = self.current(renewal) {
-            clock.noted = false;
+            clock.checkpointed = false;
         }
     }
 
-    /// The renewal is answered, or given up. True: the lease may have come due meanwhile.
+    /// Call it when the renewal is answered or given up. Returns whether this lease is now the next one to come due.
     pub fn end_renewal(&mut self, renewal: Renewal) -> bool {
         let Some(clock) = self.current(renewal) else { return false };
         clock.renewing -= 1;
-        if clock.renewing > 0 || !clock.held {
+        if clock.renewing > 0 || clock.expiring || Flaw::Immortal.is_put_in() {
             return false;
         }
-        clock.held = false;
-        let place = (clock.deadline, renewal.lease, clock.generation);
-        self.deadlines.push(Reverse(place));
-        true
+        let entry = (clock.deadline, renewal.lease);
+        self.deadlines.insert(entry);
+        self.deadlines.first() == Some(&entry)
     }
 
-    /// The tick ran so late: everybody gets that much longer.
+    /// The expiry task ran late by this much. All leases get that much longer.
     pub fn ran_late(&mut self, late: Duration) {
         self.late += late;
     }
 
-    /// When to look for due leases next.
+    /// When the next lease may be due.
     pub fn next_due(&self) -> Option<Instant> {
-        self.deadlines.peek().map(|place| place.0.0 + self.late)
+        self.deadlines.first().map(|(deadline, _)| *deadline + self.late)
     }
 
-    /// Takes up to `count_max` leases whose time is over. From now on they are not renewed.
+    /// Takes up to `count_max` leases whose time is over. They cannot be renewed any more.
     pub fn take_due(&mut self, now: Instant, count_max: usize) -> Vec<LeaseId> {
         let at = self.lease_time(now);
         let mut due = Vec::new();
-        while due.len() < count_max {
-            let Some(&Reverse((place, lease, generation))) = self.deadlines.peek() else { break };
-            if place > at {
-                break;
-            }
-            self.deadlines.pop();
-            let Some(clock) = self.leases.get_mut(&lease).filter(|clock| clock.generation == generation) else {
-                continue;
-            };
-            if clock.deadline > at {
-                if !Flaw::Immortal.is_put_in() {
-                    self.deadlines.push(Reverse((clock.deadline, lease, generation)));
-                }
-            } else if clock.renewing > 0 {
-                clock.held = true;
-            } else if !clock.expiring {
+        while due.len() < count_max
+            && let Some(lease) = take_first(&mut self.deadlines, at)
+        {
+            if let Some(clock) = self.leases.get_mut(&lease) {
                 clock.expiring = true;
                 due.push(lease);
             }
@@ -244,53 +244,47 @@ impl Clocks {
         due
     }
 
-    /// Nothing came of proposing their end, for certain: they may be renewed again, or come due again.
+    /// The proposal to end these leases has certainly failed. They may be renewed again, or come due again.
     pub fn not_expired(&mut self, leases: &[LeaseId]) {
         for lease in leases {
-            if let Some(clock) = self.leases.get_mut(lease) {
+            // The lease may have ended, and may have been granted again under its old id.
+            if let Some(clock) = self.leases.get_mut(lease).filter(|clock| clock.expiring) {
                 clock.expiring = false;
-                self.deadlines.push(Reverse((clock.deadline, *lease, clock.generation)));
+                self.deadlines.insert((clock.deadline, *lease));
             }
         }
     }
 
-    /// Takes up to `count_max` leases whose remaining time should be noted, with that time in ms. Until
-    /// [`Clocks::note_settled`] none of them is renewed.
-    pub fn take_notes(&mut self, now: Instant, count_max: usize) -> Vec<(LeaseId, u64)> {
+    /// Takes up to `count_max` leases that need a checkpoint, with their remaining time in ms. They are not renewed
+    /// until [`Clocks::checkpoint_settled`].
+    pub fn take_checkpoints(&mut self, now: Instant, count_max: usize) -> Vec<(LeaseId, u64)> {
         let at = self.lease_time(now);
-        let mut notes = Vec::new();
-        let mut again = Vec::new();
-        while notes.len() < count_max {
-            let Some(&Reverse((place, lease, generation))) = self.notes.peek() else { break };
-            if place > at {
-                break;
+        let mut checkpoints = Vec::new();
+        while checkpoints.len() < count_max
+            && let Some(lease) = take_first(&mut self.checkpoints, at)
+        {
+            let Some(clock) = self.leases.get_mut(&lease) else { continue };
+            let is_due = clock.checkpoint_due().is_some_and(|due| due <= at);
+            // The lease may be about to be renewed, or to end.
+            let is_unsettled = clock.renewing > 0 || clock.expiring || clock.deadline <= at;
+            if is_due && !is_unsettled {
+                clock.checkpointing = true;
+                clock.checkpointed_at = at;
+                checkpoints.push((lease, millis(clock.deadline - at)));
             }
-            self.notes.pop();
-            let Some(clock) = self.leases.get_mut(&lease).filter(|clock| clock.generation == generation) else {
-                continue;
-            };
-            if clock.note_due() > at {
-                self.notes.push(Reverse((clock.note_due(), lease, generation)));
-            } else if clock.renewing > 0 || clock.expiring || clock.deadline <= at {
-                // It is about to be renewed, or to end.
-                again.push(Reverse((at + Duration::from_secs(1), lease, generation)));
-            } else {
-                clock.noting = true;
-                clock.noted_at = at;
-                notes.push((lease, millis(clock.deadline - at)));
-                again.push(Reverse((clock.note_due(), lease, generation)));
-            }
+            let pause = Some(at + CHECKPOINT_PAUSE_MIN).filter(|_| is_due && is_unsettled);
+            clock.next_checkpoint = pause.or_else(|| clock.checkpoint_due());
+            self.checkpoints.extend(clock.next_checkpoint.map(|next| (next, lease)));
         }
-        self.notes.extend(again);
-        notes
+        checkpoints
     }
 
-    /// Proposing the notes came to an end. `maybe`: they stand in the log, or may.
-    pub fn note_settled(&mut self, leases: impl IntoIterator<Item = LeaseId>, maybe: bool) {
+    /// The outcome of the proposed checkpoints is known. `may_be_stored`: the log contains them, or may contain them.
+    pub fn checkpoint_settled(&mut self, leases: impl IntoIterator<Item = LeaseId>, may_be_stored: bool) {
         for lease in leases {
             if let Some(clock) = self.leases.get_mut(&lease) {
-                clock.noting = false;
-                clock.noted |= maybe;
+                clock.checkpointing = false;
+                clock.checkpointed |= may_be_stored;
             }
         }
     }
@@ -305,11 +299,24 @@ impl Clocks {
 }
 
 impl Clock {
-    /// Half the time to live, at most five minutes, after the last sign of life or note: a session that renews in time
-    /// is not noted at all, or seldom.
-    fn note_due(&self) -> Instant {
-        self.noted_at + (self.ttl / 2).min(NOTE_AGE_MAX)
+    /// When the next checkpoint is due, in lease time.
+    fn checkpoint_due(&self) -> Option<Instant> {
+        let pause = match self.taken_over {
+            // The pauses grow with the time that the lease has run here. So the log always has at least two thirds of
+            // that time.
+            Some(at) => (self.checkpointed_at.duration_since(at) / 2).max(CHECKPOINT_PAUSE_MIN),
+            // A session that renews in time needs few checkpoints, or none.
+            None if self.is_long => self.ttl / 2,
+            None => return None,
+        };
+        Some(self.checkpointed_at + pause.min(CHECKPOINT_PAUSE_MAX))
     }
+}
+
+/// Takes the first lease out whose time has come.
+fn take_first(leases: &mut BTreeSet<(Instant, LeaseId)>, now: Instant) -> Option<LeaseId> {
+    leases.first().filter(|(time, _)| *time <= now)?;
+    leases.pop_first().map(|(_, lease)| lease)
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -330,8 +337,8 @@ mod tests {
     fn a_lease_is_due_when_its_time_is_over_and_not_before() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 10_000, None, zero);
-        clocks.start(lease(2), 5_000, None, zero);
+        clocks.start(lease(1), 10_000, zero);
+        clocks.start(lease(2), 5_000, zero);
         assert_eq!(clocks.next_due(), Some(zero + 5 * S));
         assert!(clocks.take_due(zero + 5 * S - Duration::from_nanos(1), 10).is_empty());
         assert_eq!(clocks.take_due(zero + 5 * S, 10), [lease(2)]);
@@ -343,7 +350,7 @@ mod tests {
     fn a_renewal_counts_from_receipt_and_holds_the_lease_meanwhile() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 10_000, None, zero);
+        clocks.start(lease(1), 10_000, zero);
         let renewal = clocks.begin_renewal(lease(1), zero + 9 * S).unwrap();
         assert!(clocks.take_due(zero + 12 * S, 10).is_empty(), "received in time, so not due while the quorum answers");
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 10_000 });
@@ -356,7 +363,7 @@ mod tests {
     fn a_renewal_that_fails_lets_the_lease_end() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 10_000, None, zero);
+        clocks.start(lease(1), 10_000, zero);
         let renewal = clocks.begin_renewal(lease(1), zero + 9 * S).unwrap();
         assert!(clocks.take_due(zero + 12 * S, 10).is_empty());
         clocks.end_renewal(renewal);
@@ -367,7 +374,7 @@ mod tests {
     fn lateness_of_the_tick_is_added_to_all_deadlines() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 10_000, None, zero);
+        clocks.start(lease(1), 10_000, zero);
         clocks.ran_late(3 * S);
         assert!(clocks.take_due(zero + 12 * S, 10).is_empty());
         assert_eq!(clocks.next_due(), Some(zero + 13 * S));
@@ -376,12 +383,12 @@ mod tests {
     }
 
     #[test]
-    fn a_noted_remaining_time_binds_and_must_be_cleared_before_a_renewal() {
+    fn a_checkpoint_must_be_cleared_before_a_renewal() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 100_000, Some(20_000), zero);
+        clocks.take_over(lease(1), 100_000, Some(20_000), zero);
         let renewal = clocks.begin_renewal(lease(1), zero + S).unwrap();
-        assert_eq!(clocks.renew(renewal), Renewed::Noted);
+        assert_eq!(clocks.renew(renewal), Renewed::Checkpointed);
         clocks.cleared(renewal);
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 100_000 });
         clocks.end_renewal(renewal);
@@ -390,42 +397,60 @@ mod tests {
     }
 
     #[test]
-    fn notes_are_taken_of_long_leases_that_nobody_renews() {
+    fn long_leases_that_nobody_renews_are_checkpointed() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 100_000, None, zero);
-        clocks.start(lease(2), 10_000, None, zero);
-        assert!(clocks.take_notes(zero + 49 * S, 10).is_empty());
+        clocks.start(lease(1), 100_000, zero);
+        clocks.start(lease(2), 10_000, zero);
+        assert!(clocks.take_checkpoints(zero + 49 * S, 10).is_empty());
         let renewal = clocks.begin_renewal(lease(1), zero + 33 * S).unwrap();
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 100_000 });
         clocks.end_renewal(renewal);
-        assert!(clocks.take_notes(zero + 60 * S, 10).is_empty(), "it was renewed");
-        assert_eq!(clocks.take_notes(zero + 83 * S, 10), [(lease(1), 50_000)]);
+        assert!(clocks.take_checkpoints(zero + 60 * S, 10).is_empty(), "it was renewed");
+        assert_eq!(clocks.take_checkpoints(zero + 83 * S, 10), [(lease(1), 50_000)]);
         let renewal = clocks.begin_renewal(lease(1), zero + 84 * S).unwrap();
-        assert_eq!(clocks.renew(renewal), Renewed::NoteUnsettled);
-        clocks.note_settled([lease(1)], true);
-        assert_eq!(clocks.renew(renewal), Renewed::Noted);
+        assert_eq!(clocks.renew(renewal), Renewed::CheckpointPending);
+        clocks.checkpoint_settled([lease(1)], true);
+        assert_eq!(clocks.renew(renewal), Renewed::Checkpointed);
     }
 
     #[test]
-    fn ended_leases_do_not_stay_in_the_heaps() {
+    fn a_lease_that_was_taken_over_is_checkpointed_until_it_is_renewed() {
+        let zero = Instant::now();
+        let mut clocks = Clocks::default();
+        clocks.take_over(lease(1), 10_000, None, zero);
+        clocks.take_over(lease(2), 10_000, None, zero);
+        let renewal = clocks.begin_renewal(lease(2), zero).unwrap();
+        assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 10_000 });
+        clocks.end_renewal(renewal);
+        let mut checkpointed = Vec::new();
+        for at in (0..10_000).step_by(250) {
+            let due = clocks.take_checkpoints(zero + Duration::from_millis(at), 10);
+            clocks.checkpoint_settled(due.iter().map(|(lease, _)| *lease), true);
+            checkpointed.extend(due);
+        }
+        assert_eq!(checkpointed, [9_500, 9_000, 8_500, 7_750, 6_500, 4_750, 2_000].map(|left_ms| (lease(1), left_ms)));
+    }
+
+    #[test]
+    fn ended_leases_leave_nothing_behind() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
         for id in 1..10_000 {
-            clocks.start(lease(id), 315_360_000_000, None, zero);
+            clocks.start(lease(id), 315_360_000_000, zero);
             clocks.end(lease(id));
         }
-        assert!(clocks.deadlines.len() < 100 && clocks.notes.len() < 100);
+        assert!(clocks.deadlines.is_empty() && clocks.checkpoints.is_empty());
     }
 
     #[test]
     fn a_lease_granted_anew_under_its_old_id_has_its_own_clock() {
         let zero = Instant::now();
         let mut clocks = Clocks::default();
-        clocks.start(lease(1), 1_000, None, zero);
+        clocks.start(lease(1), 1_000, zero);
         let renewal = clocks.begin_renewal(lease(1), zero).unwrap();
         clocks.end(lease(1));
-        clocks.start(lease(1), 50_000, None, zero);
+        clocks.start(lease(1), 50_000, zero);
         assert!(clocks.take_due(zero + 10 * S, 10).is_empty());
         assert_eq!(clocks.renew(renewal), Renewed::Gone);
         assert!(!clocks.end_renewal(renewal));

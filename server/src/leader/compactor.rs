@@ -1,9 +1,9 @@
 //! Compacts history by age, by number of revisions, or both.
 //!
 //! Invariants:
-//! - Age is the leader's monotonic time between samples of (revision, instant), started again with each term; so
-//!   history is kept at least as long as asked, and longer after an election.
-//! - With both bounds given, history is kept that either asks to keep.
+//! - Age is measured by the leader's monotonic clock, from samples of (revision, instant). Each term begins with no
+//!   samples. So history is kept at least as long as configured, and longer after an election.
+//! - If both limits are set, history stays as long as one of them keeps it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,25 +16,24 @@ use super::quorum::Quorum;
 use crate::config::AutoCompaction;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Samples kept over the age asked for.
+/// The number of samples within the configured age.
 const SAMPLES: u32 = 100;
 
-/// When which revision was the newest.
+/// The newest revision at several points in time.
 #[derive(Debug)]
 pub struct Samples {
     retention: AutoCompaction,
     seen: VecDeque<(Revision, Instant)>,
-    /// The newest revision that was seen long enough ago.
+    /// The newest revision that is old enough to be compacted.
     old: Revision,
 }
 
 impl Samples {
-    /// None yet.
     pub fn new(retention: AutoCompaction) -> Self {
         Self { retention, seen: VecDeque::new(), old: Revision::ZERO }
     }
 
-    /// How often to sample; `None`: never, nothing is ever compacted.
+    /// How often to sample. `None` if nothing is ever compacted.
     pub fn interval(&self) -> Option<Duration> {
         let by_age = self.retention.age.map(|age| age / SAMPLES);
         let by_revisions = self.retention.revisions.map(|_| Duration::from_secs(10));
@@ -42,7 +41,7 @@ impl Samples {
         Some(interval.clamp(Duration::from_millis(100), Duration::from_mins(1)))
     }
 
-    /// Notes the newest revision, and says up to which one to compact.
+    /// Adds a sample. Returns the revision up to which history can be compacted.
     pub fn sample(&mut self, newest: Revision, now: Instant) -> Option<Revision> {
         let by_revisions = self
             .retention
@@ -63,7 +62,7 @@ impl Samples {
     }
 }
 
-/// Runs until it is dropped, at the end of the term. `newest` gives the newest revision and the mark as it stands.
+/// Runs until the future is dropped, at the end of the term. `newest` returns the newest and the compacted revision.
 pub async fn run(
     quorum: &dyn Quorum,
     term: u64,
@@ -79,11 +78,11 @@ pub async fn run(
             continue;
         };
         match quorum
-            .propose(term, Command::Compact { revision, only_forward: false }, Instant::now() + PROPOSE_TIMEOUT)
+            .submit(term, Command::Compact { revision, only_forward: false }, Instant::now() + PROPOSE_TIMEOUT)
             .await
         {
             Ok(_) => tracing::info!(revision = revision.get(), "history compacted"),
-            Err(error) => tracing::warn!(%error, "history was not compacted; it will be with the next sample"),
+            Err(error) => tracing::warn!(%error, "history was not compacted; the next sample tries again"),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Ends leases whose time is over.
 //!
 //! Invariants:
-//! - Never early: a lease is proposed to end only when its clock says so, and the lateness of this very tick is added
-//!   to all clocks before.
-//! - Never immortal: what is due is proposed until it is applied or the term is over.
+//! - A lease never ends early. Its end is proposed only when its clock says so, and only after the lateness of this
+//!   task was added to all clocks.
+//! - No lease is immortal. The end of a due lease is proposed until it is applied or the term is over.
 
 use std::time::Duration;
 
@@ -15,16 +15,18 @@ use super::lessor::Lessor;
 use super::quorum::Quorum;
 use crate::error::{ConsensusError, Happened};
 
-/// How many leases one command ends.
+/// The number of leases that one command ends.
 const BATCH_MAX: usize = 64;
-/// Looks at the clock at least this often, so that a pause of the process is noticed.
+/// The task looks at the clock at least this often, to notice a pause of the process.
 const TICK_MAX: Duration = Duration::from_millis(250);
-/// Less than this is ordinary scheduling, not a pause.
+/// A shorter delay is normal scheduling.
 const LATE_MIN: Duration = Duration::from_millis(20);
+/// A delay of this length is a pause of the process, and is logged. A busy machine delays a task by less.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Runs until it is dropped, at the end of the term.
+/// Runs until the future is dropped, at the end of the term.
 pub async fn run(lessor: &Lessor, quorum: &dyn Quorum, term: u64) {
     let mut pulse = Pulse { lessor, expected: Instant::now() };
     loop {
@@ -39,8 +41,8 @@ pub async fn run(lessor: &Lessor, quorum: &dyn Quorum, term: u64) {
     }
 }
 
-/// Notices that this task ran later than it meant to, and holds the clocks of all leases for so long: keep-alives that
-/// came meanwhile may not have been read yet.
+/// Notices when this task runs later than planned, and adds the delay to all leases: keep-alives that arrived meanwhile
+/// may not have been read yet.
 struct Pulse<'a> {
     lessor: &'a Lessor,
     expected: Instant,
@@ -60,7 +62,7 @@ impl Pulse<'_> {
         self.beat();
     }
 
-    /// Waits for `future`, and never longer than a tick without looking at the clock.
+    /// Waits for `future`, and looks at the clock at least once in [`TICK_MAX`].
     async fn during<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         loop {
@@ -76,18 +78,20 @@ impl Pulse<'_> {
     fn beat(&self) {
         let late = self.expected.elapsed();
         if late >= LATE_MIN {
-            tracing::info!(late_ms = late.as_millis(), "lease clocks held: the tick ran late");
+            if late >= PAUSE_MIN {
+                tracing::info!(late_ms = late.as_millis(), "this process was paused; leases get that much longer");
+            }
             self.lessor.clocks().ran_late(late);
         }
     }
 }
 
-/// Proposes until it is decided. While the outcome of any attempt is unknown the leases stay refused to keep-alives.
+/// Proposes the end of these leases until its outcome is known. While it may have happened, keep-alives are refused.
 async fn end_all(pulse: &mut Pulse<'_>, quorum: &dyn Quorum, term: u64, leases: Vec<LeaseId>) {
     let mut may_have_ended = false;
     loop {
         let command = Command::LeaseRevoke { leases: leases.clone(), cause: LeaseEnd::Expired };
-        match pulse.during(quorum.propose(term, command, Instant::now() + PROPOSE_TIMEOUT)).await {
+        match pulse.during(quorum.submit(term, command, Instant::now() + PROPOSE_TIMEOUT)).await {
             Ok(_) => return,
             Err(error) => {
                 report(&error, leases.len());

@@ -1,10 +1,11 @@
-//! The lessor: clocks of leases while this member leads, keep-alives, remaining times.
+//! The lessor runs the clocks of leases while this member leads, and answers keep-alives and questions for the
+//! remaining time.
 //!
 //! Invariants:
-//! - Clocks start only after the first entry of the leader's own term was applied here.
-//! - A keep-alive is answered only after a quorum round that began after its receipt; if the lease has a note of its
-//!   remaining time in the log, the entry that clears it is committed before the answer.
-//! - Once the end of a lease is proposed, keep-alives for it are refused.
+//! - Clocks start only after this member has applied the first entry of its own term.
+//! - A keep-alive is answered only after a quorum round that began after its receipt. If the log has a checkpoint of
+//!   the lease, the entry that clears it is committed before the answer.
+//! - Once the end of a lease was proposed, keep-alives for it are refused.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -15,123 +16,129 @@ use quorate_proto::LeaseId;
 use quorate_state::command::Command;
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::LeaseChange;
+use quorate_state::view::LeaseRecord;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::clocks::{Clocks, NOTE_TTL_MIN, Renewal, Renewed};
+use super::clocks::{CHECKPOINT_TTL_MIN, Clocks, Renewal, Renewed};
 use super::quorum::Quorum;
 use crate::consensus::LeaseClock;
 use crate::error::{ConsensusError, Happened};
-use crate::sync::watch;
-use crate::watch::LeaseListener;
+use crate::sync::latest;
 
-/// A lease as the store has it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoredLease {
-    /// Its id.
-    pub lease: LeaseId,
-    /// Granted.
-    pub ttl_ms: u64,
-    /// Noted as left.
-    pub remaining_ms: Option<u64>,
-}
-
-/// Whether the clocks run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Another member leads.
     Following,
     /// The store's leases are being read.
     Loading(u64),
-    /// In this term.
     Leading(u64),
 }
 
 #[derive(Default)]
 struct State {
     clocks: Clocks,
-    /// What was applied while the store's leases were read; applied again after them.
-    meanwhile: Vec<LeaseChange>,
+    /// Changes that were applied while the leases were read from the store. They are applied to the clocks afterwards.
+    changes_while_loading: Vec<LeaseChange>,
 }
 
-/// The lessor. One per member; it runs while the member leads.
+/// One per member. It runs while the member leads.
 pub struct Lessor {
     state: Mutex<State>,
-    role: watch::Sender<Role>,
+    role: latest::Sender<Role>,
     quorum: OnceLock<Weak<dyn Quorum>>,
-    /// Leases shorter than this are never noted.
-    note_ttl_min: Duration,
-    /// A lease may come due earlier than the expiry job thinks.
+    /// See [`CHECKPOINT_TTL_MIN`].
+    checkpoint_ttl_min: Duration,
+    /// A lease may come due earlier than the expiry job knows.
     pub(super) sooner: Notify,
-    /// Counts proposals of notes that came to an end.
-    settled: watch::Sender<u64>,
+    /// Counts the proposed checkpoints whose outcome is known.
+    settled: latest::Sender<u64>,
 }
 
 impl Default for Lessor {
     fn default() -> Self {
         Self {
             state: Mutex::default(),
-            role: watch::Sender::new(Role::Following),
+            role: latest::Sender::new(Role::Following),
             quorum: OnceLock::new(),
-            note_ttl_min: NOTE_TTL_MIN,
+            checkpoint_ttl_min: CHECKPOINT_TTL_MIN,
             sooner: Notify::new(),
-            settled: watch::Sender::new(0),
+            settled: latest::Sender::new(0),
         }
     }
 }
 
 impl Lessor {
-    /// One that notes leases of this time to live and longer. For simulations, which live shorter than the usual ones.
-    pub fn noting_from(note_ttl_min: Duration) -> Self {
-        Self { note_ttl_min, ..Self::default() }
+    /// With another `CHECKPOINT_TTL_MIN`, for simulations that end before that time.
+    pub fn checkpointing_from(checkpoint_ttl_min: Duration) -> Self {
+        Self { checkpoint_ttl_min, ..Self::default() }
     }
 
-    /// Says how to reach the quorum; once. Held weakly: the consensus room holds this lessor.
-    pub fn attach(&self, quorum: &Arc<dyn Quorum>) {
-        // A second call says the same.
+    /// Sets the quorum, once. The reference is weak because consensus holds this lessor.
+    pub(crate) fn attach(&self, quorum: &Arc<dyn Quorum>) {
+        // A second call has the same argument.
         let _ = self.quorum.set(Arc::downgrade(quorum));
     }
 
-    /// This member leads in `term`, and has applied the first entry of that term. From now on what is applied counts.
-    pub fn begin_term(&self, term: u64) {
+    /// This member leads in `term`, and has applied the first entry of that term. From now on, applied changes count.
+    pub(crate) fn begin_term(&self, term: u64) {
         let mut state = self.state.lock();
-        *state = State { clocks: Clocks::noting_from(self.note_ttl_min), meanwhile: Vec::new() };
+        *state =
+            State { clocks: Clocks::checkpointing_from(self.checkpoint_ttl_min), changes_while_loading: Vec::new() };
         self.role.send_replace(Role::Loading(term));
     }
 
-    /// Starts the clocks of the leases that the store held at some moment after [`Lessor::begin_term`].
-    pub fn load(&self, term: u64, stored: &[StoredLease]) {
+    /// Starts the clocks of the leases that the store held at some moment after `begin_term`.
+    pub fn load(&self, term: u64, stored: &[(LeaseId, LeaseRecord)]) {
         let mut state = self.state.lock();
         if *self.role.borrow() != Role::Loading(term) {
             return;
         }
         let now = Instant::now();
-        for lease in stored {
-            let hasty = Flaw::HastyLeader.is_put_in().then_some(lease.ttl_ms / 2);
-            state.clocks.start(lease.lease, lease.ttl_ms, hasty.or(lease.remaining_ms), now);
+        for (lease, record) in stored {
+            let hasty = Flaw::HastyLeader.is_put_in().then_some(record.ttl_ms / 2);
+            state.clocks.take_over(*lease, record.ttl_ms, hasty.or(record.remaining_ms), now);
         }
-        for change in std::mem::take(&mut state.meanwhile) {
+        for change in std::mem::take(&mut state.changes_while_loading) {
             change_clock(&mut state.clocks, change, now);
         }
         self.role.send_replace(Role::Leading(term));
         self.sooner.notify_one();
     }
 
-    /// This member leads no more.
-    pub fn end_term(&self) {
+    /// This member no longer leads.
+    pub(crate) fn end_term(&self) {
         let mut state = self.state.lock();
         self.role.send_replace(Role::Following);
         *state = State::default();
     }
 
-    /// The clocks, locked.
+    /// Takes applied changes, in the order of the log.
+    pub(crate) fn lease_changes(&self, changes: &[LeaseChange]) {
+        let mut state = self.state.lock();
+        match *self.role.borrow() {
+            Role::Following => return,
+            Role::Loading(_) => state.changes_while_loading.extend_from_slice(changes),
+            Role::Leading(_) => {
+                let now = Instant::now();
+                let before = state.clocks.next_due();
+                for change in changes {
+                    change_clock(&mut state.clocks, *change, now);
+                }
+                if state.clocks.next_due() == before {
+                    return;
+                }
+            }
+        }
+        drop(state);
+        self.sooner.notify_one();
+    }
+
     pub(super) fn clocks(&self) -> parking_lot::MappedMutexGuard<'_, Clocks> {
         MutexGuard::map(self.state.lock(), |state| &mut state.clocks)
     }
 
-    /// Proposals of notes came to an end.
-    pub(super) fn note_settled(&self, leases: impl IntoIterator<Item = LeaseId>, maybe: bool) {
-        self.clocks().note_settled(leases, maybe);
+    pub(super) fn checkpoint_settled(&self, leases: impl IntoIterator<Item = LeaseId>, may_be_stored: bool) {
+        self.clocks().checkpoint_settled(leases, may_be_stored);
         self.settled.send_modify(|count| *count += 1);
     }
 
@@ -172,23 +179,25 @@ impl Lessor {
             match renewed {
                 Renewed::Done { ttl_ms } => return Ok(ttl_ms),
                 Renewed::Gone => return Ok(0),
-                Renewed::NoteUnsettled => {
+                Renewed::CheckpointPending => {
                     // The sender lives in `self`.
-                    let _ = timeout_at(deadline, settled.changed()).await.map_err(|_| late("a note is settled"))?;
+                    let _ =
+                        timeout_at(deadline, settled.changed()).await.map_err(|_| late("a checkpoint is settled"))?;
                 }
-                Renewed::Noted => {
+                Renewed::Checkpointed => {
                     let clear = Command::LeaseCheckpoint(vec![(lease, None)]);
-                    quorum.propose(term, clear, deadline).await?;
+                    quorum.submit(term, clear, deadline).await?;
                     self.in_term(term).ok_or_else(not_leading)?.cleared(guard.renewal);
                 }
             }
         }
     }
 
-    /// A quorum has confirmed the leader, and there is no clock: the lease is over, or was granted just now.
+    /// The remaining time of a lease that had no clock when the keep-alive was received. A quorum has confirmed the
+    /// leader since. So the lease has ended, or it was just granted.
     fn unknown(&self, term: u64, lease: LeaseId) -> Result<u64, ConsensusError> {
         let clocks = self.in_term(term).ok_or_else(not_leading)?;
-        // Granted after the receipt: what is left is the whole, less nothing that the caller could have counted on.
+        // The lease was granted after the receipt, so the caller could not have counted on a longer time.
         let granted = clocks.remaining(lease, Instant::now());
         Ok(granted.filter(|_| !clocks.is_expiring(lease)).map_or(0, |(_, remaining_ms)| remaining_ms))
     }
@@ -201,7 +210,7 @@ impl Lessor {
     }
 }
 
-/// Gives a renewal up when its caller goes away.
+/// Ends a renewal, also when its caller is dropped.
 struct RenewalGuard<'a> {
     lessor: &'a Lessor,
     term: u64,
@@ -227,33 +236,11 @@ impl LeaseClock for Lessor {
     }
 }
 
-impl LeaseListener for Lessor {
-    fn lease_changes(&self, changes: &[LeaseChange]) {
-        let mut state = self.state.lock();
-        match *self.role.borrow() {
-            Role::Following => return,
-            Role::Loading(_) => state.meanwhile.extend_from_slice(changes),
-            Role::Leading(_) => {
-                let now = Instant::now();
-                let before = state.clocks.next_due();
-                for change in changes {
-                    change_clock(&mut state.clocks, *change, now);
-                }
-                if state.clocks.next_due() == before {
-                    return;
-                }
-            }
-        }
-        drop(state);
-        self.sooner.notify_one();
-    }
-}
-
 fn change_clock(clocks: &mut Clocks, change: LeaseChange, now: Instant) {
     match change {
-        LeaseChange::Granted { lease, ttl_ms } => clocks.start(lease, ttl_ms, None, now),
+        LeaseChange::Granted { lease, ttl_ms } => clocks.start(lease, ttl_ms, now),
         LeaseChange::Ended { lease } => clocks.end(lease),
-        LeaseChange::Checkpointed { lease, remaining_ms } => clocks.noted(lease, remaining_ms.is_some()),
+        LeaseChange::Checkpointed { lease, remaining_ms } => clocks.checkpointed(lease, remaining_ms.is_some()),
     }
 }
 

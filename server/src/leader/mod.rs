@@ -1,45 +1,40 @@
-//! Jobs that run only while this member leads: expiry of leases, notes of their remaining time, compaction of history,
-//! scrubs.
+//! Jobs that run only while this member leads: expiry of leases, checkpoints of their remaining time, compaction of
+//! history, and scrubs.
 //!
 //! Invariants:
-//! - Jobs start when this member leads and has applied the first entry of its own term; they have ended before the
-//!   next term's begin. They live in one task and end by being dropped, so there is nothing left to wait for.
-//! - What they propose is bound to their term.
+//! - The jobs start when this member leads and has applied the first entry of its own term. They end before the jobs of
+//!   the next term start: all jobs of a term are one future, and dropping it ends them.
+//! - Their proposals are bound to their term.
 
 mod checkpoint;
 mod clocks;
 mod compactor;
 mod expiry;
 mod lessor;
+mod listeners;
 mod quorum;
 mod scrub;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use quorate_proto::Revision;
+use quorate_proto::{LeaseId, Revision};
 use quorate_state::store::Store as _;
-use quorate_state::view::{ReadError, View};
+use quorate_state::view::{LeaseRecord, ReadError, View};
 use tokio::runtime::Handle;
 
-pub use lessor::{Lessor, StoredLease};
+pub use lessor::Lessor;
+pub use listeners::Listeners;
 pub use quorum::Quorum;
 
 use crate::config::AutoCompaction;
 use crate::consensus::{Consensus, Leadership, LeaseClock};
-use crate::sync::watch;
+use crate::sync::latest;
 use crate::tasks::{Task, Tasks, Work};
 
-/// How many leases are read from the store at a time.
-const LEASES_PAGE: usize = 4096;
-
-/// What the jobs work with.
 pub struct LeaderJobs {
-    /// The handle.
     pub consensus: Arc<Consensus>,
-    /// The clocks of leases.
     pub lessor: Arc<Lessor>,
-    /// What history is kept.
     pub retention: AutoCompaction,
 }
 
@@ -62,7 +57,7 @@ impl LeaderJobs {
         });
     }
 
-    async fn follow(&self, mut leadership: watch::Receiver<Leadership>, quorum: &dyn Quorum, tasks: &Tasks) {
+    async fn follow(&self, mut leadership: latest::Receiver<Leadership>, quorum: &dyn Quorum, tasks: &Tasks) {
         loop {
             let now = *leadership.borrow_and_update();
             if let Leadership::Leading { term } = now {
@@ -102,22 +97,9 @@ impl LeaderJobs {
     }
 }
 
-fn stored_leases(consensus: &Consensus) -> Result<Vec<StoredLease>, ReadError> {
+fn stored_leases(consensus: &Consensus) -> Result<Vec<(LeaseId, LeaseRecord)>, ReadError> {
     let store = consensus.store();
-    let view = View::new(store.snapshot())?;
-    let mut stored: Vec<StoredLease> = Vec::new();
-    loop {
-        let page = view.leases(stored.last().map(|last| last.lease), LEASES_PAGE)?;
-        let last_page = page.len() < LEASES_PAGE;
-        stored.extend(page.into_iter().map(|(lease, record)| StoredLease {
-            lease,
-            ttl_ms: record.ttl_ms,
-            remaining_ms: record.remaining_ms,
-        }));
-        if last_page {
-            return Ok(stored);
-        }
-    }
+    Ok(View::new(store.snapshot())?.leases(None, usize::MAX)?)
 }
 
 #[cfg(test)]

@@ -1,26 +1,25 @@
-//! What the leader's jobs need of consensus, and nothing more, so that they are tested without it.
+//! The part of consensus that the leader's jobs use. Tests replace it.
 //!
 //! Invariants:
-//! - Everything is bound to a term: a leader that was deposed proposes nothing more.
+//! - Everything is bound to a term. A leader that was deposed proposes nothing more.
 
 use futures::future::BoxFuture;
 use quorate_state::command::{Command, Envelope, Principal};
 use tokio::time::Instant;
 
-use crate::consensus::{Consensus, Proposed};
+use crate::consensus::{Committed, Consensus};
 use crate::error::ConsensusError;
 
-/// A quorum, as the leader of a term reaches it.
 pub trait Quorum: Send + Sync + 'static {
-    /// A round that began after the call has confirmed leadership in `term`.
+    /// Completes when a quorum has confirmed the leader of `term` in a round that began after the call.
     fn confirm(&self, term: u64, deadline: Instant) -> BoxFuture<'_, Result<(), ConsensusError>>;
-    /// Proposes, if this member still leads in `term`.
-    fn propose(
+    /// Proposes a command if this member still leads in `term`.
+    fn submit(
         &self,
         term: u64,
         command: Command,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Proposed, ConsensusError>>;
+    ) -> BoxFuture<'_, Result<Committed, ConsensusError>>;
 }
 
 impl Quorum for Consensus {
@@ -28,13 +27,13 @@ impl Quorum for Consensus {
         Box::pin(self.confirm_leadership(term, deadline))
     }
 
-    fn propose(
+    fn submit(
         &self,
         term: u64,
         command: Command,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Proposed, ConsensusError>> {
-        let envelope = Envelope { request: None, principal: Principal::default(), command };
-        Box::pin(self.propose_in_term(term, envelope, deadline))
+    ) -> BoxFuture<'_, Result<Committed, ConsensusError>> {
+        let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+        Box::pin(self.submit_in_term(term, envelope, deadline))
     }
 }

@@ -1,6 +1,3 @@
-//! Channels of our own, where those of the runtime leave to chance what must not be.
-//!
-//! Invariants:
-//! - What is here wakes in an order that follows from what was called alone, so that a simulated run repeats itself.
+//! Channels that replace those of tokio where a simulated run must be repeatable.
 
-pub mod watch;
+pub mod latest;

@@ -1,60 +1,68 @@
-//! The hub: takes every applied change, keeps the recent window, and tells the live watches that match.
+//! The hub receives every applied change, keeps the recent ones in a window, and wakes the live watches that match.
 //!
 //! Invariants:
-//! - Revisions are taken without a gap and without a repeat; only what the store already held when the hub began
-//!   (`base`) may come again, and is passed over.
-//! - A watch joins at a revision only if the window has everything from there on, decided under the lock that
-//!   publishing takes; so nothing falls between history and live.
-//! - One lock order: the hub's state, then a watcher's queue.
+//! - Each revision is published once, without gaps. Revisions that the store had when the hub began (`base`) may come
+//!   again and are skipped.
+//! - A watch goes live at a revision only if the window has everything from there on. This is decided under the lock
+//!   that publishing takes, so no change is lost between history and the window.
+//! - A watch gets no change from after a change of accounts before the rights of its client are checked again.
+//! - Lock order: the hub's state, then a watcher's queue.
+
+mod marks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quorate_proto::Revision;
+use quorate_state::accounts::AuthStatus;
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::{Changes, RevisionChanges};
 
 use super::index::Index;
 use super::interest::Interest;
-use super::notice::Picked;
-use super::watcher::{Mailbox, Place, Watcher};
+use super::notice::MatchedRevision;
+use super::watcher::{Mailbox, Watcher, WindowPosition};
 use super::window::{Published, Window};
-use crate::sync::watch;
+use crate::sync::latest;
 
-/// Bytes of the recent window.
+/// The size of the recent window.
 pub const WINDOW_BYTES_MAX: usize = 16 << 20;
 
-/// The hub. One per member.
+/// Each member has one.
 pub struct Hub {
     state: Mutex<State>,
-    /// The newest revision published, for those who need nothing else of the state.
+    /// The newest published revision, which can be read without the lock.
     newest: AtomicI64,
     next_id: AtomicU64,
     open: AtomicUsize,
-    contact_lost: watch::Sender<bool>,
+    contact_lost: latest::Sender<bool>,
+    accounts: latest::Sender<AuthStatus>,
 }
 
 struct State {
     window: Window,
     index: Index,
-    /// What the store held when the hub began; zero before that.
+    /// The revision of the store when the hub began. Zero: it has not begun.
     base: Revision,
+    /// The state of access control. It is as new as the changes in the window, or newer.
+    auth: AuthStatus,
 }
 
-/// What a watch was given of the window.
+/// The changes that the window has for a watch.
 #[derive(Debug)]
 pub enum Taken {
-    /// Nothing waits; the watch is live.
+    /// The watch has received everything.
     Nothing,
-    /// Whole revisions, in order. `more`: others wait behind them.
+    /// The accounts have changed since the rights of the client were checked.
+    Unchecked,
+    /// Whole revisions, in order.
     Some {
-        /// Each revision with the positions of its matching changes.
-        items: Vec<Picked>,
-        /// Others wait.
+        items: Vec<MatchedRevision>,
+        /// More revisions are pending.
         more: bool,
     },
-    /// The window has moved on: read history from here.
+    /// The window has moved on: the watch must read history from this revision.
     Behind(Revision),
 }
 
@@ -65,20 +73,20 @@ impl Default for Hub {
 }
 
 impl Hub {
-    /// A hub whose window is bounded by `window_bytes_max`.
     pub fn new(window_bytes_max: usize) -> Self {
         let window = Window::new(window_bytes_max, Revision::ZERO);
+        let auth = AuthStatus::default();
         Self {
-            state: Mutex::new(State { window, index: Index::default(), base: Revision::ZERO }),
+            state: Mutex::new(State { window, index: Index::default(), base: Revision::ZERO, auth }),
             newest: AtomicI64::new(Revision::ZERO.get()),
             next_id: AtomicU64::new(1),
             open: AtomicUsize::new(0),
-            contact_lost: watch::Sender::new(false),
+            contact_lost: latest::Sender::new(false),
+            accounts: latest::Sender::new(auth),
         }
     }
 
-    /// Says what the store holds before any watch is opened. Does nothing when the hub has begun by itself, with the
-    /// first applied change.
+    /// Sets the revision of the store before any watch is opened. Does nothing if a change was published before.
     pub fn begin(&self, revision: Revision) {
         let mut state = self.state.lock();
         if state.base == Revision::ZERO {
@@ -88,41 +96,51 @@ impl Hub {
         }
     }
 
-    /// The newest revision published.
     pub fn revision(&self) -> Revision {
         Revision(self.newest.load(Ordering::Acquire))
     }
 
-    /// How many watches are open, without the member's own.
+    /// The number of open watches, without internal ones.
     pub fn watches(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// True while this member has not heard of a leader for so long that its watches must move elsewhere.
-    pub fn contact_lost(&self) -> watch::Receiver<bool> {
+    /// True while this member has had no contact with a leader for so long that its clients must watch at another
+    /// member.
+    pub fn contact_lost(&self) -> latest::Receiver<bool> {
         self.contact_lost.subscribe()
     }
 
-    /// Says whether contact with a leader is lost.
-    pub fn set_contact_lost(&self, lost: bool) {
-        self.contact_lost.send_if_modified(|was| std::mem::replace(was, lost) != lost);
+    /// Returns whether the value has changed.
+    pub fn set_contact_lost(&self, lost: bool) -> bool {
+        self.contact_lost.send_if_modified(|was| std::mem::replace(was, lost) != lost)
     }
 
-    /// Makes a watch; it takes part once it has joined. It is the member's own, or counts.
-    pub(super) fn open(&self, tag: u64, interest: Interest, mailbox: &Arc<Mailbox>, is_own: bool) -> Arc<Watcher> {
-        self.open.fetch_add(usize::from(!is_own), Ordering::Relaxed);
+    /// Rights may have ended. Call this before the changes of the same log entry are published.
+    pub fn accounts_changed(&self, auth: AuthStatus) {
+        self.state.lock().auth = auth;
+        self.accounts.send_replace(auth);
+    }
+
+    /// The state of access control. Receivers hear of each change of users, roles and API tokens once the store has it.
+    pub fn accounts(&self) -> latest::Receiver<AuthStatus> {
+        self.accounts.subscribe()
+    }
+
+    /// Creates a watch. It gets changes after [`Hub::join`].
+    pub(super) fn open(&self, tag: u64, interest: Interest, mailbox: &Arc<Mailbox>, is_internal: bool) -> Arc<Watcher> {
+        self.open.fetch_add(usize::from(!is_internal), Ordering::Relaxed);
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         Arc::new(Watcher::new(id, tag, interest, Arc::clone(mailbox)))
     }
 
-    /// Ends a watch.
-    pub(super) fn close(&self, watcher: &Watcher, is_own: bool) {
+    pub(super) fn close(&self, watcher: &Watcher, is_internal: bool) {
         self.state.lock().index.remove(watcher);
-        self.open.fetch_sub(usize::from(!is_own), Ordering::Relaxed);
+        self.open.fetch_sub(usize::from(!is_internal), Ordering::Relaxed);
     }
 
-    /// Makes the watch live from `from` on (`None`: from the next revision), and gives the newest revision.
-    /// `None`: the window does not reach back so far.
+    /// Makes the watch live from the revision `from` on, or from the next one. Returns the newest revision. `None`: the
+    /// window begins later.
     pub(super) fn join(&self, watcher: &Arc<Watcher>, from: Option<Revision>) -> Option<Revision> {
         let mut state = self.state.lock();
         let newest = state.window.revision();
@@ -133,14 +151,16 @@ impl Hub {
         }
         {
             let mut queue = watcher.queue();
-            assert!(queue.pending.is_empty() && !queue.live, "a watch that joins has nothing waiting");
+            assert!(queue.pending.is_empty() && !queue.live, "a watch that joins has nothing pending");
             assert!(from >= queue.next, "a watch never goes back: {from} after {}", queue.next);
             queue.next = from;
             queue.live = true;
         }
         for item in state.window.since(from) {
             for (at, change) in (0..).zip(&item.changes) {
-                if watcher.interest().wants(change) && !watcher.offer(Place { revision: item.revision, change: at }) {
+                if watcher.interest().wants(change)
+                    && !watcher.offer(WindowPosition { revision: item.revision, change: at })
+                {
                     watcher.queue().next = from;
                     return None;
                 }
@@ -150,13 +170,17 @@ impl Hub {
         Some(newest)
     }
 
-    /// Takes what waits for the watch, whole revisions, up to about `bytes_max`.
-    pub(super) fn take(&self, watcher: &Watcher, bytes_max: usize) -> Taken {
+    /// Takes pending revisions of the watch, up to about `bytes_max`. The rights of its client were checked at `checked`.
+    pub(super) fn take(&self, watcher: &Watcher, bytes_max: usize, checked: AuthStatus) -> Taken {
         let mut state = self.state.lock();
         let mut queue = watcher.queue();
-        Watcher::woken(&mut queue);
+        // The session has taken the watch out of its mailbox.
+        queue.in_mailbox = false;
         if !queue.live {
             return Taken::Behind(queue.next);
+        }
+        if state.auth > checked {
+            return Taken::Unchecked;
         }
         let Some(first) = queue.pending.front().copied() else { return Taken::Nothing };
         if first.revision < state.window.first() {
@@ -164,19 +188,19 @@ impl Hub {
             state.index.remove(watcher);
             return Taken::Behind(first.revision);
         }
-        let mut items: Vec<Picked> = Vec::new();
+        let mut items: Vec<MatchedRevision> = Vec::new();
         let mut bytes = 0;
-        while let Some(place) = queue.pending.front().copied() {
+        while let Some(position) = queue.pending.front().copied() {
             match items.last_mut() {
-                Some(picked) if picked.item.revision == place.revision => picked.changes.push(place.change),
+                Some(matched) if matched.item.revision == position.revision => matched.changes.push(position.change),
                 _ if bytes >= bytes_max => break,
                 _ => {
-                    assert!(place.revision >= queue.next, "a change is taken once");
-                    let item = state.window.get(place.revision).cloned();
-                    let Some(item) = item else { unreachable!("the window holds all revisions from its first on") };
+                    assert!(position.revision >= queue.next, "a change is taken once");
+                    let item = state.window.get(position.revision).cloned();
+                    let Some(item) = item else { unreachable!("the window has all revisions from its first on") };
                     bytes += item.bytes;
-                    queue.next = place.revision.next();
-                    items.push(Picked { item, changes: vec![place.change], previous: Vec::new() });
+                    queue.next = position.revision.next();
+                    items.push(MatchedRevision { item, changes: vec![position.change], previous: Vec::new() });
                 }
             }
             queue.pending.pop_front();
@@ -188,32 +212,7 @@ impl Hub {
         Taken::Some { items, more }
     }
 
-    /// The revision up to which the watch was given everything, if it is live and nothing waits.
-    pub(super) fn mark(&self, watcher: &Watcher) -> Option<Revision> {
-        let state = self.state.lock();
-        let queue = watcher.queue();
-        (queue.live && queue.pending.is_empty()).then(|| state.window.revision())
-    }
-
-    /// The revision up to which all of these watches were given everything; `None` if there is none, or one of them is
-    /// not live.
-    pub(super) fn mark_of_all<'a>(&self, watchers: impl Iterator<Item = &'a Watcher>) -> Option<Revision> {
-        let state = self.state.lock();
-        let newest = state.window.revision();
-        let mut given = None;
-        for watcher in watchers {
-            let queue = watcher.queue();
-            if !queue.live {
-                return None;
-            }
-            let first = queue.pending.front().map_or(newest, |place| Revision(place.revision.get() - 1));
-            given = Some(given.unwrap_or(newest).min(first));
-        }
-        given
-    }
-
-    /// An entry was applied.
-    pub(super) fn publish(&self, changes: Changes) {
+    pub fn publish(&self, changes: Changes) {
         if changes.revisions.is_empty() {
             return;
         }
@@ -224,8 +223,9 @@ impl Hub {
         self.newest.store(state.window.revision().get(), Ordering::Release);
     }
 
-    /// The store was replaced. Live watches go on from history, at the first revision that they were not given.
-    pub(super) fn replace(&self, revision: Revision) {
+    /// A snapshot has replaced the store. Live watches read history from the first revision that they have not
+    /// received.
+    pub fn replace(&self, revision: Revision) {
         let mut state = self.state.lock();
         let unseen = state.window.revision().next();
         state.window.reset(revision);
@@ -239,7 +239,7 @@ impl Hub {
     }
 }
 
-/// See [`Flaw`]; as it is, where there is none.
+/// Puts in the bugs of [`Flaw`], which tests must find.
 fn flawed(from: Revision, first: Revision) -> Revision {
     match from {
         from if from.next() == first && Flaw::WindowEdge.is_put_in() => first,
@@ -263,8 +263,8 @@ impl State {
         let mut behind = Vec::new();
         for (at, change) in (0..).zip(&item.changes) {
             self.index.matching(&change.key, |watcher| {
-                let place = Place { revision: item.revision, change: at };
-                if watcher.interest().wants_kind(change) && !watcher.offer(place) {
+                let position = WindowPosition { revision: item.revision, change: at };
+                if watcher.interest().wants_kind(change) && !watcher.offer(position) {
                     behind.push(Arc::clone(watcher));
                 }
             });

@@ -1,9 +1,9 @@
-//! Live watches, found by a key that changed.
+//! Finds the live watches that match a changed key.
 //!
 //! Invariants:
-//! - A change costs only the watches that match it: one look-up for the key, one for its directory, one for each of
-//!   its ancestors, and a descent into the ranges.
-//! - A watcher stands in exactly one place, so it is found at most once for a key.
+//! - The cost of a change depends only on the watches that match it. It takes one look-up for the key, one for its
+//!   directory and one for each ancestor, and a search in the ranges.
+//! - The scopes of one watcher do not overlap, so it is found at most once for a key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,10 +15,9 @@ use super::interest::Scope;
 use super::ranges::Ranges;
 use super::watcher::Watcher;
 
-/// Watchers of the same thing, by id.
+/// The watchers of one scope, by id.
 pub type Group = BTreeMap<u64, Arc<Watcher>>;
 
-/// The index.
 #[derive(Default)]
 pub struct Index {
     keys: HashMap<Key, Group>,
@@ -29,63 +28,58 @@ pub struct Index {
 }
 
 impl Index {
-    /// How many watchers.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Whether the watcher is in it.
     #[cfg(test)]
     pub fn contains(&self, watcher_id: u64) -> bool {
         self.all.contains_key(&watcher_id)
     }
 
-    /// Adds a watcher.
     pub fn insert(&mut self, watcher: &Arc<Watcher>) {
         let id = watcher.id();
         assert!(self.all.insert(id, Arc::clone(watcher)).is_none(), "a watcher joins once");
-        let watcher = Arc::clone(watcher);
-        match &watcher.interest().scope {
-            Scope::Key(key) => {
-                let key = key.clone();
-                self.keys.entry(key).or_default().insert(id, watcher);
-            }
+        self.insert_scope(&watcher.interest().scope, watcher);
+    }
+
+    fn insert_scope(&mut self, scope: &Scope, watcher: &Arc<Watcher>) {
+        let (id, watcher) = (watcher.id(), Arc::clone(watcher));
+        match scope {
+            Scope::Key(key) => drop(self.keys.entry(key.clone()).or_default().insert(id, watcher)),
             Scope::Children(directory) => {
-                let directory = directory.clone();
-                self.children.entry(directory).or_default().insert(id, watcher);
+                self.children.entry(directory.clone()).or_default().insert(id, watcher);
             }
-            Scope::Subtree(top) => {
-                let top = top.clone();
-                self.subtrees.entry(top).or_default().insert(id, watcher);
-            }
-            Scope::Range { start, end } => {
-                let (start, end) = (start.clone(), end.clone());
-                self.ranges.insert(&start, end.as_ref(), watcher);
-            }
+            Scope::Subtree(top) => drop(self.subtrees.entry(top.clone()).or_default().insert(id, watcher)),
+            Scope::Range { start, end } => self.ranges.insert(start, end.as_ref(), watcher),
+            Scope::AnyOf(scopes) => scopes.iter().for_each(|scope| self.insert_scope(scope, &watcher)),
         }
     }
 
-    /// Takes a watcher out; nothing happens when it is not in it.
+    /// Does nothing if the watcher is not in the index.
     pub fn remove(&mut self, watcher: &Watcher) {
         let id = watcher.id();
-        if self.all.remove(&id).is_none() {
-            return;
+        if self.all.remove(&id).is_some() {
+            self.remove_scope(&watcher.interest().scope, id);
         }
-        match &watcher.interest().scope {
+    }
+
+    fn remove_scope(&mut self, scope: &Scope, id: u64) {
+        match scope {
             Scope::Key(key) => remove_from(&mut self.keys, key, id),
             Scope::Children(directory) => remove_from(&mut self.children, directory, id),
             Scope::Subtree(top) => remove_from(&mut self.subtrees, top, id),
             Scope::Range { start, end } => self.ranges.remove(start, end.as_ref(), id),
+            Scope::AnyOf(scopes) => scopes.iter().for_each(|scope| self.remove_scope(scope, id)),
         }
     }
 
-    /// Takes all watchers out.
     pub fn drain(&mut self) -> Group {
         std::mem::take(self).all
     }
 
-    /// Calls `found` with each watcher whose scope holds `key`.
+    /// Calls `found` for each watcher whose scope has `key`.
     pub fn matching<'a>(&'a self, key: &Key, mut found: impl FnMut(&'a Arc<Watcher>)) {
         let mut group = |group: &'a Group| group.values().for_each(&mut found);
         if let Some(watchers) = self.keys.get(key) {
@@ -109,7 +103,7 @@ impl Index {
     }
 }
 
-/// A key that begins with `/`, and what it has before each `/`: `/a/b`, `/a`, `/`.
+/// A key that begins with `/`, and its ancestors: `/a/b`, `/a`, `/`.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(Some(path), |path| match path.iter().rposition(|byte| *byte == b'/') {
         _ if path.len() <= 1 => None,
@@ -148,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_agrees_with_each_watchers_own_opinion() {
+    fn the_index_finds_the_watchers_whose_interest_has_the_key() {
         let scopes = [
             Scope::Key(Key::new("/a/b").unwrap()),
             Scope::Key(Key::new("plain").unwrap()),
@@ -159,6 +153,7 @@ mod tests {
             Scope::Subtree("/".into()),
             Scope::Range { start: "/a".into(), end: Some("/b".into()) },
             Scope::Range { start: Bytes::new(), end: None },
+            Scope::AnyOf(vec![Scope::Subtree("/a".into()), Scope::Range { start: "p".into(), end: Some("q".into()) }]),
         ];
         let watchers: Vec<_> = scopes.into_iter().zip(1..).map(|(scope, id)| watcher_of(id, scope)).collect();
         let mut index = Index::default();

@@ -1,56 +1,69 @@
-//! What a watch wants to hear of.
+//! The keys and the kinds of change that a watch wants.
 //!
 //! Invariants:
-//! - Children are paths: a key that is not one has no place in the tree. A subtree holds whatever a delete of it deletes:
+//! - Children are paths: other keys are not in the tree. A subtree has the keys that a delete of the subtree deletes:
 //!   every key that begins with its path and a `/`.
 
 use bytes::Bytes;
 use quorate_proto::{Key, Path};
+use quorate_state::command::Span;
 use quorate_state::outcome::{Change, ChangeKind};
 
-/// Which keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
-    /// One.
     Key(Key),
-    /// Direct children of a directory: bytes of its path, or `/`.
+    /// The direct children of a directory, which is a path or `/`.
     Children(Bytes),
-    /// A path and every key that begins with it and a `/`; `/` for every key that begins so.
+    /// A path and every key that begins with it and a `/`. `/` means every key that begins with `/`.
     Subtree(Bytes),
-    /// `start <= key < end`; `None`: no end.
+    /// `start <= key < end`. `None`: the range has no end.
     Range {
-        /// Inclusive.
         start: Bytes,
-        /// Exclusive.
         end: Option<Bytes>,
     },
+    /// The keys of all these scopes, which must not overlap.
+    AnyOf(Vec<Self>),
 }
 
-/// Which keys, and which kinds of change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interest {
-    /// Which keys.
     pub scope: Scope,
-    /// Writes too.
     pub puts: bool,
-    /// Deletes too.
     pub deletes: bool,
 }
 
-impl Interest {
-    /// Whether the scope holds `key`.
+impl Scope {
     pub fn holds(&self, key: &Key) -> bool {
-        match &self.scope {
-            Scope::Key(wanted) => wanted == key,
-            Scope::Children(directory) => Path::of(key).is_some_and(|path| path.parent() == &directory[..]),
-            Scope::Subtree(top) => below(key.as_bytes(), top),
-            Scope::Range { start, end } => {
+        match self {
+            Self::Key(wanted) => wanted == key,
+            Self::Children(directory) => Path::of(key).is_some_and(|path| path.parent() == &directory[..]),
+            Self::Subtree(top) => below(key.as_bytes(), top),
+            Self::Range { start, end } => {
                 key.as_bytes() >= &start[..] && end.as_ref().is_none_or(|end| key.as_bytes() < &end[..])
             }
+            Self::AnyOf(scopes) => scopes.iter().any(|scope| scope.holds(key)),
         }
     }
 
-    /// Whether the kind of change is wanted. The scope is not looked at.
+    /// The keys that a client must be able to read if it watches this scope. For the children of a directory, these are
+    /// all keys below it, because rights know only keys and ranges.
+    pub fn spans(&self) -> Vec<Span> {
+        match self {
+            Self::Key(key) => vec![Span::Key(key.clone())],
+            Self::Children(directory) => vec![Span::below(directory)],
+            Self::Subtree(top) => Key::new(top.clone()).map(Span::Key).into_iter().chain([Span::below(top)]).collect(),
+            Self::Range { start, end } => vec![Span::Range { start: start.clone(), end: end.clone() }],
+            Self::AnyOf(scopes) => scopes.iter().flat_map(Self::spans).collect(),
+        }
+    }
+}
+
+impl Interest {
+    pub fn holds(&self, key: &Key) -> bool {
+        self.scope.holds(key)
+    }
+
+    /// Whether this kind of change is wanted, whatever its key is.
     pub fn wants_kind(&self, change: &Change) -> bool {
         match change.kind {
             ChangeKind::Put { .. } => self.puts,
@@ -58,7 +71,6 @@ impl Interest {
         }
     }
 
-    /// Whether the change is wanted.
     pub fn wants(&self, change: &Change) -> bool {
         self.wants_kind(change) && self.holds(&change.key)
     }
@@ -78,17 +90,32 @@ mod tests {
     }
 
     #[test]
-    fn scopes_hold_what_they_say() {
+    fn scopes_have_the_right_keys() {
         let children = || Scope::Children("/a".into());
         assert!(holds(children(), "/a/b") && !holds(children(), "/a/b/c") && !holds(children(), "/a"));
         let subtree = || Scope::Subtree("/a".into());
         assert!(holds(subtree(), "/a") && holds(subtree(), "/a/b/c") && !holds(subtree(), "/ab"));
-        assert!(holds(subtree(), "/a//b") && holds(subtree(), "/a/"), "no paths, but deleted with it");
+        assert!(holds(subtree(), "/a//b") && holds(subtree(), "/a/"), "not paths, but deleted with the subtree");
         let all = || Scope::Subtree("/".into());
         assert!(holds(all(), "/a") && holds(all(), "//") && holds(all(), "/") && !holds(all(), "a"));
         assert!(holds(Scope::Children("/".into()), "/a") && !holds(Scope::Children("/".into()), "/a/b"));
         let range = || Scope::Range { start: "b".into(), end: Some("d".into()) };
         assert!(holds(range(), "b") && holds(range(), "cc") && !holds(range(), "d") && !holds(range(), "a"));
         assert!(holds(Scope::Range { start: "b".into(), end: None }, "zz"));
+        let any = || Scope::AnyOf(vec![subtree(), range()]);
+        assert!(holds(any(), "/a/b") && holds(any(), "c") && !holds(any(), "/b"));
+    }
+
+    #[test]
+    fn a_watch_needs_rights_on_all_keys_that_it_may_report() {
+        let range = |start: &'static str, end: &'static str| Span::Range { start: start.into(), end: Some(end.into()) };
+        let key = |text: &'static str| Key::new(text).unwrap();
+        assert_eq!(Scope::Key(key("/a")).spans(), [Span::Key(key("/a"))]);
+        assert_eq!(Scope::Children("/a".into()).spans(), [range("/a/", "/a0")]);
+        assert_eq!(Scope::Subtree("/a".into()).spans(), [Span::Key(key("/a")), range("/a/", "/a0")]);
+        assert_eq!(Scope::Subtree("/".into()).spans(), [Span::Key(key("/")), range("/", "0")]);
+        let open = || Scope::Range { start: "b".into(), end: None };
+        let any = Scope::AnyOf(vec![Scope::Children("/".into()), open()]);
+        assert_eq!(any.spans(), [range("/", "0"), Span::Range { start: "b".into(), end: None }]);
     }
 }

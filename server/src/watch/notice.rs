@@ -1,118 +1,120 @@
-//! What a session is told to watch, and what it gives out.
+//! The requests to a [`Session`](super::Session) and its notices.
 //!
 //! Invariants:
-//! - Events are whole revisions: what one transaction changed of a watch's keys stands in one [`Picked`].
+//! - Events are complete revisions: one [`MatchedRevision`] has all changes that a transaction made to the keys of a
+//!   watch.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::Revision;
-use quorate_state::outcome::KeyValue;
+use quorate_state::outcome::{AccessError, Change, KeyValue, Rejection};
 use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
-use super::interest::Interest;
+use super::interest::{Interest, Scope};
 use super::window::Published;
+use crate::error::RequestError;
 
-/// What a watch is to do.
 #[derive(Debug, Clone)]
 pub struct WatchSpec {
-    /// Which changes.
     pub interest: Interest,
-    /// First revision wanted; `None`: what comes after the watch is created.
+    /// The first revision to deliver. `None`: the next one.
     pub start: Option<Revision>,
-    /// Fetch what stood there before.
+    /// Deliver the value before each change, too.
     pub previous_values: bool,
-    /// While nothing matches, a mark this often.
+    /// How often to send a mark while nothing matches.
     pub progress_interval: Option<Duration>,
-    /// Wait for this revision first, until then.
+    /// Wait until the store has reached this revision, but not longer than this time.
     pub min_revision: Option<(Revision, Instant)>,
 }
 
-/// Matching changes of one revision.
+impl WatchSpec {
+    /// A watch of all changes in a scope.
+    pub fn new(scope: Scope, start: Option<Revision>) -> Self {
+        let interest = Interest { scope, puts: true, deletes: true };
+        Self { interest, start, previous_values: false, progress_interval: None, min_revision: None }
+    }
+}
+
+/// A revision with the changes that match a watch.
 #[derive(Debug)]
-pub struct Picked {
-    /// The revision with all its changes.
+pub struct MatchedRevision {
+    /// All changes of the revision.
     pub item: Arc<Published>,
-    /// Positions of those that match.
+    /// The positions of the matching changes.
     pub changes: Vec<u32>,
-    /// What stood there before, for each of `changes`; empty when not asked for.
+    /// The value before each of `changes`. Empty if the watch does not want these.
     pub previous: Vec<Option<KeyValue>>,
 }
 
-/// Why a watch is over.
+impl MatchedRevision {
+    pub fn matching(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter_map(|at| self.item.changes.get(*at as usize))
+    }
+}
+
+/// Why a watch has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchOver {
-    /// Asked for.
     Cancelled,
-    /// The next revision wanted is compacted.
+    /// The next revision to deliver is compacted.
     Compacted {
-        /// The mark.
         compacted: Revision,
     },
-    /// This member cannot serve it now.
+    /// The client may not watch these keys, or not any longer.
+    Refused(AccessError),
+    /// This member cannot serve the watch now.
     Unavailable(String),
 }
 
 impl WatchOver {
-    /// The leader was not heard of for too long.
     pub fn contact_lost() -> Self {
         Self::Unavailable("this member has lost contact with the leader; resume at another".to_owned())
     }
 }
 
-impl From<&ReadError> for WatchOver {
-    fn from(error: &ReadError) -> Self {
+impl From<RequestError> for WatchOver {
+    fn from(error: RequestError) -> Self {
         match error {
-            ReadError::Compacted { compacted, .. } => Self::Compacted { compacted: *compacted },
+            RequestError::Unreadable(ReadError::Compacted { compacted, .. }) => Self::Compacted { compacted },
+            RequestError::Rejected(Rejection::Access(refused)) => Self::Refused(refused),
             error => Self::Unavailable(error.to_string()),
         }
     }
 }
 
-/// What a session gives out. `tag` names the watch.
+/// `tag` identifies the watch.
 #[derive(Debug)]
 pub enum WatchNotice {
-    /// The watch exists.
     Created {
-        /// Which.
         tag: u64,
-        /// Newest revision at that moment.
+        /// The newest revision at that time.
         revision: Revision,
     },
-    /// Changes.
     Events {
-        /// Of which watch.
         tag: u64,
-        /// Whole revisions, in order.
-        items: Vec<Picked>,
+        items: Vec<MatchedRevision>,
     },
-    /// All changes up to `revision` have been given out.
+    /// The watch has delivered all changes up to `revision`, inclusive.
     Mark {
-        /// Of which watch.
         tag: u64,
-        /// Inclusive.
         revision: Revision,
     },
-    /// All changes up to `revision` have been given out to every watch of the session.
+    /// All watches of the session have delivered all changes up to `revision`, inclusive.
     SessionMark {
-        /// Inclusive.
         revision: Revision,
     },
-    /// Nothing more comes.
     Ended {
-        /// Which.
         tag: u64,
-        /// Why.
         over: WatchOver,
     },
 }
 
-/// What becomes of watches when contact with the leader is lost.
+/// What watches do when the member loses contact with the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnContactLoss {
-    /// They end, so that the client goes on elsewhere.
+    /// They end, so that the client resumes at another member.
     End,
-    /// They wait.
     Wait,
 }

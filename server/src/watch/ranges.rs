@@ -1,11 +1,11 @@
-//! Watches of ranges, found by a key that they hold: an interval tree kept balanced as a treap.
+//! Finds the watched ranges that contain a key. It is an interval tree (Cormen et al., § 14.3), balanced as a treap.
 //!
 //! Invariants:
-//! - Nodes are in order of (start, end); a node's priority is not below its children's.
-//! - `reach` of a node is the greatest end in its subtree, so that whole subtrees that end too early are passed over.
+//! - Nodes are ordered by (start, end). The priority of a node is not below that of its children.
+//! - `reach` is the greatest end in the subtree of a node. A search skips subtrees that end too early.
 //!
-//! Example: with ranges [a,c), [b,z), [m,n), the key "d" passes over a subtree that reaches "c" only, looks at [b,z),
-//! and does not go right of a node that starts after "d". The idea is the interval tree of Cormen et al., § 14.3.
+//! Example with the ranges [a,c), [b,z), [m,n): a search for "d" skips a subtree that reaches only to "c", and finds
+//! [b,z). It does not go right of a node that starts after "d".
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::index::Group;
 use super::watcher::Watcher;
 use crate::chance;
 
-/// Where a range ends. `Open` is after every key.
+/// The end of a range. `Open` is after every key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     At(Bytes),
@@ -44,24 +44,34 @@ struct Node {
     right: Link,
 }
 
-/// The ranges.
+impl Node {
+    fn range(&self) -> (&Bytes, &End) {
+        (&self.start, &self.end)
+    }
+}
+
 #[derive(Default)]
 pub struct Ranges {
     root: Link,
 }
 
 impl Ranges {
-    /// Adds a watcher of `[start, end)`.
     pub fn insert(&mut self, start: &Bytes, end: Option<&Bytes>, watcher: Arc<Watcher>) {
-        insert(&mut self.root, (start, &end_of(end)), watcher);
+        let end = end_of(end);
+        if let Some(node) = find(&mut self.root, (start, &end)) {
+            node.group.insert(watcher.id(), watcher);
+            return;
+        }
+        let (start, reach, priority) = (start.clone(), end.clone(), chance::draw());
+        let group = Group::from([(watcher.id(), watcher)]);
+        insert(&mut self.root, Box::new(Node { start, end, reach, priority, group, left: None, right: None }));
     }
 
-    /// Takes it out again.
     pub fn remove(&mut self, start: &Bytes, end: Option<&Bytes>, watcher_id: u64) {
         remove(&mut self.root, (start, &end_of(end)), watcher_id);
     }
 
-    /// Calls `found` with the watchers of each range that holds `key`.
+    /// Calls `found` for each range that contains `key`.
     pub fn holding<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a Group)) {
         holding(&self.root, key, found);
     }
@@ -85,42 +95,49 @@ fn holding<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a Group)) {
     }
 }
 
-fn insert(link: &mut Link, range: (&Bytes, &End), watcher: Arc<Watcher>) {
-    let Some(node) = link else {
-        *link = Some(Box::new(Node {
-            start: range.0.clone(),
-            end: range.1.clone(),
-            reach: range.1.clone(),
-            priority: chance::draw(),
-            group: Group::from([(watcher.id(), watcher)]),
-            left: None,
-            right: None,
-        }));
-        return;
-    };
-    match range.cmp(&(&node.start, &node.end)) {
-        Ordering::Equal => {
-            node.group.insert(watcher.id(), watcher);
+fn find<'a>(link: &'a mut Link, range: (&Bytes, &End)) -> Option<&'a mut Node> {
+    let node = link.as_mut()?;
+    match range.cmp(&node.range()) {
+        Ordering::Less => find(&mut node.left, range),
+        Ordering::Greater => find(&mut node.right, range),
+        Ordering::Equal => Some(node),
+    }
+}
+
+/// Adds a node whose range is not in the tree.
+fn insert(link: &mut Link, mut new: Box<Node>) {
+    match link {
+        Some(node) if node.priority >= new.priority => {
+            let side = if new.range() < node.range() { &mut node.left } else { &mut node.right };
+            insert(side, new);
         }
-        Ordering::Less => {
-            insert(&mut node.left, range, watcher);
-            if node.left.as_ref().is_some_and(|left| left.priority > node.priority) {
-                rotate_right(link);
-            }
-        }
-        Ordering::Greater => {
-            insert(&mut node.right, range, watcher);
-            if node.right.as_ref().is_some_and(|right| right.priority > node.priority) {
-                rotate_left(link);
-            }
+        _ => {
+            (new.left, new.right) = split(link.take(), new.range());
+            *link = Some(new);
         }
     }
     update(link);
 }
 
+/// Splits a tree into the nodes before a range and those after it.
+fn split(link: Link, range: (&Bytes, &End)) -> (Link, Link) {
+    let Some(mut node) = link else { return (None, None) };
+    let (mut before, mut after);
+    if node.range() < range {
+        (node.right, after) = split(node.right.take(), range);
+        before = Some(node);
+        update(&mut before);
+    } else {
+        (before, node.left) = split(node.left.take(), range);
+        after = Some(node);
+        update(&mut after);
+    }
+    (before, after)
+}
+
 fn remove(link: &mut Link, range: (&Bytes, &End), watcher_id: u64) {
     let Some(node) = link else { return };
-    match range.cmp(&(&node.start, &node.end)) {
+    match range.cmp(&node.range()) {
         Ordering::Less => remove(&mut node.left, range, watcher_id),
         Ordering::Greater => remove(&mut node.right, range, watcher_id),
         Ordering::Equal => {
@@ -134,7 +151,7 @@ fn remove(link: &mut Link, range: (&Bytes, &End), watcher_id: u64) {
     update(link);
 }
 
-/// Joins two trees of which all of `left` stands before all of `right`.
+/// Joins two trees. All nodes of `left` come before all nodes of `right`.
 fn merge(left: Link, right: Link) -> Link {
     let mut merged = match (left, right) {
         (None, other) | (other, None) => return other,
@@ -149,32 +166,6 @@ fn merge(left: Link, right: Link) -> Link {
     };
     update(&mut merged);
     merged
-}
-
-fn rotate_right(link: &mut Link) {
-    let Some(mut node) = link.take() else { return };
-    let Some(mut up) = node.left.take() else {
-        *link = Some(node);
-        return;
-    };
-    node.left = up.right.take();
-    let mut down = Some(node);
-    update(&mut down);
-    up.right = down;
-    *link = Some(up);
-}
-
-fn rotate_left(link: &mut Link) {
-    let Some(mut node) = link.take() else { return };
-    let Some(mut up) = node.right.take() else {
-        *link = Some(node);
-        return;
-    };
-    node.right = up.left.take();
-    let mut down = Some(node);
-    update(&mut down);
-    up.left = down;
-    *link = Some(up);
 }
 
 fn update(link: &mut Link) {

@@ -1,52 +1,51 @@
-//! The watches of one stream: opens them, feeds them from history until they are live, and gives out what there is.
+//! The watches of one stream. A session reads history for each watch until it is live, and returns notices in order.
 //!
 //! Invariants:
-//! - Whoever polls a session is woken when there is something new: what happens seldom rings the alarm, live watches
-//!   stand in the mailbox. Both are looked at once more after they were told whom to wake.
-//! - What a session holds in memory is bounded: one chunk for each of [`READS_MAX`] watches that catch up, and one
-//!   message of live events. It does nothing more while what it gave out is not fetched.
-//! - A mark says a revision up to which everything was given out before the mark; one of the session, to all watches.
-//!   It is never before the first revision wanted: a client that resumes after it would hear of what it did not ask for.
+//! - The task that polls a session is woken when there is a new notice. Live watches enter the mailbox, which the
+//!   session checks once more after it has registered the task.
+//! - The memory of a session is bounded: one chunk of history for each of [`READS_MAX`] watches, and one message of
+//!   live events. It reads no more before its notices are taken.
+//! - A mark comes after all events up to its revision. It is never before the first revision to deliver. Otherwise a
+//!   client that resumes after the mark would get changes that it did not ask for.
+
+mod ends;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::{Stream, StreamExt as _};
+use futures::stream::{SelectAll, Stream, StreamExt as _};
 use quorate_proto::Revision;
-use quorate_state::view::ReadError;
+use quorate_state::accounts::AuthStatus;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::catch_up::{History, fill_previous, read};
 use super::hub::{Hub, Taken};
-use super::notice::{OnContactLoss, Picked, WatchNotice, WatchOver, WatchSpec};
+use super::notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
 use super::watcher::{Mailbox, Watcher};
-use crate::alarm::Alarm;
-use crate::error::ConsensusError;
-use crate::pump::Pump;
-use crate::sync::watch;
+use crate::error::{ConsensusError, RequestError};
+use crate::sync::latest;
 use crate::tasks::{Tasks, Work};
+use crate::wake_batcher::WakeBatcher;
 
-/// How many watches of a session read history at the same time.
+/// The watches of a session that read history at the same time.
 const READS_MAX: usize = 4;
-/// Bytes of what is taken from the window at once: what one message of a stream that is behind costs until it is read.
+/// The changes that are taken from the window at once. A stream that is behind has one such message in memory.
 const TAKE_BYTES_MAX: usize = 32 << 10;
-/// How many marks of the whole session may be asked for at once.
+/// The marks of the whole session that may be requested at once.
 const SESSION_MARKS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Waits for its least revision.
+    /// Waits for its `min_revision`.
     Opening,
-    /// Waits for its turn to read history.
+    /// Waits until it may read history from this revision.
     Queued(Revision),
-    /// A job reads history.
     Reading,
-    /// Fed by the hub.
     Live,
-    /// Fed by the hub; a job fetches previous values for changes from this revision on.
+    /// Live, while a job reads the previous values for changes from this revision on.
     Fetching(Revision),
 }
 
@@ -56,30 +55,34 @@ struct Watch {
     phase: Phase,
     mark_wanted: bool,
     due: Option<Instant>,
-    /// History was given up to here; the hub may still be about to hear of it.
+    /// The watch has delivered history up to this revision, which the hub may not have published yet.
     covered: Revision,
+    /// The state of access control at which the client had the right to this watch.
+    checked: AuthStatus,
 }
 
 impl Watch {
-    /// Whether one that goes on after `revision` misses nothing and gets nothing older than what was asked for.
+    /// Whether a client that resumes after `revision` gets no change from before the first one that it asked for.
     fn has_begun(&self, revision: Revision) -> bool {
         self.spec.start.is_none_or(|start| start <= revision.next())
     }
 }
 
-struct Done {
+struct FinishedRead {
     tag: u64,
     watcher_id: u64,
-    what: DoneWhat,
+    result: ReadResult,
 }
 
-enum DoneWhat {
+enum ReadResult {
+    /// The store has reached `min_revision`.
     Reached(Result<(), ConsensusError>),
-    Read(Result<(Vec<Picked>, Revision), ReadError>),
-    Fetched(Result<Vec<Picked>, ReadError>),
+    /// A chunk of history, and the revision after it.
+    History(Result<(Vec<MatchedRevision>, Revision), RequestError>),
+    /// Live changes with their previous values.
+    Previous(Result<Vec<MatchedRevision>, RequestError>),
 }
 
-/// The watches of one stream.
 pub struct Session {
     hub: Arc<Hub>,
     history: Arc<dyn History>,
@@ -89,24 +92,27 @@ pub struct Session {
     outbox: VecDeque<WatchNotice>,
     queued: VecDeque<u64>,
     reading: usize,
-    jobs: JoinSet<Result<Done, JoinError>>,
+    jobs: JoinSet<Result<FinishedRead, JoinError>>,
     due: BTreeSet<(Instant, u64)>,
-    /// Ends no later than the first mark is due.
+    /// Fires no later than the first mark is due.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Marks of the whole session that were asked for: the least revision that they may say, and how many.
-    marks_of_all: Option<(Revision, usize)>,
+    /// The requested marks of the whole session: the lowest revision that they may have, and their number.
+    requested_marks: Option<(Revision, usize)>,
     on_contact_loss: OnContactLoss,
-    is_own: bool,
-    contact_lost: watch::Receiver<bool>,
-    contact_changes: Pin<Box<dyn Stream<Item = bool> + Send + Sync>>,
-    alarm: Arc<Alarm>,
+    is_internal: bool,
+    contact_lost: latest::Receiver<bool>,
+    /// The contact with the leader or the accounts have changed. All sessions wait in one list for each of these, and
+    /// `SelectAll` goes to a list only after a change.
+    member_changes: SelectAll<Pin<Box<dyn Stream<Item = ()> + Send + Sync>>>,
+    /// The credentials of the client end at this time.
+    until: Option<Instant>,
 }
 
 impl Session {
-    /// Without watches yet.
     pub fn new(hub: Arc<Hub>, history: Arc<dyn History>, on_contact_loss: OnContactLoss, tasks: Tasks) -> Self {
         let contact_lost = hub.contact_lost();
         Self {
+            member_changes: ends::member_changes(&hub),
             hub,
             history,
             tasks,
@@ -118,108 +124,106 @@ impl Session {
             jobs: JoinSet::new(),
             due: BTreeSet::new(),
             timer: None,
-            marks_of_all: None,
+            requested_marks: None,
             on_contact_loss,
-            is_own: false,
-            contact_changes: Box::pin(contact_lost.clone().into_changes()),
+            is_internal: false,
             contact_lost,
-            alarm: Alarm::ringing(),
+            until: None,
         }
     }
 
-    /// Has the session woken from within its runtime.
+    /// Wakes the session from within its runtime.
     ///
-    /// # Panics
-    /// When a watch was created before.
+    /// # Panics If the session has watches.
     #[must_use]
-    pub fn woken_by(mut self, pump: Arc<Pump>) -> Self {
+    pub fn woken_by(mut self, wake_batcher: Arc<WakeBatcher>) -> Self {
         assert!(self.watches.is_empty(), "watches know the mailbox that they were created with");
-        self.mailbox = Arc::new(Mailbox::woken_by(Some(pump)));
+        self.mailbox = Arc::new(Mailbox::woken_by(Some(wake_batcher)));
         self
     }
 
-    /// Its watches are the member's own: no user waits for what they tell.
+    /// The status of the member does not count the watches of this session.
     ///
-    /// # Panics
-    /// When a watch was created before.
+    /// # Panics If the session has watches.
     #[must_use]
-    pub fn of_the_member(mut self) -> Self {
+    pub fn internal(mut self) -> Self {
         assert!(self.watches.is_empty(), "watches were counted as they were created");
-        self.is_own = true;
+        self.is_internal = true;
         self
     }
 
-    /// Whether a watch has this tag.
     pub fn contains(&self, tag: u64) -> bool {
         self.watches.contains_key(&tag)
     }
 
-    /// How many watches there are, and notices that wait.
+    /// The number of watches and of waiting notices.
     pub fn len(&self) -> usize {
         self.watches.len() + self.outbox.len()
     }
 
-    /// Nothing to come until another watch is created.
+    /// No notice can come before another watch is created.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Opens a watch. What follows comes from [`Session::poll_next`].
+    /// Opens a watch. [`Session::poll_next`] returns its notices.
     ///
-    /// # Panics
-    /// When the tag is in use.
+    /// # Panics If the tag is in use.
     pub fn create(&mut self, tag: u64, spec: WatchSpec) {
         assert!(!self.watches.contains_key(&tag), "the tag of a new watch is free");
-        let watcher = self.hub.open(tag, spec.interest.clone(), &self.mailbox, self.is_own);
-        let watch =
-            Watch { watcher, phase: Phase::Opening, mark_wanted: false, due: None, covered: Revision::ZERO, spec };
+        let watcher = self.hub.open(tag, spec.interest.clone(), &self.mailbox, self.is_internal);
+        let (phase, covered, checked) = (Phase::Opening, Revision::ZERO, AuthStatus::default());
+        let watch = Watch { watcher, phase, mark_wanted: false, due: None, covered, checked, spec };
         let (id, min_revision) = (watch.watcher.id(), watch.spec.min_revision);
         self.watches.insert(tag, watch);
         if self.is_cut_off() {
             self.end(tag, WatchOver::contact_lost());
             return;
         }
+        if !self.check_rights(tag) {
+            return;
+        }
         match min_revision {
             Some((revision, deadline)) if revision > self.hub.revision() => {
                 let reached = self.history.reached(revision, deadline);
-                self.jobs
-                    .spawn(async move { Ok(Done { tag, watcher_id: id, what: DoneWhat::Reached(reached.await) }) });
-                self.alarm.again();
+                self.jobs.spawn(async move {
+                    Ok(FinishedRead { tag, watcher_id: id, result: ReadResult::Reached(reached.await) })
+                });
             }
             _ => self.start(tag),
         }
     }
 
-    /// Ends a watch; false when there is none with this tag.
+    /// Ends a watch. False: there is no watch with this tag.
     pub fn cancel(&mut self, tag: u64) -> bool {
-        let there = self.contains(tag);
+        let exists = self.contains(tag);
         self.end(tag, WatchOver::Cancelled);
-        there
+        exists
     }
 
-    /// Asks for a mark of each watch, as soon as it has been given everything.
+    /// Requests a mark of each watch, which comes as soon as the watch has delivered everything.
     pub fn ask_marks(&mut self) {
         for (tag, watch) in &mut self.watches {
-            // One that is still to come serves for both.
+            // A mark that is still pending serves both requests.
             if !std::mem::replace(&mut watch.mark_wanted, true) {
                 self.mailbox.put(*tag);
             }
         }
     }
 
-    /// Asks for one mark of the whole session, as soon as every watch has been given what there is now. Nothing comes
-    /// of it when a watch reads history, or has to before then.
+    /// Requests one mark of the whole session, which comes as soon as every watch has delivered all current changes.
+    /// The request is dropped if a watch reads history, or has to before then.
     pub fn ask_session_mark(&mut self) {
         let live = |watch: &Watch| matches!(watch.phase, Phase::Live | Phase::Fetching(_));
         if !self.watches.is_empty() && self.watches.values().all(live) {
-            let asked = self.marks_of_all.map_or(0, |(_, asked)| asked);
-            self.marks_of_all = Some((self.hub.revision(), (asked + 1).min(SESSION_MARKS_MAX)));
-            // At once, if it can be: what is asked for next may make it wait.
-            self.give_session_marks();
+            let asked = self.requested_marks.map_or(0, |(_, asked)| asked);
+            self.requested_marks = Some((self.hub.revision(), (asked + 1).min(SESSION_MARKS_MAX)));
+            // The mark may be possible now, and a later request may delay it.
+            self.deliver_session_marks();
         }
     }
 
-    /// What there is to send next.
+    /// Returns the next notice.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<WatchNotice> {
         let mut will_be_woken = false;
         loop {
@@ -227,35 +231,37 @@ impl Session {
                 return Poll::Ready(notice);
             }
             self.read_queued();
-            if self.give_session_marks() {
+            if self.deliver_session_marks() {
                 continue;
             }
-            if let Some(waker) = self.alarm.rang() {
-                self.look(&mut Context::from_waker(&waker));
-            } else if let Some(tag) = self.mailbox.pop() {
-                self.collect(tag);
+            if self.poll_others(cx) {
+                continue;
+            }
+            if let Some(tag) = self.mailbox.pop() {
+                self.take_changes(tag);
             } else if will_be_woken {
                 return Poll::Pending;
             } else {
                 will_be_woken = true;
-                self.alarm.wakes(cx.waker());
                 self.mailbox.wakes(cx.waker());
             }
         }
     }
 
-    /// What there is to send next. Waits for it; safe to drop.
-    #[cfg(test)]
+    /// Waits for the next notice. Safe to drop.
     pub async fn next(&mut self) -> WatchNotice {
         std::future::poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// Looks at what happens seldom.
-    fn look(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(_)) = self.contact_changes.poll_next_unpin(cx) {
-            self.contact_changed();
+    /// Handles changes of the member, jobs that have ended, and the timer. Returns whether there was something.
+    fn poll_others(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut happened = false;
+        while let Poll::Ready(Some(())) = self.member_changes.poll_next_unpin(cx) {
+            self.member_changed();
+            happened = true;
         }
         while let Poll::Ready(Some(done)) = self.jobs.poll_join_next(cx) {
+            happened = true;
             match done.flatten() {
                 Ok(done) => self.finished(done),
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -264,45 +270,44 @@ impl Session {
         }
         while let Some(timer) = &mut self.timer {
             if timer.as_mut().poll(cx).is_pending() {
-                return;
+                break;
             }
             self.timer = None;
             self.marks_due();
+            happened = true;
         }
+        happened
     }
 
     fn start(&mut self, tag: u64) {
         let Some(watch) = self.watches.get_mut(&tag) else { return };
-        let newest = self.hub.revision();
-        match watch.spec.start {
-            Some(start) if start <= newest => {
-                watch.phase = Phase::Queued(start);
-                self.queued.push_back(tag);
-                self.outbox.push_back(WatchNotice::Created { tag, revision: newest });
-            }
-            start => {
-                if let Some(revision) = self.hub.join(&watch.watcher, start) {
-                    watch.phase = Phase::Live;
-                    self.outbox.push_back(WatchNotice::Created { tag, revision });
-                    self.mailbox.put(tag);
-                } else {
-                    // The revision came and left the window just now.
-                    watch.phase = Phase::Queued(start.unwrap_or(newest.next()));
-                    self.queued.push_back(tag);
-                    self.outbox.push_back(WatchNotice::Created { tag, revision: newest });
-                }
-            }
+        let (start, newest) = (watch.spec.start, self.hub.revision());
+        let is_past = start.is_some_and(|start| start <= newest);
+        let joined = if is_past { None } else { self.hub.join(&watch.watcher, start) };
+        if joined.is_some() {
+            watch.phase = Phase::Live;
+            self.mailbox.put(tag);
+        } else {
+            // The first revision is in the past, or the window has moved past it just now.
+            watch.phase = Phase::Queued(start.unwrap_or(newest.next()));
+            self.queued.push_back(tag);
         }
-        self.touch(tag);
+        self.outbox.push_back(WatchNotice::Created { tag, revision: joined.unwrap_or(newest) });
+        self.postpone_mark(tag);
     }
 
-    /// Looks at a live watch.
-    fn collect(&mut self, tag: u64) {
+    /// Takes the pending changes of a live watch.
+    fn take_changes(&mut self, tag: u64) {
         let Some(watch) = self.watches.get_mut(&tag) else { return };
         if watch.phase != Phase::Live {
             return;
         }
-        match self.hub.take(&watch.watcher, TAKE_BYTES_MAX) {
+        match self.hub.take(&watch.watcher, TAKE_BYTES_MAX, watch.checked) {
+            Taken::Unchecked => {
+                if self.check_rights(tag) {
+                    self.mailbox.put(tag);
+                }
+            }
             Taken::Nothing => {
                 if watch.mark_wanted {
                     self.mark(tag);
@@ -318,7 +323,7 @@ impl Session {
                     watch.phase = Phase::Fetching(first.item.revision);
                     self.fetch(tag, items);
                 } else {
-                    self.give(tag, items);
+                    self.deliver(tag, items);
                 }
                 if again {
                     self.mailbox.put(tag);
@@ -327,17 +332,16 @@ impl Session {
         }
     }
 
-    fn fetch(&mut self, tag: u64, mut items: Vec<Picked>) {
+    fn fetch(&mut self, tag: u64, mut items: Vec<MatchedRevision>) {
         let Some(watch) = self.watches.get(&tag) else { return };
         let (watcher_id, history) = (watch.watcher.id(), Arc::clone(&self.history));
         self.work(move || {
-            let fetched = fill_previous(&*history, &mut items).map(|()| items);
-            Done { tag, watcher_id, what: DoneWhat::Fetched(fetched) }
+            let fetched = fill_previous(&*history, &mut items).map(|()| items).map_err(RequestError::from);
+            FinishedRead { tag, watcher_id, result: ReadResult::Previous(fetched) }
         });
-        self.alarm.again();
     }
 
-    /// Starts as many reads of history as may run.
+    /// Starts to read history for the next watches, up to the bound.
     fn read_queued(&mut self) {
         while self.reading < READS_MAX {
             let Some(tag) = self.queued.pop_front() else { return };
@@ -349,35 +353,34 @@ impl Session {
             let previous_values = watch.spec.previous_values;
             self.work(move || {
                 let read = read(&*history, &watcher, from, previous_values);
-                Done { tag, watcher_id: watcher.id(), what: DoneWhat::Read(read) }
+                FinishedRead { tag, watcher_id: watcher.id(), result: ReadResult::History(read) }
             });
-            self.alarm.again();
         }
     }
 
-    /// Runs a job that blocks.
-    fn work(&mut self, job: impl FnOnce() -> Done + Send + 'static) {
+    /// Runs a read that blocks.
+    fn work(&mut self, job: impl FnOnce() -> FinishedRead + Send + 'static) {
         let tasks = self.tasks.clone();
         self.jobs.spawn(async move { tasks.blocking(Work::Read, job).await });
     }
 
-    fn finished(&mut self, done: Done) {
-        if matches!(done.what, DoneWhat::Read(_)) {
+    fn finished(&mut self, done: FinishedRead) {
+        if matches!(done.result, ReadResult::History(_)) {
             self.reading -= 1;
         }
         let tag = done.tag;
-        // Ended meanwhile, and perhaps another watch has its tag.
+        // The watch may have ended, and another one may have its tag.
         let current = self.watches.get_mut(&tag).filter(|watch| watch.watcher.id() == done.watcher_id);
         let Some(watch) = current else { return };
-        match done.what {
-            DoneWhat::Reached(Ok(())) => self.start(tag),
-            DoneWhat::Reached(Err(error)) => self.end(tag, WatchOver::Unavailable(error.to_string())),
-            DoneWhat::Fetched(Ok(items)) => {
+        match done.result {
+            ReadResult::Reached(Ok(())) => self.start(tag),
+            ReadResult::Reached(Err(error)) => self.end(tag, WatchOver::Unavailable(error.to_string())),
+            ReadResult::Previous(Ok(items)) => {
                 watch.phase = Phase::Live;
-                self.give(tag, items);
+                self.deliver(tag, items);
                 self.mailbox.put(tag);
             }
-            DoneWhat::Read(Ok((items, next))) => {
+            ReadResult::History(Ok((items, next))) => {
                 watch.covered = Revision(next.get() - 1);
                 if self.hub.join(&watch.watcher, Some(next)).is_some() {
                     watch.phase = Phase::Live;
@@ -386,13 +389,15 @@ impl Session {
                     watch.phase = Phase::Queued(next);
                     self.queued.push_back(tag);
                 }
-                self.give(tag, items);
+                self.deliver(tag, items);
             }
-            DoneWhat::Read(Err(error)) | DoneWhat::Fetched(Err(error)) => self.end(tag, WatchOver::from(&error)),
+            ReadResult::History(Err(error)) | ReadResult::Previous(Err(error)) => {
+                self.end(tag, WatchOver::from(error));
+            }
         }
     }
 
-    fn give(&mut self, tag: u64, items: Vec<Picked>) {
+    fn deliver(&mut self, tag: u64, items: Vec<MatchedRevision>) {
         if items.is_empty() {
             return;
         }
@@ -400,7 +405,7 @@ impl Session {
             self.outbox.push_back(WatchNotice::Mark { tag, revision: self.hub.revision() });
         }
         self.outbox.push_back(WatchNotice::Events { tag, items });
-        self.touch(tag);
+        self.postpone_mark(tag);
     }
 
     fn mark(&mut self, tag: u64) {
@@ -414,11 +419,12 @@ impl Session {
         }
     }
 
-    /// Gives out the marks of the session that were asked for, if it has come so far.
-    fn give_session_marks(&mut self) -> bool {
-        let Some((wanted, count)) = self.marks_of_all else { return false };
+    /// Adds the requested marks of the session to the notices, if every watch has delivered enough. Returns whether it
+    /// did.
+    fn deliver_session_marks(&mut self) -> bool {
+        let Some((wanted, count)) = self.requested_marks else { return false };
         let Some(given) = self.hub.mark_of_all(self.watches.values().map(|watch| &*watch.watcher)) else {
-            self.marks_of_all = None;
+            self.requested_marks = None;
             return false;
         };
         let fetched = self.watches.values().filter_map(|watch| match watch.phase {
@@ -427,19 +433,15 @@ impl Session {
         });
         let revision = fetched.chain([given]).min().unwrap_or(given);
         if !self.watches.values().all(|watch| watch.has_begun(revision)) {
-            self.marks_of_all = None;
+            self.requested_marks = None;
             return false;
         }
         if revision < wanted {
             return false;
         }
-        self.marks_of_all = None;
+        self.requested_marks = None;
         self.outbox.extend(std::iter::repeat_n(revision, count).map(|revision| WatchNotice::SessionMark { revision }));
         true
-    }
-
-    fn is_cut_off(&self) -> bool {
-        self.on_contact_loss == OnContactLoss::End && *self.contact_lost.borrow()
     }
 
     fn marks_due(&mut self) {
@@ -447,13 +449,13 @@ impl Session {
         while let Some((due, tag)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, tag));
             self.mark(tag);
-            self.touch(tag);
+            self.postpone_mark(tag);
         }
         self.set_timer();
     }
 
-    /// Something was sent: the next mark by time is a whole interval away.
-    fn touch(&mut self, tag: u64) {
+    /// After each notice, the next periodic mark is a whole interval away.
+    fn postpone_mark(&mut self, tag: u64) {
         let Some(watch) = self.watches.get_mut(&tag) else { return };
         let Some(interval) = watch.spec.progress_interval else { return };
         let due = Instant::now() + interval;
@@ -464,26 +466,17 @@ impl Session {
         self.set_timer();
     }
 
-    /// What is due moves away with every event, the timer only when it has ended or is too late.
+    /// Every event postpones a mark. The timer is replaced only after it has fired, or if it would fire too late.
     fn set_timer(&mut self) {
         let Some((due, _)) = self.due.first() else { return };
         if self.timer.as_ref().is_none_or(|timer| timer.deadline() > *due) {
             self.timer = Some(Box::pin(sleep_until(*due)));
-            self.alarm.again();
-        }
-    }
-
-    fn contact_changed(&mut self) {
-        if self.is_cut_off() {
-            for tag in self.watches.keys().copied().collect::<Vec<_>>() {
-                self.end(tag, WatchOver::contact_lost());
-            }
         }
     }
 
     fn end(&mut self, tag: u64, over: WatchOver) {
         let Some(watch) = self.watches.remove(&tag) else { return };
-        self.hub.close(&watch.watcher, self.is_own);
+        self.hub.close(&watch.watcher, self.is_internal);
         if let Some(due) = watch.due {
             self.due.remove(&(due, tag));
         }
@@ -494,7 +487,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         for watch in self.watches.values() {
-            self.hub.close(&watch.watcher, self.is_own);
+            self.hub.close(&watch.watcher, self.is_internal);
         }
     }
 }

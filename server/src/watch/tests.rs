@@ -1,7 +1,4 @@
-//! The watch room with a history in memory: joints, slow readers, marks, ends.
-//!
-//! Invariants:
-//! - Tests named `watch_joint_…` and `snapshots_…` stand for the rules of the same name in the design.
+//! Watches with a history in memory: the change from history to live, slow readers, marks, and ends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,7 +9,8 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_proto::{Key, Revision};
-use quorate_state::outcome::{Change, ChangeKind, Changes, KeyValue, Meta, RevisionChanges};
+use quorate_state::accounts::AuthStatus;
+use quorate_state::outcome::{AccessError, Change, ChangeKind, Changes, KeyValue, Meta, Rejection, RevisionChanges};
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, timeout};
 
@@ -21,9 +19,8 @@ use super::hub::Hub;
 use super::interest::{Interest, Scope};
 use super::notice::{OnContactLoss, WatchNotice, WatchOver, WatchSpec};
 use super::session::Session;
-use super::watcher::{Mailbox, PLACES_MAX, Watcher};
-use crate::consensus::ApplySink as _;
-use crate::error::{ConsensusError, Happened};
+use super::watcher::{Mailbox, PENDING_MAX, Watcher};
+use crate::error::{ConsensusError, Happened, RequestError};
 use crate::tasks::Tasks;
 
 fn meta(revision: i64) -> Meta {
@@ -39,7 +36,6 @@ fn change(revision: i64, key: &str, value: &str, previous: i64) -> Change {
     }
 }
 
-/// One put.
 pub fn put(revision: i64, key: &str, value: &str, previous: i64) -> RevisionChanges {
     RevisionChanges { revision: Revision(revision), changes: vec![change(revision, key, value, previous)] }
 }
@@ -59,12 +55,14 @@ pub fn watcher_of_range(id: u64, start: Bytes, end: Option<Bytes>) -> Arc<Watche
     watcher_of(id, Scope::Range { start, end })
 }
 
-/// Keeps what was published; a chunk covers at most `step` revisions.
+/// Keeps all published revisions. A chunk covers at most `step` of them.
 struct MemoryHistory {
     revisions: Mutex<Vec<RevisionChanges>>,
     compacted: AtomicI64,
     step: usize,
     first: i64,
+    /// The state of access control, and a key that the client may not read.
+    rights: Mutex<(AuthStatus, Option<Key>)>,
 }
 
 impl MemoryHistory {
@@ -74,10 +72,16 @@ impl MemoryHistory {
 }
 
 impl History for MemoryHistory {
-    fn chunk(&self, from: Revision, interest: &Interest, _bytes_max: usize) -> Result<Chunk, ReadError> {
+    fn may_watch(&self, scope: &Scope) -> Result<AuthStatus, RequestError> {
+        let (auth, hidden) = self.rights.lock().clone();
+        if hidden.is_some_and(|key| scope.holds(&key)) { Err(Rejection::from(denied()).into()) } else { Ok(auth) }
+    }
+
+    fn chunk(&self, from: Revision, interest: &Interest, _bytes_max: usize) -> Result<Chunk, RequestError> {
+        self.may_watch(&interest.scope)?;
         let compacted = Revision(self.compacted.load(Ordering::SeqCst));
         if from < compacted {
-            return Err(ReadError::Compacted { asked: from, compacted });
+            return Err(ReadError::Compacted { asked: from, compacted }.into());
         }
         let revisions = self.revisions.lock();
         let skip = usize::try_from(from.get() - self.first).unwrap();
@@ -113,27 +117,40 @@ impl History for MemoryHistory {
     }
 }
 
-struct Room {
+fn denied() -> AccessError {
+    AccessError::Denied("the client may not read the key".into())
+}
+
+struct World {
     hub: Arc<Hub>,
     history: Arc<MemoryHistory>,
 }
 
-impl Room {
+impl World {
     /// The store is at revision 10.
     fn new(window_bytes_max: usize, step: usize) -> Self {
         let hub = Arc::new(Hub::new(window_bytes_max));
         hub.begin(Revision(10));
-        let history = MemoryHistory { revisions: Mutex::default(), compacted: AtomicI64::new(1), step, first: 11 };
+        let (revisions, rights) = Default::default();
+        let history = MemoryHistory { revisions, compacted: AtomicI64::new(1), step, first: 11, rights };
         Self { hub, history: Arc::new(history) }
     }
 
     fn publish(&self, revision: RevisionChanges) {
         self.history.revisions.lock().push(revision.clone());
-        self.hub.applied(Changes { log_index: 0, revisions: vec![revision] }, &[]);
+        self.hub.publish(Changes { log_index: 0, revisions: vec![revision] });
     }
 
     fn put(&self, key: &str, previous: i64) {
         self.publish(put(self.history.newest() + 1, key, "v", previous));
+    }
+
+    /// Takes the right to read a key in the store. Returns what the hub learns next.
+    fn hide(&self, key: &str) -> AuthStatus {
+        let mut rights = self.history.rights.lock();
+        rights.0.revision += 1;
+        rights.1 = Some(Key::new(key.to_owned()).unwrap());
+        rights.0
     }
 
     fn session(&self) -> Session {
@@ -143,13 +160,7 @@ impl Room {
 }
 
 fn spec(scope: Scope, start: i64) -> WatchSpec {
-    WatchSpec {
-        interest: Interest { scope, puts: true, deletes: true },
-        start: (start > 0).then_some(Revision(start)),
-        previous_values: false,
-        progress_interval: None,
-        min_revision: None,
-    }
+    WatchSpec::new(scope, (start > 0).then_some(Revision(start)))
 }
 
 fn all() -> Scope {
@@ -179,6 +190,10 @@ async fn events(session: &mut Session) -> Vec<i64> {
     }
 }
 
+fn refused() -> WatchOver {
+    WatchOver::Refused(denied())
+}
+
 async fn ended(session: &mut Session) -> WatchOver {
     match next(session).await {
         WatchNotice::Ended { over, .. } => over,
@@ -187,44 +202,105 @@ async fn ended(session: &mut Session) -> WatchOver {
 }
 
 #[tokio::test]
-async fn a_live_watch_is_given_what_matches_and_nothing_else() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+async fn a_live_watch_gets_only_matching_changes() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, spec(Scope::Key(Key::new("/a").unwrap()), 0));
     session.create(2, spec(Scope::Children("/d".into()), 0));
     assert_eq!((created(&mut session).await, created(&mut session).await), (10, 10));
-    room.put("/a", 0);
-    room.put("/b", 0);
-    room.put("/d/x", 0);
-    room.put("/d/x/y", 0);
-    room.put("/a", 11);
+    world.put("/a", 0);
+    world.put("/b", 0);
+    world.put("/d/x", 0);
+    world.put("/d/x/y", 0);
+    world.put("/a", 11);
     assert_eq!(events(&mut session).await, [11, 15]);
     assert_eq!(events(&mut session).await, [13]);
     quiet(&mut session);
     assert!(session.cancel(1) && !session.cancel(7));
     assert_eq!(ended(&mut session).await, WatchOver::Cancelled);
-    room.put("/a", 15);
+    world.put("/a", 15);
     quiet(&mut session);
-    assert_eq!(room.hub.watches(), 1);
+    assert_eq!(world.hub.watches(), 1);
     drop(session);
-    assert_eq!(room.hub.watches(), 0);
+    assert_eq!(world.hub.watches(), 0);
+}
+
+#[tokio::test]
+async fn a_live_watch_gets_no_change_from_after_the_end_of_the_right() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
+    session.create(1, spec(Scope::Key(Key::new("/a").unwrap()), 0));
+    session.create(2, spec(all(), 0));
+    session.create(3, spec(Scope::Key(Key::new("/b").unwrap()), 0));
+    for _ in 0..3 {
+        created(&mut session).await;
+    }
+    world.put("/b", 0);
+    assert_eq!((events(&mut session).await, events(&mut session).await), (vec![11], vec![11]));
+    world.hub.accounts_changed(world.hide("/a"));
+    world.put("/a", 0);
+    world.put("/b", 11);
+    assert_eq!((ended(&mut session).await, ended(&mut session).await), (refused(), refused()));
+    assert_eq!(events(&mut session).await, [13]);
+    world.put("/a", 12);
+    quiet(&mut session);
+    assert_eq!(world.hub.watches(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_end_with_the_credentials_of_their_client() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session().until(Some(Instant::now() + Duration::from_secs(5)));
+    session.create(1, spec(all(), 0));
+    created(&mut session).await;
+    quiet(&mut session);
+    assert_eq!(ended(&mut session).await, WatchOver::Refused(AccessError::TokenEnded));
+    session.create(1, spec(all(), 0));
+    assert_eq!(ended(&mut session).await, WatchOver::Refused(AccessError::TokenEnded), "it is not created");
+}
+
+#[tokio::test]
+async fn a_watch_without_the_right_ends_at_once_even_if_nothing_matches_it() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
+    let watch = || spec(Scope::Subtree("/a".into()), 0);
+    session.create(1, watch());
+    created(&mut session).await;
+    quiet(&mut session);
+    world.hub.accounts_changed(world.hide("/a/b"));
+    assert_eq!(ended(&mut session).await, refused());
+    session.create(1, watch());
+    assert_eq!(ended(&mut session).await, refused(), "it is not created");
+}
+
+/// The store is ahead of the hub, which does not know yet that the right has ended.
+#[tokio::test]
+async fn a_watch_that_reads_history_is_checked_with_each_chunk() {
+    let world = World::new(2000, 7);
+    (0..100).for_each(|_| world.put("/a", 0));
+    let mut session = world.session();
+    session.create(1, spec(all(), 11));
+    created(&mut session).await;
+    assert_eq!(events(&mut session).await, (11..=17).collect::<Vec<i64>>());
+    world.hide("/a");
+    assert_eq!(ended(&mut session).await, refused());
 }
 
 #[tokio::test]
 async fn watch_joint_history_in_chunks_then_live_without_gap_or_repeat() {
-    let room = Room::new(4000, 7);
-    (0..100).for_each(|_| room.put("/a", 0));
-    let mut session = room.session();
+    let world = World::new(4000, 7);
+    (0..100).for_each(|_| world.put("/a", 0));
+    let mut session = world.session();
     session.create(1, spec(all(), 20));
     assert_eq!(created(&mut session).await, 110);
     let mut seen = Vec::new();
     while seen.len() < 91 {
         seen.extend(events(&mut session).await);
         if seen.len() == 28 {
-            room.put("/a", 0);
+            world.put("/a", 0);
         }
     }
-    room.put("/a", 0);
+    world.put("/a", 0);
     while seen.len() < 93 {
         seen.extend(events(&mut session).await);
     }
@@ -234,8 +310,8 @@ async fn watch_joint_history_in_chunks_then_live_without_gap_or_repeat() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_joint_under_a_publisher_that_does_not_wait() {
     const LAST: i64 = 30_010;
-    let room = Arc::new(Room::new(200 * 200, 500));
-    let publisher = Arc::clone(&room);
+    let world = Arc::new(World::new(200 * 200, 500));
+    let publisher = Arc::clone(&world);
     let thread = std::thread::spawn(move || {
         while publisher.history.newest() < LAST {
             publisher.put(if publisher.history.newest() % 3 == 0 { "/a" } else { "/b" }, 0);
@@ -243,9 +319,9 @@ async fn watch_joint_under_a_publisher_that_does_not_wait() {
     });
     let mut readers = tokio::task::JoinSet::new();
     for reader in 0..4 {
-        let room = Arc::clone(&room);
+        let world = Arc::clone(&world);
         readers.spawn(async move {
-            let mut session = room.session();
+            let mut session = world.session();
             session.create(1, spec(all(), 11));
             session.create(2, spec(Scope::Key(Key::new("/a").unwrap()), 11 + reader));
             let mut seen = [Vec::new(), Vec::new()];
@@ -259,7 +335,7 @@ async fn watch_joint_under_a_publisher_that_does_not_wait() {
                     other => panic!("{other:?}"),
                 }
                 if reader == 0 {
-                    // A slow one: it falls out of the window again and again.
+                    // This reader is slow, so the window moves past it again and again.
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
@@ -275,29 +351,29 @@ async fn watch_joint_under_a_publisher_that_does_not_wait() {
 }
 
 #[tokio::test]
-async fn a_slow_watch_falls_out_of_the_window_and_goes_on_from_history() {
-    let room = Room::new(2000, 1000);
-    let mut session = room.session();
+async fn a_slow_watch_falls_out_of_the_window_and_reads_history() {
+    let world = World::new(2000, 1000);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     created(&mut session).await;
-    (0..200).for_each(|_| room.put("/a", 0));
+    (0..200).for_each(|_| world.put("/a", 0));
     let mut seen = Vec::new();
     while seen.len() < 200 {
         seen.extend(events(&mut session).await);
     }
     assert_eq!(seen, (11..=210).collect::<Vec<i64>>());
-    room.put("/a", 0);
+    world.put("/a", 0);
     assert_eq!(events(&mut session).await, [211]);
 }
 
 #[tokio::test]
-async fn a_slow_watch_holds_a_bounded_number_of_places() {
-    let room = Room::new(64 << 20, 100_000);
-    let mut session = room.session();
+async fn a_slow_watch_has_a_bounded_number_of_pending_changes() {
+    let world = World::new(64 << 20, 100_000);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     created(&mut session).await;
-    let count = PLACES_MAX + 100;
-    (0..count).for_each(|_| room.put("/a", 0));
+    let count = PENDING_MAX + 100;
+    (0..count).for_each(|_| world.put("/a", 0));
     let mut seen = Vec::new();
     while seen.len() < count {
         seen.extend(events(&mut session).await);
@@ -306,28 +382,28 @@ async fn a_slow_watch_holds_a_bounded_number_of_places() {
 }
 
 #[tokio::test]
-async fn a_transaction_larger_than_all_places_is_given_whole() {
-    let room = Room::new(64 << 20, 10);
-    let mut session = room.session();
+async fn a_transaction_with_more_changes_than_may_be_pending_is_delivered_whole() {
+    let world = World::new(64 << 20, 10);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     created(&mut session).await;
-    room.publish(puts(11, 10_000, "v"));
+    world.publish(puts(11, 10_000, "v"));
     match next(&mut session).await {
         WatchNotice::Events { items, .. } => {
             assert_eq!(items.iter().map(|picked| picked.changes.len()).collect::<Vec<_>>(), [10_000]);
         }
         other => panic!("{other:?}"),
     }
-    room.put("/a", 0);
+    world.put("/a", 0);
     assert_eq!(events(&mut session).await, [12]);
 }
 
 #[tokio::test]
-async fn starting_below_the_mark_is_refused_and_at_the_mark_is_legal() {
-    let room = Room::new(1 << 20, 100);
-    (0..10).for_each(|_| room.put("/a", 0));
-    room.history.compacted.store(15, Ordering::SeqCst);
-    let mut session = room.session();
+async fn a_start_below_the_compact_revision_is_refused_and_at_it_is_allowed() {
+    let world = World::new(1 << 20, 100);
+    (0..10).for_each(|_| world.put("/a", 0));
+    world.history.compacted.store(15, Ordering::SeqCst);
+    let mut session = world.session();
     session.create(1, spec(all(), 14));
     created(&mut session).await;
     assert_eq!(ended(&mut session).await, WatchOver::Compacted { compacted: Revision(15) });
@@ -337,23 +413,23 @@ async fn starting_below_the_mark_is_refused_and_at_the_mark_is_legal() {
 }
 
 #[tokio::test]
-async fn a_future_start_is_waited_for_and_nothing_older_is_given() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+async fn a_watch_with_a_future_start_gets_nothing_older() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, spec(all(), 13));
     assert_eq!(created(&mut session).await, 10);
-    room.put("/a", 0);
-    room.put("/a", 0);
+    world.put("/a", 0);
+    world.put("/a", 0);
     quiet(&mut session);
-    room.put("/a", 0);
+    world.put("/a", 0);
     assert_eq!(events(&mut session).await, [13]);
 }
 
 #[tokio::test]
 async fn a_mark_never_overtakes_an_event() {
-    let room = Room::new(1 << 20, 3);
-    let mut session = room.session();
-    (0..9).for_each(|_| room.put("/a", 0));
+    let world = World::new(1 << 20, 3);
+    let mut session = world.session();
+    (0..9).for_each(|_| world.put("/a", 0));
     session.create(1, spec(all(), 11));
     created(&mut session).await;
     session.ask_marks();
@@ -370,7 +446,7 @@ async fn a_mark_never_overtakes_an_event() {
     }
     session.create(2, spec(Scope::Key(Key::new("/z").unwrap()), 0));
     created(&mut session).await;
-    room.put("/b", 0);
+    world.put("/b", 0);
     session.ask_marks();
     assert_eq!(events(&mut session).await, [20]);
     for _ in 0..2 {
@@ -380,25 +456,25 @@ async fn a_mark_never_overtakes_an_event() {
 
 #[tokio::test(start_paused = true)]
 async fn marks_come_by_time_while_nothing_matches() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     let interval = Some(Duration::from_millis(500));
     session.create(1, WatchSpec { progress_interval: interval, ..spec(Scope::Subtree("/x".into()), 0) });
     created(&mut session).await;
-    room.put("/a", 0);
+    world.put("/a", 0);
     let began = Instant::now();
     assert!(matches!(next(&mut session).await, WatchNotice::Mark { revision: Revision(11), .. }));
     assert_eq!(began.elapsed(), Duration::from_millis(500));
 }
 
 #[tokio::test]
-async fn previous_values_are_fetched_and_filters_hold() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+async fn previous_values_are_delivered_and_filters_apply() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, WatchSpec { previous_values: true, ..spec(all(), 0) });
     created(&mut session).await;
-    room.put("/a", 0);
-    room.put("/a", 11);
+    world.put("/a", 0);
+    world.put("/a", 11);
     match next(&mut session).await {
         WatchNotice::Events { items, .. } => {
             let previous: Vec<_> = items.iter().flat_map(|picked| &picked.previous).collect();
@@ -419,70 +495,70 @@ async fn previous_values_are_fetched_and_filters_hold() {
 
 #[tokio::test]
 async fn snapshots_a_watch_goes_on_from_history_after_an_install() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     session.create(2, spec(Scope::Key(Key::new("/never").unwrap()), 0));
     created(&mut session).await;
     created(&mut session).await;
-    room.put("/a", 0);
+    world.put("/a", 0);
     assert_eq!(events(&mut session).await, [11]);
-    room.history.revisions.lock().extend((12..=30).map(|revision| put(revision, "/a", "v", 0)));
-    room.hub.installed(Revision(30), Revision(5));
+    world.history.revisions.lock().extend((12..=30).map(|revision| put(revision, "/a", "v", 0)));
+    world.hub.replace(Revision(30));
     assert_eq!(events(&mut session).await, (12..=30).collect::<Vec<i64>>());
-    room.put("/a", 0);
+    world.put("/a", 0);
     assert_eq!(events(&mut session).await, [31]);
 }
 
 #[tokio::test]
 async fn snapshots_a_watch_behind_the_new_mark_is_ended_as_compacted() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     created(&mut session).await;
-    room.history.revisions.lock().extend((11..=30).map(|revision| put(revision, "/a", "v", 0)));
-    room.history.compacted.store(20, Ordering::SeqCst);
-    room.hub.installed(Revision(30), Revision(20));
+    world.history.revisions.lock().extend((11..=30).map(|revision| put(revision, "/a", "v", 0)));
+    world.history.compacted.store(20, Ordering::SeqCst);
+    world.hub.replace(Revision(30));
     assert_eq!(ended(&mut session).await, WatchOver::Compacted { compacted: Revision(20) });
 }
 
 #[tokio::test]
 async fn watches_end_when_contact_with_the_leader_is_lost() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     created(&mut session).await;
-    room.hub.set_contact_lost(true);
+    world.hub.set_contact_lost(true);
     assert!(matches!(ended(&mut session).await, WatchOver::Unavailable(_)));
     session.create(2, spec(all(), 0));
     assert!(matches!(ended(&mut session).await, WatchOver::Unavailable(_)));
-    room.hub.set_contact_lost(false);
+    world.hub.set_contact_lost(false);
     session.create(3, spec(all(), 0));
     created(&mut session).await;
 }
 
 #[tokio::test]
-async fn a_least_revision_is_waited_for() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+async fn a_watch_waits_for_its_min_revision() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     let min_revision = Some((Revision(12), Instant::now()));
     session.create(1, WatchSpec { min_revision, ..spec(all(), 0) });
     assert!(matches!(ended(&mut session).await, WatchOver::Unavailable(_)));
-    room.put("/a", 0);
-    room.put("/a", 0);
+    world.put("/a", 0);
+    world.put("/a", 0);
     session.create(1, WatchSpec { min_revision, ..spec(all(), 0) });
     assert_eq!(created(&mut session).await, 12);
 }
 
 #[tokio::test]
-async fn what_the_store_held_when_the_hub_began_may_come_again_once() {
+async fn revisions_that_the_store_had_when_the_hub_began_are_skipped() {
     let hub = Hub::new(1 << 20);
     hub.begin(Revision(10));
-    hub.applied(Changes { log_index: 5, revisions: vec![put(10, "/a", "v", 0)] }, &[]);
-    hub.applied(Changes { log_index: 6, revisions: vec![put(11, "/a", "v", 0)] }, &[]);
+    hub.publish(Changes { log_index: 5, revisions: vec![put(10, "/a", "v", 0)] });
+    hub.publish(Changes { log_index: 6, revisions: vec![put(11, "/a", "v", 0)] });
     assert_eq!(hub.revision(), Revision(11));
     let late = Hub::new(1 << 20);
-    late.applied(Changes { log_index: 5, revisions: vec![put(8, "/a", "v", 0)] }, &[]);
+    late.publish(Changes { log_index: 5, revisions: vec![put(8, "/a", "v", 0)] });
     late.begin(Revision(9));
     assert_eq!(late.revision(), Revision(8), "the hub has begun by itself");
 }
@@ -495,9 +571,9 @@ async fn session_mark(session: &mut Session) -> i64 {
 }
 
 #[tokio::test]
-async fn a_mark_of_the_session_comes_when_all_watches_have_been_given_what_there_is() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+async fn a_session_mark_comes_when_all_watches_have_delivered_everything() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.ask_session_mark();
     quiet(&mut session);
     session.create(1, spec(all(), 0));
@@ -505,11 +581,11 @@ async fn a_mark_of_the_session_comes_when_all_watches_have_been_given_what_there
     assert_eq!((created(&mut session).await, created(&mut session).await), (10, 10));
     session.ask_session_mark();
     assert_eq!(session_mark(&mut session).await, 10);
-    room.put("/a", 5);
-    room.put("/b", 0);
+    world.put("/a", 5);
+    world.put("/b", 0);
     session.ask_session_mark();
     session.ask_session_mark();
-    // Both are given what waits for them first, previous values too; then each request has its mark.
+    // Both watches deliver their pending changes first, with previous values. Then each request gets its mark.
     assert_eq!(events(&mut session).await, [11, 12]);
     assert_eq!(events(&mut session).await, [11]);
     assert_eq!((session_mark(&mut session).await, session_mark(&mut session).await), (12, 12));
@@ -517,11 +593,11 @@ async fn a_mark_of_the_session_comes_when_all_watches_have_been_given_what_there
 }
 
 #[tokio::test]
-async fn no_mark_of_the_session_comes_while_a_watch_reads_history() {
-    let room = Room::new(1 << 20, 1);
-    room.put("/a", 0);
-    room.put("/a", 11);
-    let mut session = room.session();
+async fn no_session_mark_comes_while_a_watch_reads_history() {
+    let world = World::new(1 << 20, 1);
+    world.put("/a", 0);
+    world.put("/a", 11);
+    let mut session = world.session();
     session.create(1, spec(all(), 0));
     assert_eq!(created(&mut session).await, 12);
     session.create(2, spec(all(), 11));
@@ -535,33 +611,33 @@ async fn no_mark_of_the_session_comes_while_a_watch_reads_history() {
 }
 
 #[tokio::test]
-async fn watches_that_wait_outlive_the_loss_of_contact() {
-    let room = Room::new(1 << 20, 100);
-    let history = Arc::clone(&room.history) as Arc<dyn History>;
-    let mut session = Session::new(Arc::clone(&room.hub), history, OnContactLoss::Wait, Tasks::default());
+async fn a_watch_can_outlive_the_loss_of_contact() {
+    let world = World::new(1 << 20, 100);
+    let history = Arc::clone(&world.history) as Arc<dyn History>;
+    let mut session = Session::new(Arc::clone(&world.hub), history, OnContactLoss::Wait, Tasks::default());
     session.create(1, spec(all(), 0));
     assert_eq!(created(&mut session).await, 10);
-    room.hub.set_contact_lost(true);
+    world.hub.set_contact_lost(true);
     quiet(&mut session);
-    room.put("/a", 0);
+    world.put("/a", 0);
     assert_eq!(events(&mut session).await, [11]);
 }
 
 #[tokio::test]
-async fn no_mark_comes_before_the_first_revision_wanted() {
-    let room = Room::new(1 << 20, 100);
-    let mut session = room.session();
+async fn no_mark_is_before_the_first_revision_to_deliver() {
+    let world = World::new(1 << 20, 100);
+    let mut session = world.session();
     session.create(1, spec(all(), 13));
     assert_eq!(created(&mut session).await, 10);
     session.ask_marks();
     session.ask_session_mark();
-    room.put("/a", 0);
+    world.put("/a", 0);
     quiet(&mut session);
-    room.put("/a", 11);
-    // The next revision is the first one wanted.
+    world.put("/a", 11);
+    // The next revision is the first one to deliver.
     session.ask_session_mark();
     assert_eq!(session_mark(&mut session).await, 12);
-    room.put("/a", 12);
+    world.put("/a", 12);
     assert_eq!(events(&mut session).await, [13]);
     match next(&mut session).await {
         WatchNotice::Mark { tag: 1, revision } => assert_eq!(revision, Revision(13)),

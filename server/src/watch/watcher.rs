@@ -1,8 +1,8 @@
-//! One watch as the hub knows it: what it wants, and the places in the window that wait for it.
+//! A watch as the hub knows it: the keys that it watches, and the positions of its pending changes in the window.
 //!
 //! Invariants:
-//! - Every matching change below `next` was taken by the session; everything pending is at or after it.
-//! - At most [`PLACES_MAX`] places wait; beyond that the watch is behind and goes back to history.
+//! - The session has taken every matching change before `next`. All pending changes are at or after it.
+//! - At most [`PENDING_MAX`] changes are pending. After more, the watch reads history again.
 //! - The watch is in its mailbox at most once.
 
 use std::collections::VecDeque;
@@ -14,163 +14,133 @@ use parking_lot::Mutex;
 use quorate_proto::Revision;
 
 use super::interest::Interest;
-use crate::pump::{Pump, Wakes};
+use crate::wake_batcher::WakeBatcher;
 
-/// How many changes may wait for one watch: 64 KiB of places.
-pub const PLACES_MAX: usize = 4096;
+/// The pending changes of one watch: 64 KiB of positions.
+pub const PENDING_MAX: usize = 4096;
 
-/// Where a change stands in the window.
+/// The position of a change in the window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
-    /// Of the transaction.
+pub struct WindowPosition {
     pub revision: Revision,
-    /// Position in its changes.
     pub change: u32,
 }
 
-/// The state that the hub and the session share.
+/// The changes that the session has not taken yet.
 #[derive(Debug)]
-pub struct Queue {
-    /// Matching changes not yet taken.
-    pub pending: VecDeque<Place>,
-    /// First revision not yet taken.
+pub struct PendingChanges {
+    pub pending: VecDeque<WindowPosition>,
+    /// The first revision that the session has not taken.
     pub next: Revision,
-    /// In the hub's index; else it reads history, or will.
+    /// The watch is in the hub's index. Otherwise it reads history.
     pub live: bool,
-    in_mailbox: bool,
+    pub in_mailbox: bool,
 }
 
-/// A watch.
 #[derive(Debug)]
 pub struct Watcher {
     id: u64,
     tag: u64,
     interest: Interest,
     mailbox: Arc<Mailbox>,
-    queue: Mutex<Queue>,
+    queue: Mutex<PendingChanges>,
 }
 
 impl Watcher {
-    /// A watch that is not in the index yet. `id` is unique in the hub, `tag` in the session.
+    /// The `id` is unique in the hub, the `tag` in the session.
     pub fn new(id: u64, tag: u64, interest: Interest, mailbox: Arc<Mailbox>) -> Self {
-        let queue = Queue { pending: VecDeque::new(), next: Revision::ZERO, live: false, in_mailbox: false };
+        let queue = PendingChanges { pending: VecDeque::new(), next: Revision::ZERO, live: false, in_mailbox: false };
         Self { id, tag, interest, mailbox, queue: Mutex::new(queue) }
     }
 
-    /// Unique in the hub.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// What it wants.
     pub fn interest(&self) -> &Interest {
         &self.interest
     }
 
-    /// The shared state, locked. Only the hub calls this, with its own lock held, so the order of locks is fixed.
-    pub fn queue(&self) -> parking_lot::MutexGuard<'_, Queue> {
+    /// Locks the queue. Only the hub calls this, while it holds its own lock, so the lock order is fixed.
+    pub fn queue(&self) -> parking_lot::MutexGuard<'_, PendingChanges> {
         self.queue.lock()
     }
 
-    /// Tells the session to look at this watch.
-    pub fn wake(&self, queue: &mut Queue) {
+    /// Asks the session to take the changes of this watch.
+    pub fn wake(&self, queue: &mut PendingChanges) {
         if !queue.in_mailbox {
             queue.in_mailbox = true;
             self.mailbox.put(self.tag);
         }
     }
 
-    /// The session has taken this watch out of the mailbox.
-    pub fn woken(queue: &mut Queue) {
-        queue.in_mailbox = false;
-    }
-
-    /// A matching change was published. False: too many wait, the watch is behind now.
-    pub fn offer(&self, place: Place) -> bool {
+    /// Adds a matching change. False: too many are pending, and the watch must read history.
+    pub fn offer(&self, position: WindowPosition) -> bool {
         let mut queue = self.queue();
-        if !queue.live || place.revision < queue.next {
+        if !queue.live || position.revision < queue.next {
             return true;
         }
         if let Some(last) = queue.pending.back() {
             assert!(
-                (last.revision, last.change) < (place.revision, place.change),
+                (last.revision, last.change) < (position.revision, position.change),
                 "changes are offered in order, once"
             );
         }
-        let fits = queue.pending.len() < PLACES_MAX;
+        let fits = queue.pending.len() < PENDING_MAX;
         if fits {
-            queue.pending.push_back(place);
+            queue.pending.push_back(position);
         } else {
-            queue.fall_behind(place.revision);
+            queue.fall_behind(position.revision);
         }
         self.wake(&mut queue);
         fits
     }
 }
 
-impl Queue {
-    /// Back to history, from the first change that was not taken; `unseen` if nothing waits.
+impl PendingChanges {
+    /// Sends the watch back to history, from its first pending change. If none is pending, from `unseen`.
     pub fn fall_behind(&mut self, unseen: Revision) {
-        let first = self.pending.front().map_or(unseen, |place| place.revision);
+        let first = self.pending.front().map_or(unseen, |position| position.revision);
         self.next = self.next.max(first);
         self.pending.clear();
         self.live = false;
     }
 }
 
-/// Where the watches of one session say that there is something for them.
+/// The tags of the watches of one session that have something for it.
 ///
-/// Who fills it when it was empty wakes the session: by the pump of its runtime, if it has one.
+/// The session registers its waker when it has found the mailbox empty. The next tag wakes it, through the wake batcher of
+/// its runtime if it has one.
 #[derive(Debug, Default)]
 pub struct Mailbox {
-    tags: Mutex<Tags>,
-    pump: Option<Arc<Pump>>,
+    tags: Mutex<VecDeque<u64>>,
+    wake_batcher: Option<Arc<WakeBatcher>>,
     session: AtomicWaker,
 }
 
-#[derive(Debug, Default)]
-struct Tags {
-    waiting: VecDeque<u64>,
-    /// The session was woken and has not seen the mailbox empty since.
-    told: bool,
-}
-
 impl Mailbox {
-    /// For a session of the pump's runtime.
-    pub fn woken_by(pump: Option<Arc<Pump>>) -> Self {
-        Self { pump, ..Self::default() }
+    pub fn woken_by(wake_batcher: Option<Arc<WakeBatcher>>) -> Self {
+        Self { wake_batcher, ..Self::default() }
     }
 
     /// Adds a watch at the end.
-    pub fn put(self: &Arc<Self>, tag: u64) {
-        let was_told = {
-            let mut tags = self.tags.lock();
-            tags.waiting.push_back(tag);
-            std::mem::replace(&mut tags.told, true)
-        };
-        match &self.pump {
-            _ if was_told => {}
-            Some(pump) => pump.add(Arc::clone(self) as Arc<dyn Wakes>),
-            None => self.wake_task(),
+    pub fn put(&self, tag: u64) {
+        self.tags.lock().push_back(tag);
+        // After the first tag there is no waker until the session has found the mailbox empty again.
+        match (self.session.take(), &self.wake_batcher) {
+            (Some(waker), Some(wake_batcher)) => wake_batcher.add(waker),
+            (Some(waker), None) => waker.wake(),
+            (None, _) => {}
         }
     }
 
-    /// The first watch, if any. Who has found none is woken by the next.
+    /// The first watch, if any.
     pub fn pop(&self) -> Option<u64> {
-        let mut tags = self.tags.lock();
-        let first = tags.waiting.pop_front();
-        tags.told = first.is_some();
-        first
+        self.tags.lock().pop_front()
     }
 
-    /// From now on the mailbox wakes this task. Look once more before waiting.
+    /// From now on, the mailbox wakes this task. Call [`Self::pop`] once more before waiting.
     pub fn wakes(&self, task: &Waker) {
         self.session.register(task);
-    }
-}
-
-impl Wakes for Mailbox {
-    fn wake_task(&self) {
-        self.session.wake();
     }
 }

@@ -1,9 +1,9 @@
-//! The recent window: the newest revisions, in memory, bounded by bytes.
+//! The window: the newest revisions, in memory.
 //!
 //! Invariants:
-//! - Revisions in it follow each other without a gap and end at `revision`.
-//! - It is over its bound by at most its newest revision, which it always keeps. What the wires make of its events
-//!   comes on top: about as much again for each wire on which somebody watches them.
+//! - The revisions have no gaps and end at `revision`.
+//! - The window exceeds its bound at most by its newest revision, which it always keeps. Encoded events come on top:
+//!   about the same size again for each API that has watches of them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -13,39 +13,32 @@ use quorate_state::outcome::{Change, ChangeKind, RevisionChanges};
 
 use super::encoded::{Encoded, WIRES, Wire};
 
-/// What a revision weighs besides its changes: itself, the counts of its [`Arc`], and its place in the window.
+/// The memory of a revision without its changes: the struct, the counters of its [`Arc`], and its entry in the window.
 const REVISION_BYTES: usize = size_of::<Published>() + 4 * size_of::<usize>();
-/// What a change weighs besides its key and value: itself, and what counts who shares the two.
+/// The memory of a change without its key and value: the struct, and the reference counters of both.
 const CHANGE_BYTES: usize = size_of::<Change>() + 2 * 4 * size_of::<usize>();
 
-/// What one transaction changed, shared by all who read it.
+/// The changes of one revision, shared by all watches.
 #[derive(Debug)]
 pub struct Published {
-    /// Its revision.
     pub revision: Revision,
-    /// In the order in which they were made.
+    /// In the order of the transaction.
     pub changes: Vec<Change>,
-    /// What it weighs in memory, roughly.
+    /// Its approximate size in memory.
     pub bytes: usize,
-    /// Boxed: mostly nobody watches.
+    /// By [`Wire`]. Boxed, because most revisions are never encoded.
     encoded: [OnceLock<Box<Encoded>>; WIRES],
 }
 
 impl Published {
-    /// Takes over what apply or history gave.
     pub fn new(revision: RevisionChanges) -> Self {
         let bytes = REVISION_BYTES + revision.changes.iter().map(change_bytes).sum::<usize>();
         Self { revision: revision.revision, changes: revision.changes, bytes, encoded: Default::default() }
     }
 
-    /// Its events as a wire has them. `encode` is called the first time.
+    /// Its events as an API encodes them. Only the first call runs `encode`.
     pub fn encoded(&self, wire: Wire, encode: impl FnOnce() -> Encoded) -> &Encoded {
-        let [native, etcd] = &self.encoded;
-        match wire {
-            Wire::Native => native,
-            Wire::Etcd => etcd,
-        }
-        .get_or_init(|| Box::new(encode()))
+        self.encoded[wire as usize].get_or_init(|| Box::new(encode()))
     }
 }
 
@@ -57,7 +50,6 @@ fn change_bytes(change: &Change) -> usize {
     CHANGE_BYTES + change.key.as_bytes().len() + value
 }
 
-/// The newest revisions.
 #[derive(Debug)]
 pub struct Window {
     items: VecDeque<Arc<Published>>,
@@ -67,22 +59,21 @@ pub struct Window {
 }
 
 impl Window {
-    /// Empty, after `revision`.
+    /// An empty window after `revision`.
     pub fn new(bytes_max: usize, revision: Revision) -> Self {
         Self { items: VecDeque::new(), bytes: 0, bytes_max, revision }
     }
 
-    /// The newest revision published.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The oldest revision that it can give; one past the newest when it holds nothing.
+    /// The oldest revision in the window. If it is empty, the next one.
     pub fn first(&self) -> Revision {
         self.items.front().map_or(self.revision.next(), |oldest| oldest.revision)
     }
 
-    /// Adds the next revision and lets go of the oldest ones.
+    /// Adds the next revision and drops the oldest ones.
     pub fn push(&mut self, item: Arc<Published>) {
         assert_eq!(item.revision, self.revision.next(), "revisions are published without a gap");
         self.revision = item.revision;
@@ -95,18 +86,17 @@ impl Window {
         }
     }
 
-    /// Forgets everything; the store is at `revision` now.
+    /// Empties the window. The store is at `revision` now.
     pub fn reset(&mut self, revision: Revision) {
         *self = Self::new(self.bytes_max, revision);
     }
 
-    /// What was published at `revision`, if it is still here.
     pub fn get(&self, revision: Revision) -> Option<&Arc<Published>> {
         let at = usize::try_from(revision.get().checked_sub(self.first().get())?).ok()?;
         self.items.get(at)
     }
 
-    /// Everything from `revision` on; `revision` must not be older than [`Window::first`].
+    /// All revisions from `revision` on, which must not be older than [`Window::first`].
     pub fn since(&self, revision: Revision) -> impl Iterator<Item = &Arc<Published>> {
         let skip = usize::try_from(revision.get().saturating_sub(self.first().get())).unwrap_or(0);
         self.items.iter().skip(skip)
@@ -119,7 +109,7 @@ mod tests {
     use crate::watch::tests::put;
 
     #[test]
-    fn old_revisions_leave_when_the_bytes_are_over_the_bound() {
+    fn old_revisions_are_dropped_when_the_window_is_over_its_bound() {
         let mut window = Window::new(3 * (REVISION_BYTES + CHANGE_BYTES + 3), Revision(10));
         assert_eq!(window.first(), Revision(11));
         for revision in 11..=15 {

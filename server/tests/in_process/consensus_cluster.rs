@@ -1,4 +1,5 @@
-//! Three members: a leader's end, partitions, handing over, joining by snapshot, leaving.
+//! Consensus of three and five members: killed leaders, partitions, leadership transfers, snapshots, and changes of
+//! membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -7,7 +8,6 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_proto::Key;
-use quorate_server::consensus::Haste;
 use quorate_server::error::{ConsensusError, Happened};
 use quorate_state::store::Store;
 use quorate_state::view::View;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_member_takes_writes_and_reads_what_was_acknowledged_at_another() {
+async fn every_member_accepts_writes_and_reads_what_another_acknowledged() {
     let cluster = Cluster::new(3).await;
     let members: Vec<_> = cluster.running.values().cloned().collect();
     for n in 0..30 {
@@ -35,7 +35,7 @@ async fn any_member_takes_writes_and_reads_what_was_acknowledged_at_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_the_leader_is_killed_the_rest_go_on_and_it_comes_back() {
+async fn a_killed_leader_is_replaced_and_catches_up_after_its_restart() {
     let mut cluster = Cluster::new(3).await;
     let mut written = Vec::new();
     for round in 0..3 {
@@ -51,9 +51,12 @@ async fn after_the_leader_is_killed_the_rest_go_on_and_it_comes_back() {
         cluster.kill(leader).await;
         let ended = killed.elapsed();
         let key = format!("/{round}/after");
-        follower.consensus.propose(put(&key, "v", Some(request(9, round + 1))), Haste::AtOnce, soon()).await.unwrap();
+        follower.consensus.submit(put(&key, "v", Some(request(9, round + 1))), soon()).await.unwrap();
         let terms = cluster.leader().await.consensus.status().term - term;
-        println!("first write after a kill: {:?}, ending it took {ended:?}, {terms} terms", killed.elapsed());
+        println!(
+            "first write after a kill: {:?}, of which the kill took {ended:?}, {terms} new terms",
+            killed.elapsed()
+        );
         assert!(killed.elapsed() < Duration::from_secs(15), "{:?}", killed.elapsed());
         written.push(key);
         let back = cluster.start(leader).await;
@@ -65,14 +68,14 @@ async fn after_the_leader_is_killed_the_rest_go_on_and_it_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_acknowledges_nothing_and_reads_nothing_stale() {
+async fn a_partitioned_leader_acknowledges_no_write_and_serves_no_stale_read() {
     let cluster = Cluster::new(3).await;
     let old = cluster.leader().await;
     old.put("/a", "old", soon()).await.unwrap();
     let rest: Vec<u64> = cluster.followers(old.id).iter().map(|member| member.id).collect();
-    cluster.net.part(&[old.id], &rest);
+    cluster.net.partition(&[old.id], &rest);
     let lost = old.put("/lost", "1", within(700)).await.unwrap_err();
-    println!("write at the leader that is cut off: {lost}");
+    println!("write at the partitioned leader: {lost}");
     let new = cluster.leader_among(&rest).await;
     new.put("/a", "new", soon()).await.unwrap();
     let stale = old.get("/a", within(1500)).await;
@@ -86,13 +89,13 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_reads_nothing_stale()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_off_follower_disturbs_nobody_when_it_returns() {
+async fn a_partitioned_follower_causes_no_election_when_it_returns() {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let lone = cluster.followers(leader.id).remove(0);
     let rest: Vec<u64> = cluster.running.keys().copied().filter(|id| *id != lone.id).collect();
     let term = leader.consensus.status().term;
-    cluster.net.part(&[lone.id], &rest);
+    cluster.net.partition(&[lone.id], &rest);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(matches!(lone.put("/a", "1", within(100)).await, Err(error) if error.happened() == Happened::No));
     leader.put("/b", "1", soon()).await.unwrap();
@@ -103,7 +106,7 @@ async fn a_cut_off_follower_disturbs_nobody_when_it_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_without_losing_a_write() {
+async fn a_leadership_transfer_loses_no_write() {
     let mut cluster = Cluster::new(3).await;
     let mut sequence = 0;
     for _ in 0..3 {
@@ -121,12 +124,12 @@ async fn leadership_is_handed_over_without_losing_a_write() {
         tokio::time::sleep(Duration::from_millis(30)).await;
         let begun = Instant::now();
         assert!(leader.consensus.hand_over(Duration::from_secs(2)).await);
-        println!("handed over in {:?}", begun.elapsed());
-        println!("slowest write meanwhile: {:?}", writer.await.unwrap());
+        println!("leadership transferred in {:?}", begun.elapsed());
+        println!("slowest write during the transfer: {:?}", writer.await.unwrap());
         assert_ne!(cluster.leader().await.id, leader.id);
         sequence += 1;
     }
-    // A member that stops in good order hands over by itself.
+    // A leader that stops in an orderly way transfers its leadership first.
     let leader = cluster.leader().await.id;
     let follower = cluster.followers(leader).remove(0);
     cluster.stop(leader).await;
@@ -137,16 +140,15 @@ async fn leadership_is_handed_over_without_losing_a_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_through_a_leader_change_is_applied_once() {
+async fn a_write_retried_across_a_leader_change_is_applied_once() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await.id;
     let follower = cluster.followers(leader).remove(0);
-    // Answers from the leader are lost: what the follower forwards happens, and it does not know.
+    // The leader's answers are lost: it applies the forwarded write, and the follower does not learn the outcome.
     cluster.net.cut(leader, follower.id);
     let before = cluster.running[&leader].revision();
     let begun = follower.consensus.clone();
-    let retried =
-        tokio::spawn(async move { begun.propose(put("/once", "v", Some(request(5, 1))), Haste::AtOnce, soon()).await });
+    let retried = tokio::spawn(async move { begun.submit(put("/once", "v", Some(request(5, 1))), soon()).await });
     let deadline = soon();
     while cluster.running[&leader].revision() == before {
         assert!(Instant::now() < deadline);
@@ -160,15 +162,15 @@ async fn a_retry_through_a_leader_change_is_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_joins_by_snapshot_votes_and_another_leaves() {
+async fn a_member_joins_by_snapshot_becomes_a_voter_and_another_is_removed() {
     let mut cluster = Cluster::with_rules(3, snapshots_every(50)).await;
     let leader = cluster.leader().await;
-    let remembered =
-        leader.consensus.propose(put("/once", "v", Some(request(5, 1))), Haste::AtOnce, soon()).await.unwrap();
+    let remembered = leader.consensus.submit(put("/once", "v", Some(request(5, 1))), soon()).await.unwrap();
     for n in 0..300 {
         leader.put(&format!("/k/{n}"), &n.to_string(), soon()).await.unwrap();
     }
-    // The newest snapshot is to have all: else what follows it may be purged too, while it is on its way.
+    // The newest snapshot must contain all entries. Otherwise the log after it may be purged while the snapshot is
+    // sent.
     let deadline = soon();
     loop {
         let seen = leader.consensus.raft().metrics().borrow_watched().clone();
@@ -184,7 +186,7 @@ async fn a_member_joins_by_snapshot_votes_and_another_leaves() {
     leader.consensus.raft().add_learner(4, node(4), true).await.unwrap();
     assert_eq!(joined.get("/k/299", soon()).await.unwrap().as_deref(), Some("299"));
     assert_eq!(joined.get("/k/0", soon()).await.unwrap().as_deref(), Some("0"));
-    assert_eq!(joined.recorder.installed.lock().len(), 1, "by snapshot, not by log");
+    assert_eq!(joined.recorder.installed.lock().len(), 1, "the data arrived as a snapshot, not as log entries");
     let raft = leader.consensus.raft();
     raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([4])), true).await.unwrap();
     let gone = cluster.followers(leader.id).into_iter().map(|member| member.id).find(|id| *id != 4).unwrap();
@@ -194,20 +196,20 @@ async fn a_member_joins_by_snapshot_votes_and_another_leaves() {
     assert!(!members.contains_key(&gone) && !members[&4], "{members:?}");
     cluster.stop(gone).await;
 
-    // The newcomer is a full member: it can be killed, and what the snapshot brought is there again.
+    // The new member is a full member: after a crash it still has the data of the snapshot.
     cluster.kill(4).await;
     let back = cluster.start(4).await;
     assert_eq!(back.get("/k/7", soon()).await.unwrap().as_deref(), Some("7"));
-    // Request ids came with the snapshot.
+    // The snapshot also contained the request ids.
     let _ = back.consensus.raft().trigger().elect(true).await;
-    let again = back.consensus.propose(put("/once", "v", Some(request(5, 1))), Haste::AtOnce, soon()).await.unwrap();
+    let again = back.consensus.submit(put("/once", "v", Some(request(5, 1))), soon()).await.unwrap();
     assert!(again.outcome.replayed);
     assert_eq!(again.outcome.revision, remembered.outcome.revision);
     cluster.agree().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn growth_is_refused_while_no_majority_has_space() {
+async fn puts_are_refused_while_no_majority_has_free_disk_space() {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let others = cluster.followers(leader.id);
@@ -221,7 +223,7 @@ async fn growth_is_refused_while_no_majority_has_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_log_cannot_be_written_ends_and_the_rest_go_on() {
+async fn a_member_that_cannot_write_its_log_stops_and_the_others_continue() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.followers(leader.id).remove(0);
@@ -229,21 +231,21 @@ async fn a_member_whose_log_cannot_be_written_ends_and_the_rest_go_on() {
     leader.disk.broken.store(true, Ordering::SeqCst);
     let mut failed = leader.tasks.failed();
     let request = Some(request(3, 1));
-    follower.consensus.propose(put("/a", "2", request), Haste::AtOnce, soon()).await.unwrap();
+    follower.consensus.submit(put("/a", "2", request), soon()).await.unwrap();
     let reason = tokio::time::timeout(Duration::from_secs(10), failed.wait_for(Option::is_some)).await;
-    println!("the member ends: {:?}", reason.expect("it ends").unwrap());
+    println!("the member stops: {:?}", reason.expect("the member stops").unwrap());
     let refused = leader.put("/a", "3", within(1000)).await;
     assert!(refused.is_err(), "{refused:?}");
     let id = leader.id;
     cluster.kill(id).await;
     let back = cluster.start(id).await;
     assert_eq!(back.get("/a", soon()).await.unwrap().as_deref(), Some("2"));
-    assert_eq!(cluster.leader().await.revision(), 3, "once");
+    assert_eq!(cluster.leader().await.revision(), 3, "the write was applied once");
     cluster.agree().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_is_installed_behind_readers_of_the_old_store() {
+async fn installing_a_snapshot_keeps_the_old_store_for_its_open_readers() {
     let mut cluster = Cluster::with_rules(3, snapshots_every(50)).await;
     let leader = cluster.leader().await;
     leader.put("/a", "old", soon()).await.unwrap();
@@ -254,7 +256,7 @@ async fn a_snapshot_is_installed_behind_readers_of_the_old_store() {
     let store = behind.consensus.store();
     let files = store.path().to_owned();
     let view = View::new(store.snapshot()).unwrap();
-    cluster.net.part(&[behind.id], &rest);
+    cluster.net.partition(&[behind.id], &rest);
     let mut purged = None;
     let deadline = soon();
     while purged <= Some(50) {
@@ -265,15 +267,15 @@ async fn a_snapshot_is_installed_behind_readers_of_the_old_store() {
     cluster.net.heal();
     leader.put("/a", "newest", soon()).await.unwrap();
     assert_eq!(behind.get("/a", soon()).await.unwrap().as_deref(), Some("newest"));
-    // One or two: the leader may have made another while it sent the first.
-    assert!(!behind.recorder.installed.lock().is_empty(), "by snapshot");
+    // The leader may have sent a second snapshot that it took in the meantime.
+    assert!(!behind.recorder.installed.lock().is_empty(), "the data arrived as a snapshot");
 
     let key = Key::new("/a").unwrap();
-    assert_eq!(view.get(&key, None).unwrap().unwrap().value, "old", "a reader keeps what it has");
+    assert_eq!(view.get(&key, None).unwrap().unwrap().value, "old", "an open reader still sees the old store");
     assert!(files.exists());
     drop(view);
     drop(store);
-    assert!(!files.exists(), "the old files go with the last reader");
+    assert!(!files.exists(), "the last reader deletes the old files");
 
     let id = behind.id;
     drop(behind);
@@ -282,15 +284,15 @@ async fn a_snapshot_is_installed_behind_readers_of_the_old_store() {
     cluster.agree().await;
 }
 
-/// A change of voters was told as "did not happen" when leadership went between its two entries; it had begun, and the
-/// next leader left it half-done until somebody asked for another change.
+/// A removal writes two log entries. If the leader changed between them, the caller got "did not happen", although the
+/// removal had begun. It stayed half done until the next change of membership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_whose_leader_goes_in_the_middle_is_unknown_and_is_finished_by_the_next_leader() {
+async fn a_removal_interrupted_by_a_leader_change_is_unknown_and_the_next_leader_finishes_it() {
     let cluster = Cluster::new(5).await;
     let old = cluster.leader().await;
     old.put("/a", "1", soon()).await.unwrap();
     let others = cluster.followers(old.id);
-    // Its proposals arrive; it hears of nothing.
+    // The old leader's proposals arrive, but it receives no answers.
     for other in &others {
         cluster.net.cut(other.id, old.id);
     }
@@ -302,28 +304,33 @@ async fn a_removal_whose_leader_goes_in_the_middle_is_unknown_and_is_finished_by
     let rest: Vec<u64> = others.iter().map(|member| member.id).collect();
     let deadline = soon();
     while cluster.running[&rest[1]].voter_sets() < 2 {
-        assert!(Instant::now() < deadline, "the first half does not arrive");
+        assert!(Instant::now() < deadline, "the first entry of the removal does not arrive");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    cluster.net.part(&[old.id], &rest);
+    cluster.net.partition(&[old.id], &rest);
     let new = cluster.leader_among(&rest).await;
-    while new.voter_sets() > 1 {
-        assert!(Instant::now() < deadline, "nobody finishes what was begun: {:?}", new.consensus.status().members);
+    // The list has the members of the last change that was applied.
+    let is_listed = || new.consensus.status().members.iter().any(|member| member.id.get() == gone);
+    while new.voter_sets() > 1 || is_listed() {
+        assert!(
+            Instant::now() < deadline,
+            "the next leader does not finish the removal: {:?}",
+            new.consensus.status().members
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert!(!new.consensus.status().members.iter().any(|member| member.id.get() == gone));
     cluster.net.heal();
-    let error = asked.await.unwrap().expect_err("its leader went");
+    let error = asked.await.unwrap().expect_err("the leader changed during the removal");
     assert_eq!(error.happened(), Happened::Unknown, "{error}");
-    // Asked again, it is done; of somebody who never was there it is refused.
+    // A repeated removal succeeds. The removal of an unknown member is refused.
     new.consensus.remove(member_id(gone), soon()).await.unwrap();
     let refused = new.consensus.remove(member_id(99), soon()).await.unwrap_err();
     assert!(matches!(refused, ConsensusError::Membership { .. }), "{refused}");
 }
 
-/// A leader that removed itself fell silent, and writes waited for several seconds until the others missed it.
+/// A leader that removed itself became silent. Writes waited for several seconds until the others noticed it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
+async fn a_leader_to_be_removed_transfers_leadership_and_its_successor_removes_it() {
     let cluster = Cluster::new(5).await;
     for asked_at_the_leader in [true, false] {
         let members: Vec<u64> = {
@@ -340,41 +347,41 @@ async fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it()
         assert_eq!(left.len(), others.len());
         let new = cluster.leader_among(&others).await;
         let changed = *new.consensus.raft().metrics().borrow_watched().membership_config.log_id();
-        assert!(changed.unwrap().leader_id.term > term, "the next leader did it: {changed:?}, before {term}");
+        assert!(changed.unwrap().leader_id.term > term, "the next leader removed it: {changed:?}, term before {term}");
         new.put("/a", "after", soon()).await.unwrap();
     }
 }
 
-/// A transfer that was not answered in time was told as refused, though the other could still take over.
+/// A transfer that timed out was reported as refused, although the other member could still take over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_that_is_not_answered_in_time_may_have_happened() {
+async fn a_leadership_transfer_that_times_out_has_an_unknown_outcome() {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let to = cluster.followers(leader.id).remove(0);
-    cluster.net.part(&[leader.id], &[to.id]);
+    cluster.net.partition(&[leader.id], &[to.id]);
     let error = leader.consensus.transfer_leader(Some(member_id(to.id)), within(300)).await.unwrap_err();
     assert!(matches!(error, ConsensusError::Deadline { .. }), "{error}");
     assert_eq!(error.happened(), Happened::Unknown, "{error}");
 }
 
-/// A stopping leader asked once, and could ask a member that was dead: it stopped without a successor.
+/// A stopping leader asked only one member to take over. If that member was dead, the cluster had no successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_to_a_member_that_is_there() {
+async fn leadership_is_transferred_to_a_reachable_member() {
     let mut cluster = Cluster::new(3).await;
     for _ in 0..2 {
         let leader = cluster.leader().await;
         let down = cluster.followers(leader.id).pop().unwrap().id;
         cluster.agree().await;
         cluster.kill(down).await;
-        // Until it has missed its heartbeats it counts as there.
+        // The killed member counts as reachable until it has missed some heartbeats.
         tokio::time::sleep(Duration::from_millis(400)).await;
         let begun = Instant::now();
         assert!(leader.consensus.hand_over(Duration::from_secs(2)).await);
-        println!("handed over past a dead member in {:?}", begun.elapsed());
+        println!("leadership transferred despite a dead member in {:?}", begun.elapsed());
         cluster.start(down).await;
         cluster.agree().await;
     }
-    // Nobody is there: no use in waiting.
+    // No other member is running, so the leader must not wait.
     let leader = cluster.leader().await;
     for other in cluster.followers(leader.id) {
         cluster.kill(other.id).await;
@@ -386,23 +393,23 @@ async fn leadership_is_handed_to_a_member_that_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_member_hands_over_to_nobody_at_once() {
+async fn a_single_member_gives_up_a_leadership_transfer_at_once() {
     let cluster = Cluster::new(1).await;
     let begun = Instant::now();
     assert!(!cluster.leader().await.consensus.hand_over(Duration::from_secs(5)).await);
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
 }
 
-/// What is left of a cluster without a quorum went on naming a leader: the dead one, or itself.
+/// A member without a quorum still reported a leader: the dead one, or itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_no_leader_is_named() {
+async fn a_member_without_a_quorum_reports_no_leader() {
     for leader_stays in [false, true] {
         let mut cluster = Cluster::new(3).await;
         let leader = cluster.leader().await.id;
         let stays = if leader_stays { leader } else { cluster.followers(leader).remove(0).id };
         let deadline = soon();
         while cluster.running[&stays].consensus.status().leader != Some(member_id(leader)) {
-            assert!(Instant::now() < deadline, "the leader is not known");
+            assert!(Instant::now() < deadline, "the member does not know the leader");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         for id in (1..=3).filter(|id| *id != stays) {
@@ -411,16 +418,16 @@ async fn without_a_quorum_no_leader_is_named() {
         let left = cluster.running[&stays].clone();
         let begun = Instant::now();
         while let Some(named) = left.consensus.status().leader {
-            assert!(begun.elapsed() < Duration::from_secs(10), "it goes on naming {named}");
+            assert!(begun.elapsed() < Duration::from_secs(10), "it still reports the leader {named}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        println!("no leader is named after {:?}", begun.elapsed());
+        println!("no leader is reported after {:?}", begun.elapsed());
     }
 }
 
-/// Prints how many writes a second many callers get, and how long a restart after a crash takes.
+/// Also prints the write rate of 64 concurrent callers, and the duration of a restart after a crash.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_many_callers_wrote_is_there_after_a_crash() {
+async fn writes_of_concurrent_callers_survive_a_crash() {
     const CALLERS: usize = 64;
     const EACH: usize = 20;
     for count in [1, 3] {
@@ -453,7 +460,7 @@ async fn what_many_callers_wrote_is_there_after_a_crash() {
             let last = back.get(&format!("/k/{caller}/{}", EACH - 1), soon()).await.unwrap();
             assert_eq!(last.map(|value| value.len()), Some(256), "{caller}");
         }
-        assert_eq!(back.revision(), revision, "once each");
+        assert_eq!(back.revision(), revision, "each write was applied once");
         cluster.agree().await;
     }
 }

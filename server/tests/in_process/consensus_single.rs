@@ -1,29 +1,28 @@
-//! One member alone: what is put is there, also after a restart and a crash.
+//! Consensus of a single member: writes, restarts, crashes, and refusals.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::Revision;
-use quorate_server::consensus::{Haste, Leadership};
+use quorate_server::consensus::Leadership;
 use quorate_server::error::{ConsensusError, Happened};
 use quorate_state::outcome::Done;
 
 use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_outcome_get() {
+async fn a_put_returns_its_outcome_and_can_be_read() {
     let cluster = Cluster::new(1).await;
     let member = cluster.leader().await;
     let done = member.put("/a", "1", soon()).await.unwrap();
     assert!(matches!(done.outcome.result, Ok(Done::Put(_))), "{done:?}");
     assert_eq!(done.outcome.revision.get(), 2);
     assert_eq!(member.get("/a", soon()).await.unwrap().as_deref(), Some("1"));
-    // What Raft tells of itself comes a moment after the answer.
+    // Raft updates its metrics a moment after the answer.
     let raft = member.consensus.raft().wait(Some(Duration::from_secs(30)));
-    let told = |index: Option<u64>| index == Some(done.log_index);
+    let is_put = |index: Option<u64>| index == Some(done.log_index);
     let put = raft.metrics(
-        |now| told(now.last_applied.map(|id| id.index)) && told(now.local_committed.map(|id| id.index)),
-        "the status tells of the put",
+        |now| is_put(now.last_applied.map(|id| id.index)) && is_put(now.local_committed.map(|id| id.index)),
+        "the metrics include the put",
     );
     put.await.unwrap();
     let status = member.consensus.status();
@@ -33,11 +32,11 @@ async fn put_outcome_get() {
     assert!(member.consensus.leader_contact().is_some());
     let revisions: Vec<_> =
         member.recorder.applied.lock().iter().flat_map(|c| c.revisions.iter().map(|r| r.revision.get())).collect();
-    assert_eq!(revisions, [2], "what was applied is published");
+    assert_eq!(revisions, [2], "the applied revision is published");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_callers_share_entries_and_each_gets_its_own_outcome() {
+async fn concurrent_writes_share_log_entries_and_each_gets_its_own_outcome() {
     let cluster = Cluster::new(1).await;
     let member = cluster.leader().await;
     let before = member.consensus.status().applied_index;
@@ -59,7 +58,7 @@ async fn many_callers_share_entries_and_each_gets_its_own_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_and_a_crash_replay_what_was_acknowledged() {
+async fn acknowledged_writes_survive_restarts_and_crashes() {
     let mut cluster = Cluster::new(1).await;
     for round in 0..4 {
         let member = cluster.leader().await;
@@ -84,10 +83,10 @@ async fn a_restart_and_a_crash_replay_what_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_id_is_applied_once_also_across_a_crash_and_a_snapshot() {
+async fn a_request_id_is_applied_once_even_across_a_crash_and_a_snapshot() {
     let mut cluster = Cluster::with_rules(1, snapshots_every(30)).await;
     let member = cluster.leader().await;
-    let first = member.consensus.propose(put("/x", "1", Some(request(7, 1))), Haste::AtOnce, soon()).await.unwrap();
+    let first = member.consensus.submit(put("/x", "1", Some(request(7, 1))), soon()).await.unwrap();
     assert!(!first.outcome.replayed);
     for n in 0..100 {
         member.put(&format!("/fill/{n}"), "v", soon()).await.unwrap();
@@ -101,20 +100,20 @@ async fn a_request_id_is_applied_once_also_across_a_crash_and_a_snapshot() {
     cluster.kill(1).await;
     cluster.start(1).await;
     let member = cluster.leader().await;
-    let again = member.consensus.propose(put("/x", "1", Some(request(7, 1))), Haste::AtOnce, soon()).await.unwrap();
+    let again = member.consensus.submit(put("/x", "1", Some(request(7, 1))), soon()).await.unwrap();
     assert!(again.outcome.replayed);
     assert_eq!(again.outcome.revision, first.outcome.revision);
     assert_eq!(member.revision(), 102);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_that_gives_up_before_packing_is_not_proposed() {
+async fn a_write_dropped_before_it_is_batched_is_not_proposed() {
     let cluster = Cluster::new(1).await;
     let member = cluster.leader().await;
-    // Polled once: queued. Dropped before the proposer's task can run, on a runtime of one thread.
+    // One poll queues the write. The write is dropped before the proposer has sent it.
     let consensus = member.consensus.clone();
     {
-        let mut put = Box::pin(consensus.propose(put("/gone", "1", None), Haste::AtOnce, soon()));
+        let mut put = Box::pin(consensus.submit(put("/gone", "1", None), soon()));
         assert!(futures::poll!(&mut put).is_pending());
     }
     let error = member.put("/late", "1", within(0)).await;
@@ -127,21 +126,21 @@ async fn a_caller_that_gives_up_before_packing_is_not_proposed() {
     }
 }
 
-/// Who waited for a revision did not hear that the member stops, which took minutes then.
+/// A waiter for a revision did not notice that the member stopped. So the stop took minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_for_a_revision_ends_with_the_member() {
+async fn a_wait_for_a_revision_ends_when_the_member_stops() {
     let cluster = Cluster::new(1).await;
     let member = cluster.leader().await;
     let far = Revision(member.revision() + 1_000);
     let mut waiting = std::pin::pin!(member.consensus.wait_revision(far, within(300_000)));
     assert!(futures::poll!(&mut waiting).is_pending());
     member.tasks.stop();
-    let ended = tokio::time::timeout_at(soon(), waiting).await.expect("it ends");
+    let ended = tokio::time::timeout_at(soon(), waiting).await.expect("the wait ends");
     assert!(matches!(ended, Err(ConsensusError::ShuttingDown { happened: Happened::No })), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bounds_and_terms_are_refused_before_the_log() {
+async fn oversized_writes_and_wrong_terms_are_refused_before_the_log() {
     let cluster = Cluster::new(1).await;
     let member = cluster.leader().await;
     let big = "x".repeat(18 << 20);
@@ -150,14 +149,14 @@ async fn bounds_and_terms_are_refused_before_the_log() {
     let Leadership::Leading { term } = *member.consensus.leadership().borrow() else { panic!() };
     member.consensus.confirm_leadership(term, soon()).await.unwrap();
     assert!(member.consensus.confirm_leadership(term + 1, soon()).await.is_err());
-    let error = member.consensus.propose_in_term(term + 1, put("/a", "1", None), soon()).await.unwrap_err();
+    let error = member.consensus.submit_in_term(term + 1, put("/a", "1", None), soon()).await.unwrap_err();
     assert_eq!(error.happened(), Happened::No);
-    member.consensus.propose_in_term(term, put("/a", "1", None), soon()).await.unwrap();
+    member.consensus.submit_in_term(term, put("/a", "1", None), soon()).await.unwrap();
     assert_eq!(member.local("/big"), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_of_disk_growth_is_refused_and_the_rest_goes_on() {
+async fn low_disk_space_refuses_puts_but_not_reads_or_compaction() {
     use quorate_state::command::{Command, Envelope, Principal};
     let cluster = Cluster::new(1).await;
     let member = cluster.leader().await;
@@ -168,9 +167,8 @@ async fn short_of_disk_growth_is_refused_and_the_rest_goes_on() {
     assert_eq!(error.happened(), Happened::No);
     let compact = Command::Compact { revision: done.outcome.revision, only_forward: false };
     let envelope = Envelope { request: None, principal: Principal::default(), command: compact };
-    assert!(member.consensus.propose(envelope, Haste::AtOnce, soon()).await.unwrap().outcome.result.is_ok());
+    assert!(member.consensus.submit(envelope, soon()).await.unwrap().outcome.result.is_ok());
     assert_eq!(member.get("/a", soon()).await.unwrap().as_deref(), Some("1"));
     member.consensus.disk().pretend(None);
     member.put("/b", "1", soon()).await.unwrap();
-    let _ = Arc::strong_count(&cluster.net);
 }

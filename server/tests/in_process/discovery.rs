@@ -1,7 +1,7 @@
-//! Service discovery over real sockets: registering, resolving, watching, reports, protection.
+//! Service discovery over real sockets: registering, resolving, watching, health reports, and protection.
 //!
 //! Invariants:
-//! - Whatever is watched from outside is watched by the raw keys too: what nobody changed moves no revision.
+//! - Tests also compare the versions of the stored keys, so that a call that changes nothing also writes nothing.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::v1::health_check::Kind as Check;
 use tonic::Code;
 
-use crate::doors::three::Three;
-use crate::doors::{Doors, detail};
-use crate::found::{self, Registration, Watched, asked, health, instance, resolve};
+use crate::discovery_support::{self, Registration, ServiceWatch, health, instance, registration_of, resolve};
+use crate::test_server::cluster::TestCluster;
+use crate::test_server::{TestServer, detail};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[track_caller]
-fn refused<T: std::fmt::Debug>(result: Result<T, tonic::Status>, code: Code, kind: Kind, says: &str) {
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, tonic::Status>, code: Code, kind: Kind, says: &str) {
     let status = result.unwrap_err();
     assert_eq!((status.code(), detail(&status).kind()), (code, kind), "{status}");
     assert!(status.message().contains(says), "{status}");
@@ -30,73 +30,75 @@ fn ids(instances: &[v1::Instance]) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instance_registers_is_resolved_and_leaves_in_good_order() {
-    let doors = Doors::single().await;
-    let mut first = Registration::open(&doors).await;
-    let answer = first.register(asked(v1::Instance { zone: "eu".into(), ..instance("web", "a") })).await;
+async fn a_registered_instance_is_resolved_until_its_stream_ends_cleanly() {
+    let server = TestServer::single().await;
+    let mut first = Registration::open(&server).await;
+    let answer = first.register(registration_of(v1::Instance { zone: "eu".into(), ..instance("web", "a") })).await;
     assert!(answer.lease_id != 0 && answer.ttl_ms == 5_000 && !answer.renewed, "{answer:?}");
-    let mut second = Registration::open(&doors).await;
+    let mut second = Registration::open(&server).await;
     let tagged = v1::Instance { tags: vec!["v2".into(), "canary".into()], weight: 7, ..instance("web", "b") };
-    second.register(asked(tagged)).await;
-    let found = resolve(&doors, v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
+    second.register(registration_of(tagged)).await;
+    let found = resolve(&server, v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
     assert_eq!(ids(&found.instances), ["a", "b"]);
     assert_eq!((found.instances[0].weight, found.instances[1].weight), (100, 7));
     assert_eq!(found.instances[0].health(), Health::Passing);
     assert_eq!(found.instances[0].lease_id, answer.lease_id);
     let by_tag = v1::ResolveRequest { service: "web".into(), tags: vec!["canary".into()], ..Default::default() };
-    assert_eq!(ids(&resolve(&doors, by_tag).await.instances), ["b"]);
+    assert_eq!(ids(&resolve(&server, by_tag).await.instances), ["b"]);
     let by_zone = v1::ResolveRequest { service: "web".into(), zone: "eu".into(), ..Default::default() };
-    assert_eq!(ids(&resolve(&doors, by_zone).await.instances), ["a"]);
+    assert_eq!(ids(&resolve(&server, by_zone).await.instances), ["a"]);
     first.end().await;
-    let found = resolve(&doors, v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
-    assert_eq!(ids(&found.instances), ["b"], "gone at once, long before its time to live");
-    doors.stop().await;
+    let found = resolve(&server, v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
+    assert_eq!(ids(&found.instances), ["b"], "the instance is removed at once, long before its lease expires");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_breaks_leaves_the_instance_and_goes_on_without_a_change() {
-    let doors = Doors::single().await;
-    let (mut stream, between) = Registration::open_through(&doors).await;
-    let lease = stream.register(asked(instance("web", "a"))).await.lease_id;
-    let mut watched = Watched::open(&doors, "web", 0).await;
-    assert_eq!(ids(&watched.next().await.changed), ["a"]);
-    let version = doors.version_of("/services/web/a");
-    between.cut().await;
-    assert!(stream.try_heartbeat().await.is_err(), "the client notices");
-    let mut again = Registration::open(&doors).await;
-    let answer = again.register(v1::RegisterInstance { lease_id: lease, ..asked(instance("web", "a")) }).await;
+async fn a_broken_stream_keeps_the_instance_and_a_reconnect_writes_nothing() {
+    let server = TestServer::single().await;
+    let (mut stream, relay) = Registration::open_through_relay(&server).await;
+    let lease = stream.register(registration_of(instance("web", "a"))).await.lease_id;
+    let mut watch = ServiceWatch::open(&server, "web", 0).await;
+    assert_eq!(ids(&watch.next().await.changed), ["a"]);
+    let version = server.version_of("/services/web/a");
+    relay.cut().await;
+    assert!(stream.try_heartbeat().await.is_err(), "the client notices the broken stream");
+    let mut again = Registration::open(&server).await;
+    let answer =
+        again.register(v1::RegisterInstance { lease_id: lease, ..registration_of(instance("web", "a")) }).await;
     assert_eq!((answer.lease_id, answer.renewed), (lease, false));
-    assert_eq!(doors.version_of("/services/web/a"), version, "nothing was written");
-    // What changes is seen as a change of the same instance.
+    assert_eq!(server.version_of("/services/web/a"), version, "nothing was written");
+    // A registration with another weight is a change of the same instance.
     let other = v1::Instance { weight: 9, ..instance("web", "a") };
-    let answer = again.register(asked(other)).await;
+    let answer = again.register(registration_of(other)).await;
     assert_eq!((answer.lease_id, answer.renewed), (lease, false));
-    let update = watched.next().await;
+    let update = watch.next().await;
     assert_eq!((update.changed[0].weight, update.removed.len()), (9, 0));
-    doors.stop().await;
+    server.stop().await;
 }
 
-/// What clients of other languages do that give a call up: they reset its stream, over a connection that goes on.
+/// Clients in other languages cancel a call by resetting its stream. The connection stays open.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_is_given_up_is_not_one_that_ended() {
-    let doors = Doors::single().await;
+async fn a_cancelled_registration_keeps_the_instance_and_a_completed_one_removes_it() {
+    let server = TestServer::single().await;
     for (id, gives_up) in [("given-up", true), ("ended", false)] {
-        let socket = tokio::net::TcpStream::connect(doors.serving.address()).await.unwrap();
+        let socket = tokio::net::TcpStream::connect(server.client_port.address()).await.unwrap();
         let (client, connection) = h2::client::handshake(socket).await.unwrap();
         tokio::spawn(connection);
         let mut client = client.ready().await.unwrap();
-        let request = http::Request::post(format!("http://{}/quorate.v1.Discovery/Register", doors.serving.address()))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(())
-            .unwrap();
+        let request =
+            http::Request::post(format!("http://{}/quorate.v1.Discovery/Register", server.client_port.address()))
+                .header("content-type", "application/grpc")
+                .header("te", "trailers")
+                .body(())
+                .unwrap();
         let (response, mut requests) = client.send_request(request, false).unwrap();
-        let message = v1::register_request::Message::Register(asked(instance("web", id)));
+        let message = v1::register_request::Message::Register(registration_of(instance("web", id)));
         let message = v1::RegisterRequest { message: Some(message) }.encode_to_vec();
         let length = u32::try_from(message.len()).unwrap().to_be_bytes();
         requests.send_data([&[0], &length[..], &message].concat().into(), false).unwrap();
         let mut answers = response.await.unwrap().into_body();
-        assert!(answers.data().await.unwrap().is_ok(), "it is registered");
+        assert!(answers.data().await.unwrap().is_ok(), "the instance is registered");
         if gives_up {
             requests.send_reset(h2::Reason::CANCEL);
         } else {
@@ -106,187 +108,191 @@ async fn a_call_that_is_given_up_is_not_one_that_ended() {
             }
         }
         let plain = v1::ResolveRequest { service: "web".into(), ..Default::default() };
-        assert_eq!(ids(&resolve(&doors, plain).await.instances), ["given-up"]);
+        assert_eq!(ids(&resolve(&server, plain).await.instances), ["given-up"]);
     }
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instance_whose_program_is_silent_goes_when_its_time_is_over() {
-    let doors = Doors::single().await;
-    let mut stream = Registration::open(&doors).await;
-    let short = v1::RegisterInstance { ttl_ms: 1_000, ..asked(instance("web", "a")) };
+async fn an_instance_without_heartbeats_is_removed_when_its_lease_expires() {
+    let server = TestServer::single().await;
+    let mut stream = Registration::open(&server).await;
+    let short = v1::RegisterInstance { ttl_ms: 1_000, ..registration_of(instance("web", "a")) };
     let lease = stream.register(short).await.lease_id;
-    let mut watched = Watched::open(&doors, "web", 0).await;
-    assert_eq!(watched.next().await.changed.len(), 1);
-    // The stream stands, but no heartbeat comes on it.
-    assert_eq!(watched.next().await.removed, ["a"]);
+    let mut watch = ServiceWatch::open(&server, "web", 0).await;
+    assert_eq!(watch.next().await.changed.len(), 1);
+    // The stream stays open, but the client sends no heartbeat.
+    assert_eq!(watch.next().await.removed, ["a"]);
     let answer = stream.heartbeat().await;
     assert!(answer.renewed && answer.lease_id != 0, "{answer:?}");
-    assert_eq!(ids(&watched.next().await.changed), ["a"]);
+    assert_eq!(ids(&watch.next().await.changed), ["a"]);
     let answer = stream.heartbeat().await;
     assert!(!answer.renewed && answer.ttl_ms == 1_000, "{answer:?}");
     assert_ne!(lease, 0);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_id_of_a_living_instance_is_refused_to_others() {
-    let doors = Doors::single().await;
-    let mut first = Registration::open(&doors).await;
-    first.register(asked(instance("web", "a"))).await;
-    let mut other = Registration::open(&doors).await;
-    let result = other.try_register(asked(v1::Instance { port: 99, ..instance("web", "a") })).await;
-    refused(result, Code::AlreadyExists, Kind::InstanceExists, "10.0.0.1:80");
-    let mut permanent = Registration::open(&doors).await;
-    let result = permanent.try_register(v1::RegisterInstance { permanent: true, ..asked(instance("web", "a")) }).await;
-    refused(result, Code::AlreadyExists, Kind::InstanceExists, "under lease");
-    let answer = deregister(&doors, "web", "a").await;
+async fn the_id_of_a_live_instance_is_refused_to_other_registrations() {
+    let server = TestServer::single().await;
+    let mut first = Registration::open(&server).await;
+    first.register(registration_of(instance("web", "a"))).await;
+    let mut other = Registration::open(&server).await;
+    let result = other.try_register(registration_of(v1::Instance { port: 99, ..instance("web", "a") })).await;
+    assert_refused(result, Code::AlreadyExists, Kind::InstanceExists, "10.0.0.1:80");
+    let mut permanent = Registration::open(&server).await;
+    let result =
+        permanent.try_register(v1::RegisterInstance { permanent: true, ..registration_of(instance("web", "a")) }).await;
+    assert_refused(result, Code::AlreadyExists, Kind::InstanceExists, "under lease");
+    let answer = deregister(&server, "web", "a").await;
     assert!(answer.deregistered);
-    // The heartbeat of the first notices, and registers anew.
+    // The next heartbeat of the first client notices this and registers the instance again.
     assert!(first.heartbeat().await.renewed);
-    doors.stop().await;
+    server.stop().await;
 }
 
-async fn deregister(doors: &Doors, service: &str, id: &str) -> v1::DeregisterResponse {
+async fn deregister(server: &TestServer, service: &str, id: &str) -> v1::DeregisterResponse {
     let request = v1::DeregisterRequest { service: service.into(), id: id.into() };
-    found::client(doors).deregister(request).await.unwrap().into_inner()
+    discovery_support::client(server).deregister(request).await.unwrap().into_inner()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_permanent_instance_outlives_its_stream_until_it_is_deregistered() {
-    let doors = Doors::single().await;
-    let permanent =
-        |port| v1::RegisterInstance { permanent: true, ..asked(v1::Instance { port, ..instance("db", "main") }) };
-    let mut stream = Registration::open(&doors).await;
+    let server = TestServer::single().await;
+    let permanent = |port| v1::RegisterInstance {
+        permanent: true,
+        ..registration_of(v1::Instance { port, ..instance("db", "main") })
+    };
+    let mut stream = Registration::open(&server).await;
     let answer = stream.register(permanent(1)).await;
     assert_eq!((answer.lease_id, answer.ttl_ms), (0, 0));
     assert!(!stream.heartbeat().await.renewed);
     stream.end().await;
-    let mut stream = Registration::open(&doors).await;
+    let mut stream = Registration::open(&server).await;
     assert_eq!(stream.register(permanent(2)).await.instance.unwrap().port, 2);
     stream.end().await;
     assert_eq!(
-        resolve(&doors, v1::ResolveRequest { service: "db".into(), ..Default::default() }).await.instances.len(),
+        resolve(&server, v1::ResolveRequest { service: "db".into(), ..Default::default() }).await.instances.len(),
         1
     );
-    assert!(deregister(&doors, "db", "main").await.deregistered);
-    assert!(!deregister(&doors, "db", "main").await.deregistered);
-    doors.stop().await;
+    assert!(deregister(&server, "db", "main").await.deregistered);
+    assert!(!deregister(&server, "db", "main").await.deregistered);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_with_a_registration_is_said() {
-    let doors = Doors::single().await;
+async fn an_invalid_registration_is_refused_with_its_reason() {
+    let server = TestServer::single().await;
     let base = || instance("web", "a");
     let check = |kind| v1::HealthCheck { kind: Some(kind), ..Default::default() };
     let cases: Vec<(v1::RegisterInstance, &str)> = vec![
-        (asked(v1::Instance { service: "Web".into(), ..base() }), "lower-case"),
-        (asked(v1::Instance { id: "a/b".into(), ..base() }), "the id"),
-        (asked(v1::Instance { address: "no host".into(), ..base() }), "address"),
-        (asked(v1::Instance { address: "10.0.0".into(), ..base() }), "address"),
-        (asked(v1::Instance { port: 0, ..base() }), "port"),
-        (asked(v1::Instance { port: 65_536, ..base() }), "port"),
-        (asked(v1::Instance { weight: 65_536, ..base() }), "weight"),
-        (asked(v1::Instance { tags: vec!["a".into(), "a".into()], ..base() }), "twice"),
-        (asked(v1::Instance { health: 9, ..base() }), "health 9"),
-        (asked(v1::Instance { health: Health::Maintenance.into(), ..base() }), "SetMaintenance"),
-        (asked(v1::Instance { checks: vec![v1::HealthCheck::default()], ..base() }), "exactly one"),
-        (asked(v1::Instance { checks: vec![check(Check::Http("ftp://x/".into()))], ..base() }), "http://"),
-        (asked(v1::Instance { checks: vec![check(Check::Tcp("x".into()))], ..base() }), "host:port"),
-        (asked(v1::Instance { checks: vec![check(Check::TtlMs(1))], ..base() }), "ttl_ms"),
-        (v1::RegisterInstance { ttl_ms: 999, ..asked(base()) }, "ttl_ms"),
-        (v1::RegisterInstance { permanent: true, lease_id: 7, ..asked(base()) }, "no lease"),
+        (registration_of(v1::Instance { service: "Web".into(), ..base() }), "lower-case"),
+        (registration_of(v1::Instance { id: "a/b".into(), ..base() }), "the id"),
+        (registration_of(v1::Instance { service: "a..b".into(), ..base() }), "DNS cannot express"),
+        (registration_of(v1::Instance { address: "no host".into(), ..base() }), "address"),
+        (registration_of(v1::Instance { address: "10.0.0".into(), ..base() }), "address"),
+        (registration_of(v1::Instance { port: 0, ..base() }), "port"),
+        (registration_of(v1::Instance { port: 65_536, ..base() }), "port"),
+        (registration_of(v1::Instance { weight: 65_536, ..base() }), "weight"),
+        (registration_of(v1::Instance { tags: vec!["a".into(), "a".into()], ..base() }), "twice"),
+        (registration_of(v1::Instance { health: 9, ..base() }), "health 9"),
+        (registration_of(v1::Instance { health: Health::Maintenance.into(), ..base() }), "SetMaintenance"),
+        (registration_of(v1::Instance { checks: vec![v1::HealthCheck::default()], ..base() }), "exactly one"),
+        (registration_of(v1::Instance { checks: vec![check(Check::Http("ftp://x/".into()))], ..base() }), "http://"),
+        (registration_of(v1::Instance { checks: vec![check(Check::Tcp("x".into()))], ..base() }), "host:port"),
+        (registration_of(v1::Instance { checks: vec![check(Check::TtlMs(1))], ..base() }), "ttl_ms"),
+        (v1::RegisterInstance { ttl_ms: 999, ..registration_of(base()) }, "ttl_ms"),
+        (v1::RegisterInstance { permanent: true, lease_id: 7, ..registration_of(base()) }, "no lease"),
         (v1::RegisterInstance::default(), "missing"),
     ];
     for (request, says) in cases {
-        let mut stream = Registration::open(&doors).await;
-        refused(stream.try_register(request).await, Code::InvalidArgument, Kind::InvalidArgument, says);
+        let mut stream = Registration::open(&server).await;
+        assert_refused(stream.try_register(request).await, Code::InvalidArgument, Kind::InvalidArgument, says);
     }
-    let mut stream = Registration::open(&doors).await;
-    refused(stream.try_heartbeat().await, Code::InvalidArgument, Kind::InvalidArgument, "nothing is registered");
-    let mut stream = Registration::open(&doors).await;
-    stream.register(asked(base())).await;
-    let result = stream.try_register(asked(instance("web", "b"))).await;
-    refused(result, Code::InvalidArgument, Kind::InvalidArgument, "another stream");
-    doors.stop().await;
+    let mut stream = Registration::open(&server).await;
+    assert_refused(stream.try_heartbeat().await, Code::InvalidArgument, Kind::InvalidArgument, "nothing is registered");
+    let mut stream = Registration::open(&server).await;
+    stream.register(registration_of(base())).await;
+    let result = stream.try_register(registration_of(instance("web", "b"))).await;
+    assert_refused(result, Code::InvalidArgument, Kind::InvalidArgument, "another stream");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_tells_each_change_once_and_goes_on_after_a_revision() {
-    let doors = Doors::single().await;
-    let mut a = Registration::open(&doors).await;
-    a.register(asked(instance("web", "a"))).await;
-    let mut watched = Watched::open(&doors, "web", 0).await;
-    let first = watched.next().await;
+async fn a_service_watch_reports_each_change_once_and_resumes_after_a_revision() {
+    let server = TestServer::single().await;
+    let mut a = Registration::open(&server).await;
+    a.register(registration_of(instance("web", "a"))).await;
+    let mut watch = ServiceWatch::open(&server, "web", 0).await;
+    let first = watch.next().await;
     assert!(first.snapshot && ids(&first.changed) == ["a"]);
     let at = first.header.unwrap().revision;
-    let mut b = Registration::open(&doors).await;
-    b.register(asked(instance("web", "b"))).await;
-    let mut elsewhere = Registration::open(&doors).await;
-    elsewhere.register(asked(instance("other", "x"))).await;
-    let update = watched.next().await;
+    let mut b = Registration::open(&server).await;
+    b.register(registration_of(instance("web", "b"))).await;
+    let mut elsewhere = Registration::open(&server).await;
+    elsewhere.register(registration_of(instance("other", "x"))).await;
+    let update = watch.next().await;
     assert_eq!((ids(&update.changed), update.snapshot, update.removed.len()), (vec!["b"], false, 0));
-    report(&doors, "web", "a", Health::Critical).await.unwrap();
-    assert_eq!(watched.next().await.removed, ["a"], "it no longer matches");
-    report(&doors, "web", "a", Health::Warning).await.unwrap();
-    assert_eq!(watched.next().await.changed[0].health(), Health::Warning);
-    // From where the first watch began: what is different since then.
-    let mut resumed = Watched::open(&doors, "web", at).await;
+    report(&server, "web", "a", Health::Critical).await.unwrap();
+    assert_eq!(watch.next().await.removed, ["a"], "a critical instance no longer matches");
+    report(&server, "web", "a", Health::Warning).await.unwrap();
+    assert_eq!(watch.next().await.changed[0].health(), Health::Warning);
+    // A watch that resumes at the first revision gets only the differences since then.
+    let mut resumed = ServiceWatch::open(&server, "web", at).await;
     assert!(!resumed.next().await.snapshot);
     let known = resumed.until(|known, _| known.get("a").is_some_and(|a| a.health() == Health::Warning)).await;
     assert!(known.contains_key("b"));
     let compact = v1::CompactRequest { revision: known["a"].mod_revision, ..Default::default() };
-    doors.kv().compact(compact).await.unwrap();
-    let mut late = Watched::open(&doors, "web", at).await;
+    server.kv().compact(compact).await.unwrap();
+    let mut late = ServiceWatch::open(&server, "web", at).await;
     let all = late.next().await;
     assert!(all.snapshot && ids(&all.changed) == ["a", "b"], "{all:?}");
-    doors.stop().await;
+    server.stop().await;
 }
 
 async fn report(
-    doors: &Doors,
+    server: &TestServer,
     service: &str,
     id: &str,
     health: Health,
 ) -> Result<v1::ReportHealthResponse, tonic::Status> {
     let note = "as it says".to_owned();
     let request = v1::ReportHealthRequest { service: service.into(), id: id.into(), health: health.into(), note };
-    found::client(doors).report_health(request).await.map(tonic::Response::into_inner)
+    discovery_support::client(server).report_health(request).await.map(tonic::Response::into_inner)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_instance_reports_counts_unless_it_is_in_maintenance() {
-    let doors = Doors::single().await;
-    let mut stream = Registration::open(&doors).await;
-    stream.register(asked(instance("web", "a"))).await;
-    assert_eq!(report(&doors, "web", "a", Health::Warning).await.unwrap().health(), Health::Warning);
+async fn a_health_report_takes_effect_unless_the_instance_is_in_maintenance() {
+    let server = TestServer::single().await;
+    let mut stream = Registration::open(&server).await;
+    stream.register(registration_of(instance("web", "a"))).await;
+    assert_eq!(report(&server, "web", "a", Health::Warning).await.unwrap().health(), Health::Warning);
     let maintain = |on| v1::SetMaintenanceRequest { service: "web".into(), id: "a".into(), on, note: "disks".into() };
-    let answer = found::client(&doors).set_maintenance(maintain(true)).await.unwrap().into_inner();
+    let answer = discovery_support::client(&server).set_maintenance(maintain(true)).await.unwrap().into_inner();
     assert_eq!(answer.health(), Health::Maintenance);
-    assert_eq!(report(&doors, "web", "a", Health::Passing).await.unwrap().health(), Health::Maintenance);
-    let version = doors.version_of("/services/web/a");
-    report(&doors, "web", "a", Health::Passing).await.unwrap();
-    assert_eq!(doors.version_of("/services/web/a"), version, "a report that says nothing new writes nothing");
-    let (now, note) = health(&doors, "web", "a").await;
+    assert_eq!(report(&server, "web", "a", Health::Passing).await.unwrap().health(), Health::Maintenance);
+    let version = server.version_of("/services/web/a");
+    report(&server, "web", "a", Health::Passing).await.unwrap();
+    assert_eq!(server.version_of("/services/web/a"), version, "a repeated report writes nothing");
+    let (now, note) = health(&server, "web", "a").await;
     assert_eq!((now, note.as_str()), (Health::Maintenance, "disks"));
-    let answer = found::client(&doors).set_maintenance(maintain(false)).await.unwrap().into_inner();
+    let answer = discovery_support::client(&server).set_maintenance(maintain(false)).await.unwrap().into_inner();
     assert_eq!(answer.health(), Health::Passing);
-    // The lease has stayed: a heartbeat finds all in order.
+    // The lease still exists, so the heartbeat renews nothing.
     assert!(!stream.heartbeat().await.renewed);
-    let missing = report(&doors, "web", "none", Health::Passing).await;
-    refused(missing, Code::NotFound, Kind::InstanceNotFound, "none");
-    let wrong = report(&doors, "web", "a", Health::Maintenance).await;
-    refused(wrong, Code::InvalidArgument, Kind::InvalidArgument, "PASSING");
-    doors.stop().await;
+    let missing = report(&server, "web", "none", Health::Passing).await;
+    assert_refused(missing, Code::NotFound, Kind::InstanceNotFound, "none");
+    let wrong = report(&server, "web", "a", Health::Maintenance).await;
+    assert_refused(wrong, Code::InvalidArgument, Kind::InvalidArgument, "PASSING");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn documents_of_others_are_served_and_malformed_ones_hide_nothing() {
-    let doors = Doors::single().await;
+async fn documents_of_other_programs_are_served_and_malformed_ones_hide_no_instance() {
+    let server = TestServer::single().await;
     let put = async |key: &str, value: &str| {
         let put = v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-        doors.kv().put(put).await.unwrap();
+        server.kv().put(put).await.unwrap();
     };
     put("/services/web/good", r#"{"address":"db.example","port":1,"owner":{"team":"x"}}"#).await;
     put("/services/web/bad", "{").await;
@@ -295,36 +301,47 @@ async fn documents_of_others_are_served_and_malformed_ones_hide_nothing() {
     put("/services/web/below/it", r#"{"address":"10.0.0.9","port":1}"#).await;
     put("/services/Not-A-Name/x", "?").await;
     let plain = v1::ResolveRequest { service: "web".into(), ..Default::default() };
-    assert_eq!(ids(&resolve(&doors, plain.clone()).await.instances), ["good"]);
-    let all = resolve(&doors, v1::ResolveRequest { worst: Health::Maintenance.into(), ..plain }).await;
+    assert_eq!(ids(&resolve(&server, plain.clone()).await.instances), ["good"]);
+    let all = resolve(&server, v1::ResolveRequest { worst: Health::Maintenance.into(), ..plain }).await;
     assert_eq!(ids(&all.instances), ["b ad", "bad", "good", "worse"]);
     assert!(all.instances.iter().all(|found| found.malformed.is_empty() == (found.id == "good")), "{all:?}");
-    refused(report(&doors, "web", "bad", Health::Passing).await, Code::FailedPrecondition, Kind::Precondition, "mend");
-    report(&doors, "web", "good", Health::Warning).await.unwrap();
+    assert_refused(
+        report(&server, "web", "bad", Health::Passing).await,
+        Code::FailedPrecondition,
+        Kind::Precondition,
+        "mend",
+    );
+    report(&server, "web", "good", Health::Warning).await.unwrap();
     let get = v1::GetRequest { key: "/services/web/good".into(), ..Default::default() };
-    let kept = doors.kv().get(get).await.unwrap().into_inner().kv.unwrap().value;
-    assert!(String::from_utf8_lossy(&kept).contains(r#""team":"x""#), "what is not known is kept");
+    let kept = server.kv().get(get).await.unwrap().into_inner().kv.unwrap().value;
+    assert!(String::from_utf8_lossy(&kept).contains(r#""team":"x""#), "unknown fields are kept");
     let page = v1::ServicesRequest { page_size: 1, ..Default::default() };
-    let services = found::client(&doors).services(page).await.unwrap().into_inner().services;
-    assert!(services.is_empty(), "the first name is none of a service: {services:?}");
-    let services = found::client(&doors).services(v1::ServicesRequest::default()).await.unwrap().into_inner().services;
+    let services = discovery_support::client(&server).services(page).await.unwrap().into_inner().services;
+    let names: Vec<&str> = services.iter().map(|service| &*service.name).collect();
+    assert_eq!(names, ["web"], "the first name is not a valid service, and takes no room on the page");
+    let services = discovery_support::client(&server)
+        .services(v1::ServicesRequest::default())
+        .await
+        .unwrap()
+        .into_inner()
+        .services;
     assert_eq!((services[0].name.as_str(), services[0].instances, services[0].healthy), ("web", 4, 1));
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_are_paged() {
-    let doors = Doors::single().await;
+async fn services_are_listed_in_pages() {
+    let server = TestServer::single().await;
     let mut streams = Vec::new();
     for service in ["a", "b", "c", "d", "e"] {
-        let mut stream = Registration::open(&doors).await;
-        stream.register(asked(instance(service, "1"))).await;
+        let mut stream = Registration::open(&server).await;
+        stream.register(registration_of(instance(service, "1"))).await;
         streams.push(stream);
     }
     let (mut names, mut cursor) = (Vec::new(), bytes::Bytes::new());
     loop {
         let page = v1::ServicesRequest { page_size: 2, cursor, ..Default::default() };
-        let page = found::client(&doors).services(page).await.unwrap().into_inner();
+        let page = discovery_support::client(&server).services(page).await.unwrap().into_inner();
         names.extend(page.services.into_iter().map(|service| service.name));
         cursor = page.next_cursor;
         if cursor.is_empty() {
@@ -332,159 +349,162 @@ async fn services_are_paged() {
         }
     }
     assert_eq!(names, ["a", "b", "c", "d", "e"]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn when_most_instances_expire_at_once_they_stay_listed_until_enough_are_back() {
-    let doors = Doors::single().await;
+    let server = TestServer::single().await;
     let mut streams = Vec::new();
     for id in ["a", "b", "c", "d", "e"] {
-        let mut stream = Registration::open(&doors).await;
+        let mut stream = Registration::open(&server).await;
         let ttl_ms = if id == "e" { 60_000 } else { 1_000 };
-        stream.register(v1::RegisterInstance { ttl_ms, ..asked(instance("web", id)) }).await;
+        stream.register(v1::RegisterInstance { ttl_ms, ..registration_of(instance("web", id)) }).await;
         streams.push(stream);
     }
-    let mut watched = Watched::open(&doors, "web", 0).await;
-    assert_eq!(watched.next().await.changed.len(), 5);
-    // Four of five fall silent.
-    let known = watched.until(|known, protected| protected && known.values().filter(|i| i.expired).count() == 4).await;
+    let mut watch = ServiceWatch::open(&server, "web", 0).await;
+    assert_eq!(watch.next().await.changed.len(), 5);
+    // Four of five instances send no heartbeats.
+    let known = watch.until(|known, protected| protected && known.values().filter(|i| i.expired).count() == 4).await;
     assert_eq!(known.len(), 5);
     let all = v1::ResolveRequest { service: "web".into(), ..Default::default() };
-    let found = resolve(&doors, all.clone()).await;
+    let found = resolve(&server, all.clone()).await;
     assert_eq!((ids(&found.instances), found.protected), (vec!["a", "b", "c", "d", "e"], true));
     assert!(found.instances.iter().all(|found| found.expired == (found.id != "e")));
-    // Two come back: three of five are there.
+    // Two return, so three of five are present.
     for stream in &mut streams[..2] {
         assert!(stream.heartbeat().await.renewed);
     }
-    let known = watched.until(|_, protected| !protected).await;
+    let known = watch.until(|_, protected| !protected).await;
     assert!(known.values().all(|instance| !instance.expired), "{known:?}");
-    let found = resolve(&doors, all).await;
+    let found = resolve(&server, all).await;
     assert!(!found.protected && found.instances.iter().all(|instance| !instance.expired), "{found:?}");
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_loss_is_believed_and_settings_of_a_service_are_heeded() {
-    let doors = Doors::single().await;
+async fn expired_instances_are_removed_from_small_services_and_where_protection_is_off() {
+    let server = TestServer::single().await;
     let settings = v1::PutRequest {
         key: "/services/careless".into(),
         value: r#"{"protect_share":1}"#.into(),
         ..Default::default()
     };
-    doors.kv().put(settings).await.unwrap();
+    server.kv().put(settings).await.unwrap();
     let mut streams = Vec::new();
     for (service, id) in [("pair", "a"), ("pair", "b"), ("careless", "a"), ("careless", "b"), ("careless", "c")] {
-        let mut stream = Registration::open(&doors).await;
-        stream.register(v1::RegisterInstance { ttl_ms: 1_000, ..asked(instance(service, id)) }).await;
+        let mut stream = Registration::open(&server).await;
+        stream.register(v1::RegisterInstance { ttl_ms: 1_000, ..registration_of(instance(service, id)) }).await;
         streams.push(stream);
     }
     for service in ["pair", "careless"] {
-        let mut watched = Watched::open(&doors, service, 0).await;
-        watched.until(|known, protected| known.is_empty() && !protected).await;
-        let found = resolve(&doors, v1::ResolveRequest { service: service.into(), ..Default::default() }).await;
+        let mut watch = ServiceWatch::open(&server, service, 0).await;
+        watch.until(|known, protected| known.is_empty() && !protected).await;
+        let found = resolve(&server, v1::ResolveRequest { service: service.into(), ..Default::default() }).await;
         assert!(found.instances.is_empty() && !found.protected);
     }
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registration_goes_on_at_another_member_under_a_new_leader_without_a_flap() {
-    let mut three = Three::start().await;
-    let leader = three.leader().await;
-    let others = three.others(leader);
+async fn a_registration_moves_to_another_member_and_leader_without_a_visible_change() {
+    let mut cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
     let (second, other) = (others[0], others[1]);
-    let mut stream = Registration::open(&three.members[&leader]).await;
-    let lease = stream.register(v1::RegisterInstance { ttl_ms: 10_000, ..asked(instance("web", "a")) }).await.lease_id;
-    let mut watched = Watched::open(&three.members[&other], "web", 0).await;
-    let first = watched.next().await;
+    let mut stream = Registration::open(&cluster.members[&leader]).await;
+    let lease = stream
+        .register(v1::RegisterInstance { ttl_ms: 10_000, ..registration_of(instance("web", "a")) })
+        .await
+        .lease_id;
+    let mut watch = ServiceWatch::open(&cluster.members[&other], "web", 0).await;
+    let first = watch.next().await;
     assert_eq!(ids(&first.changed), ["a"]);
-    // The leader goes; the instance goes on elsewhere.
-    three.remove(leader).await;
+    // The leader stops, and the client registers again at another member.
+    cluster.stop_member(leader).await;
     drop(stream);
-    let mut again = Registration::open(&three.members[&second]).await;
+    let mut again = Registration::open(&cluster.members[&second]).await;
     let answer = loop {
-        let request = v1::RegisterInstance { lease_id: lease, ttl_ms: 10_000, ..asked(instance("web", "a")) };
+        let request = v1::RegisterInstance { lease_id: lease, ttl_ms: 10_000, ..registration_of(instance("web", "a")) };
         match again.try_register(request).await {
             Ok(answer) => break answer,
             Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
         }
-        again = Registration::open(&three.members[&second]).await;
+        again = Registration::open(&cluster.members[&second]).await;
     };
     assert_eq!((answer.lease_id, answer.renewed), (lease, false));
-    let mut marker = Registration::open(&three.members[&second]).await;
-    marker.register(asked(instance("web", "marker"))).await;
-    // The next change that is seen is another's.
-    let update = match tokio::time::timeout(PATIENCE, watched.try_next()).await.unwrap() {
+    let mut marker = Registration::open(&cluster.members[&second]).await;
+    marker.register(registration_of(instance("web", "marker"))).await;
+    // The next change that the watch reports is the new instance, not this one.
+    let update = match tokio::time::timeout(PATIENCE, watch.try_next()).await.unwrap() {
         Ok(update) => update,
-        // The watcher's member may have lost contact meanwhile; its client goes on after the last revision.
+        // The member of the watch may have lost the leader. Then the client resumes after the last revision.
         Err(status) => {
             assert_eq!(status.code(), Code::Unavailable, "{status}");
-            let mut watched = Watched::open(&three.members[&second], "web", first.header.unwrap().revision).await;
-            let mut update = watched.next().await;
+            let mut watch = ServiceWatch::open(&cluster.members[&second], "web", first.header.unwrap().revision).await;
+            let mut update = watch.next().await;
             while update.changed.is_empty() && update.removed.is_empty() {
-                update = watched.next().await;
+                update = watch.next().await;
             }
             update
         }
     };
     assert_eq!((ids(&update.changed), update.removed.len()), (vec!["marker"], 0));
-    three.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_may_choose_its_lease_or_bring_one() {
-    let doors = Doors::single().await;
-    let with = |lease_id, ttl_ms, id| v1::RegisterInstance { lease_id, ttl_ms, ..asked(instance("web", id)) };
-    // Chosen: whoever never saw the answer goes on all the same.
-    let mut stream = Registration::open(&doors).await;
+async fn a_client_may_choose_its_lease_id_or_use_an_existing_lease() {
+    let server = TestServer::single().await;
+    let with = |lease_id, ttl_ms, id| v1::RegisterInstance { lease_id, ttl_ms, ..registration_of(instance("web", id)) };
+    // A chosen lease id: a client that did not get the answer can repeat the call.
+    let mut stream = Registration::open(&server).await;
     let answer = stream.register(with(0x7777, 5_000, "a")).await;
     assert_eq!((answer.lease_id, answer.renewed), (0x7777, true));
-    let mut again = Registration::open(&doors).await;
+    let mut again = Registration::open(&server).await;
     let answer = again.register(with(0x7777, 5_000, "a")).await;
     assert_eq!((answer.lease_id, answer.renewed), (0x7777, false));
-    // Another time to live is another lease, and the same instance.
-    let version = doors.version_of("/services/web/a");
+    // Another time to live needs another lease, but the instance stays the same.
+    let version = server.version_of("/services/web/a");
     let answer = again.register(with(0x7777, 60_000, "a")).await;
     assert!(answer.lease_id != 0x7777 && answer.ttl_ms == 60_000 && !answer.renewed, "{answer:?}");
-    assert_eq!(doors.version_of("/services/web/a"), version + 1, "one change, and no gap");
-    // Brought: it stays what it is, and the instance goes with it.
+    assert_eq!(server.version_of("/services/web/a"), version + 1, "one change, and the instance was never missing");
+    // An existing lease keeps its time to live, and the instance is removed with it.
     let granted = v1::GrantRequest { ttl_ms: 30_000, ..Default::default() };
-    let lease_id = doors.lease().grant(granted).await.unwrap().into_inner().lease_id;
-    let mut stream = Registration::open(&doors).await;
+    let lease_id = server.lease().grant(granted).await.unwrap().into_inner().lease_id;
+    let mut stream = Registration::open(&server).await;
     let answer = stream.register(with(lease_id, 5_000, "b")).await;
     assert_eq!((answer.lease_id, answer.ttl_ms), (lease_id, 30_000));
     assert!(!stream.heartbeat().await.renewed);
-    doors.lease().revoke(v1::RevokeRequest { lease_id, ..Default::default() }).await.unwrap();
-    assert_eq!(doors.version_of("/services/web/b"), 0);
-    // A lease that belongs to another instance is not shared with it.
+    server.lease().revoke(v1::RevokeRequest { lease_id, ..Default::default() }).await.unwrap();
+    assert_eq!(server.version_of("/services/web/b"), 0);
+    // Two instances never share a lease that the member created.
     let answer = stream.register(with(answer.lease_id, 5_000, "b")).await;
-    let mut third = Registration::open(&doors).await;
+    let mut third = Registration::open(&server).await;
     assert_ne!(third.register(with(answer.lease_id, 5_000, "c")).await.lease_id, answer.lease_id);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_protection_is_over_when_its_time_is() {
-    let doors = Doors::single().await;
+async fn the_protection_of_expired_instances_has_a_time_limit() {
+    let server = TestServer::single().await;
     let value = r#"{"protect_for_s":2}"#.into();
     let settings = v1::PutRequest { key: "/services/web".into(), value, ..Default::default() };
-    doors.kv().put(settings).await.unwrap();
+    server.kv().put(settings).await.unwrap();
     let mut streams = Vec::new();
     for id in ["a", "b", "c"] {
-        let mut stream = Registration::open(&doors).await;
-        stream.register(v1::RegisterInstance { ttl_ms: 1_000, ..asked(instance("web", id)) }).await;
+        let mut stream = Registration::open(&server).await;
+        stream.register(v1::RegisterInstance { ttl_ms: 1_000, ..registration_of(instance("web", id)) }).await;
         streams.push(stream);
     }
-    let mut watched = Watched::open(&doors, "web", 0).await;
-    let known = watched.until(|known, protected| protected && known.len() == 3).await;
+    let mut watch = ServiceWatch::open(&server, "web", 0).await;
+    let known = watch.until(|known, protected| protected && known.len() == 3).await;
     assert!(known.values().all(|instance| instance.expired && instance.port == 80), "{known:?}");
-    // Who begins to watch meanwhile is told the same.
-    let mut late = Watched::open(&doors, "web", 0).await;
+    // A watch that starts during the protection reports the same instances.
+    let mut late = ServiceWatch::open(&server, "web", 0).await;
     assert_eq!(late.until(|_, _| true).await, known);
-    for watched in [&mut watched, &mut late] {
-        assert!(watched.until(|_, protected| !protected).await.is_empty());
+    for watch in [&mut watch, &mut late] {
+        assert!(watch.until(|_, protected| !protected).await.is_empty());
     }
-    doors.stop().await;
+    server.stop().await;
 }

@@ -1,15 +1,17 @@
-//! Names of services by DNS, asked with dig, a client that we did not write.
+//! Service discovery by DNS. The queries come from `dig`, so a foreign client checks the answers.
 //!
 //! Invariants:
-//! - What dig prints is read as it is meant for people: status, flags, and the records of each section.
+//! - The tests read the printed text of `dig`: status, flags, and the records of each section.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::v1;
 use quorate_proto::v1::Health;
+use quorate_proto::{Path, v1};
 use quorate_server::api::dns::Sockets;
+use quorate_state::accounts::{Access, AccountChange, Right};
+use quorate_state::command::Span;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,37 +19,37 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::doors::Doors;
-use crate::doors::three::Three;
-use crate::found::{Registration, asked, client, instance};
+use crate::authentication::{change, secure};
+use crate::discovery_support::{client, instance, register_permanently};
 use crate::support;
+use crate::test_server::TestServer;
+use crate::test_server::cluster::TestCluster;
 
-fn serve(doors: &Doors) -> SocketAddr {
-    let sockets = Sockets::bind(&quorate_tests::address::free().to_string()).unwrap();
+fn serve(server: &TestServer) -> SocketAddr {
+    serve_at(server, &quorate_tests::address::free().to_string())
+}
+
+fn serve_at(server: &TestServer, address: &str) -> SocketAddr {
+    // A port that is free for UDP may be in use for TCP.
+    let sockets = (0..20).find_map(|_| Sockets::bind(address).ok()).unwrap();
     let address = sockets.address().unwrap();
     let domain = "q.example.".parse().unwrap();
-    sockets.serve(&doors.discovery, &domain, &doors.tasks).unwrap();
+    sockets.serve(&server.discovery, &domain, &server.tasks).unwrap();
     address
 }
 
-async fn register(doors: &Doors, instance: v1::Instance) {
-    let mut stream = Registration::open(doors).await;
-    stream.register(v1::RegisterInstance { permanent: true, ..asked(instance) }).await;
-    stream.end().await;
-}
-
-/// What dig printed.
+/// The output of `dig`.
 #[derive(Debug, Default)]
-struct Said {
+struct DigOutput {
     status: String,
     flags: BTreeSet<String>,
-    /// By section: records, their fields.
+    /// The records of each section, split into fields.
     sections: BTreeMap<String, Vec<Vec<String>>>,
     text: String,
 }
 
-impl Said {
-    /// The fifth field and all after it.
+impl DigOutput {
+    /// The data of all records in a section, sorted. It starts at the fifth field.
     fn data(&self, section: &str) -> Vec<String> {
         let records = self.sections.get(section).into_iter().flatten();
         let mut data: Vec<String> = records.map(|fields| fields[4..].join(" ")).collect();
@@ -60,96 +62,231 @@ impl Said {
     }
 }
 
-async fn dig(at: SocketAddr, question: &str) -> Said {
+async fn dig(at: SocketAddr, question: &str) -> DigOutput {
     let mut command = Command::new("dig");
     command.args([&format!("@{}", at.ip()), "-p", &at.port().to_string(), "+tries=1", "+time=20", "+nocookie"]);
     let output = command.args(question.split_whitespace()).output().await.expect("dig runs; scripts/setup installs it");
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{text}");
-    let mut said = Said { text, ..Said::default() };
+    let mut output = DigOutput { text, ..DigOutput::default() };
     let mut section = String::new();
-    for line in said.text.clone().lines() {
+    for line in output.text.clone().lines() {
         if let Some((_, rest)) = line.split_once("status: ") {
-            said.status = rest.split(',').next().map(str::to_owned).unwrap();
+            output.status = rest.split(',').next().map(str::to_owned).unwrap();
         } else if let Some(rest) = line.strip_prefix(";; flags: ") {
-            said.flags = rest.split(';').next().unwrap().split_whitespace().map(str::to_owned).collect();
+            output.flags = rest.split(';').next().unwrap().split_whitespace().map(str::to_owned).collect();
         } else if let Some(name) = line.strip_prefix(";; ").and_then(|line| line.strip_suffix(" SECTION:")) {
             section = String::from(name);
         } else if !line.is_empty() && !line.starts_with(';') {
             let fields = line.split_whitespace().map(str::to_owned).collect();
-            said.sections.entry(section.clone()).or_default().push(fields);
+            output.sections.entry(section.clone()).or_default().push(fields);
         }
     }
-    said
+    output
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_are_found_by_name_in_all_forms() {
-    let doors = Doors::single().await;
-    let at = serve(&doors);
+async fn services_are_found_under_every_form_of_their_name() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
     let (metadata, tags) = ([("rack".to_owned(), "7".to_owned())].into(), vec!["v2".to_owned()]);
-    register(&doors, v1::Instance { metadata, tags, weight: 9, ..instance("web", "Pod.1") }).await;
-    register(&doors, v1::Instance { address: "fd00::7".into(), port: 81, ..instance("web", "b") }).await;
-    let said = dig(at, "web.service.q.example A").await;
-    assert_eq!((said.status.as_str(), said.answers()), ("NOERROR", vec!["10.0.0.1".to_owned()]), "{}", said.text);
-    assert!(said.flags.contains("aa") && said.sections["ANSWER"][0][1] == "5", "{}", said.text);
+    register_permanently(&server, v1::Instance { metadata, tags, weight: 9, ..instance("web", "Pod.1") }).await;
+    register_permanently(&server, v1::Instance { address: "fd00::7".into(), port: 81, ..instance("web", "b") }).await;
+    let output = dig(at, "web.service.q.example A").await;
+    assert_eq!((output.status.as_str(), output.answers()), ("NOERROR", vec!["10.0.0.1".to_owned()]), "{}", output.text);
+    assert!(output.flags.contains("aa") && output.sections["ANSWER"][0][1] == "5", "{}", output.text);
     assert_eq!(dig(at, "WEB.Service.Q.Example AAAA").await.answers(), ["fd00::7"]);
     let hex = "0a000001.addr.q.example.";
     for name in ["web.service.q.example", "_web._tcp.service.q.example", "_web._tcp.q.example"] {
-        let said = dig(at, &format!("{name} SRV")).await;
+        let output = dig(at, &format!("{name} SRV")).await;
         let six = "fd000000000000000000000000000007.addr.q.example.";
-        assert_eq!(said.answers(), [format!("1 100 81 {six}"), format!("1 9 80 {hex}")], "{}", said.text);
-        assert_eq!(said.data("ADDITIONAL"), ["10.0.0.1", "fd00::7"]);
+        assert_eq!(output.answers(), [format!("1 100 81 {six}"), format!("1 9 80 {hex}")], "{}", output.text);
+        assert_eq!(output.data("ADDITIONAL"), ["10.0.0.1", "fd00::7"]);
     }
     for name in ["v2.web.service.q.example", "_web._v2.service.q.example", "pod.1.web.instance.q.example"] {
         assert_eq!(dig(at, &format!("{name} SRV")).await.answers(), [format!("1 9 80 {hex}")], "{name}");
     }
     assert_eq!(dig(at, &format!("{hex} A")).await.answers(), ["10.0.0.1"]);
     assert_eq!(dig(at, "web.service.q.example TXT").await.answers(), ["\"rack=7\""]);
-    doors.stop().await;
+    server.stop().await;
+}
+
+/// Clients of DNS have no credentials, so the role `dns` says what they see.
+#[tokio::test(flavor = "multi_thread")]
+async fn access_control_hides_services_that_the_role_dns_may_not_read() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
+    for service in ["web", "a.db"] {
+        register_permanently(&server, instance(service, "a")).await;
+    }
+    secure(&server).await;
+    let status = async |name: &str| dig(at, &format!("{name}.service.q.example A")).await.status;
+    assert_eq!((status("web").await, status("a.db").await), ("REFUSED".to_owned(), "REFUSED".to_owned()));
+    let (name, span) = ("dns".to_owned(), Span::Subtree(Path::new("/services/web").unwrap()));
+    let right = Right::Keys { span, access: Access::Read };
+    change(&server, AccountChange::RoleAdd { name: name.clone() }).await;
+    change(&server, AccountChange::RoleGrant { name, right }).await;
+    assert_eq!(dig(at, "web.service.q.example A").await.answers(), ["10.0.0.1"]);
+    for hidden in ["a.db", "db", "unknown"] {
+        assert_eq!(status(hidden).await, "REFUSED", "{hidden}");
+    }
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metadata_that_no_message_has_room_for_hides_nobody() {
-    let doors = Doors::single().await;
-    let at = serve(&doors);
+async fn oversized_metadata_does_not_hide_the_txt_records_of_other_instances() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
     let wide = (0..60).map(|n| (format!("n{n:02}"), "x".repeat(4_000))).collect();
     let small = [("rack".to_owned(), "7".to_owned())].into();
-    register(&doors, v1::Instance { metadata: wide, ..instance("web", "a") }).await;
-    register(&doors, v1::Instance { metadata: small, ..instance("web", "b") }).await;
-    let said = dig(at, "web.service.q.example TXT +tcp").await;
-    let answers = said.answers();
-    assert_eq!(answers.len(), 2, "{}", said.text);
-    assert!(answers.contains(&"\"rack=7\"".to_owned()), "{}", said.text);
+    register_permanently(&server, v1::Instance { metadata: wide, ..instance("web", "a") }).await;
+    register_permanently(&server, v1::Instance { metadata: small, ..instance("web", "b") }).await;
+    let output = dig(at, "web.service.q.example TXT +tcp").await;
+    let answers = output.answers();
+    assert_eq!(answers.len(), 2, "{}", output.text);
+    assert!(answers.contains(&"\"rack=7\"".to_owned()), "{}", output.text);
     let longest = answers.iter().map(String::len).max().unwrap();
-    assert!((8_000..9_000).contains(&longest), "two of sixty: {longest}");
-    doors.stop().await;
+    assert!((8_000..9_000).contains(&longest), "two of sixty entries fit: {longest}");
+    server.stop().await;
+}
+
+/// A resolver that has cached an alias sends no other queries for this name.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_has_either_an_alias_or_other_records_for_every_query_type() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
+    let metadata = [("rack".to_owned(), "7".to_owned())];
+    let named = |address: &str, id: &str| v1::Instance {
+        address: address.into(),
+        metadata: metadata.clone().into(),
+        ..instance("db", id)
+    };
+    register_permanently(&server, named("db.example.net", "a")).await;
+    for kind in ["A", "AAAA", "SRV", "TXT", "MX", "HTTPS", "CNAME", "ANY"] {
+        let output = dig(at, &format!("db.service.q.example {kind} +notcp")).await;
+        assert_eq!(
+            (output.answers(), &*output.sections["ANSWER"][0][3]),
+            (vec!["db.example.net.".into()], "CNAME"),
+            "{kind}"
+        );
+        assert!(!output.sections.contains_key("AUTHORITY"), "{}", output.text);
+    }
+    // Names of SRV records never have an alias.
+    for name in ["_db._tcp.service.q.example", "_db._tcp.q.example"] {
+        assert_eq!(dig(at, &format!("{name} SRV")).await.answers(), ["1 100 80 db.example.net."]);
+        assert_eq!(dig(at, &format!("{name} TXT")).await.answers(), ["\"rack=7\""]);
+        assert_eq!(dig(at, &format!("{name} A")).await.answers().len(), 0);
+    }
+    // If one instance has an address, the name has records of all types and no alias.
+    register_permanently(&server, named("10.0.0.1", "b")).await;
+    assert_eq!(dig(at, "db.service.q.example A").await.answers(), ["10.0.0.1"]);
+    assert_eq!(dig(at, "db.service.q.example SRV").await.answers().len(), 2);
+    assert_eq!(dig(at, "db.service.q.example TXT").await.answers(), ["\"rack=7\""], "equal records are sent once");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_of_hosts_are_given_as_aliases_and_targets() {
-    let doors = Doors::single().await;
-    let at = serve(&doors);
-    register(&doors, v1::Instance { address: "db.example.net".into(), ..instance("db", "a") }).await;
-    let said = dig(at, "db.service.q.example A").await;
-    assert_eq!((said.answers(), said.sections["ANSWER"][0][3].as_str()), (vec!["db.example.net.".to_owned()], "CNAME"));
-    assert_eq!(dig(at, "db.service.q.example SRV").await.answers(), ["1 100 80 db.example.net."]);
-    register(&doors, instance("db", "b")).await;
-    assert_eq!(dig(at, "db.service.q.example A").await.answers(), ["10.0.0.1"], "never an alias beside addresses");
-    doors.stop().await;
+async fn hosts_in_the_served_domain_are_answered_with_their_addresses() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
+    let at_host = |address: &str, service: &str| v1::Instance { address: address.into(), ..instance(service, "a") };
+    register_permanently(&server, instance("web", "a")).await;
+    register_permanently(&server, at_host("Web.service.q.example", "shop")).await;
+    register_permanently(&server, at_host("shop.service.q.example", "mall")).await;
+    register_permanently(&server, at_host("none.service.q.example", "lost")).await;
+    register_permanently(&server, at_host("circle.service.q.example", "circle")).await;
+    for service in ["shop", "mall"] {
+        let output = dig(at, &format!("{service}.service.q.example A")).await;
+        assert_eq!(
+            (output.answers(), &*output.sections["ANSWER"][0][3]),
+            (vec!["10.0.0.1".to_owned()], "A"),
+            "{}",
+            output.text
+        );
+    }
+    // The port comes from the instance, not from the service that its host name refers to.
+    let output = dig(at, "shop.service.q.example SRV").await;
+    assert_eq!(output.answers(), ["1 100 80 Web.service.q.example."]);
+    assert_eq!(output.data("ADDITIONAL"), ["10.0.0.1"], "{}", output.text);
+    for nowhere in ["lost", "circle"] {
+        let output = dig(at, &format!("{nowhere}.service.q.example A")).await;
+        assert_eq!(
+            (&*output.status, output.answers().len(), &*output.sections["AUTHORITY"][0][3]),
+            ("NOERROR", 0, "SOA")
+        );
+    }
+    server.stop().await;
+}
+
+/// `NXDOMAIN` also means that no names exist below (RFC 8020).
+#[tokio::test(flavor = "multi_thread")]
+async fn names_with_subdomains_exist() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
+    register_permanently(&server, v1::Instance { tags: vec!["v1.2".into()], ..instance("eu.web.shop", "pod.7") }).await;
+    for (name, status) in [
+        ("web.shop.service", "NOERROR"),
+        ("shop.service", "NOERROR"),
+        ("2.eu.web.shop.service", "NOERROR"),
+        ("3.eu.web.shop.service", "NXDOMAIN"),
+        ("op.service", "NXDOMAIN"),
+        ("eu.web.shop.instance", "NOERROR"),
+        ("shop.instance", "NOERROR"),
+        ("7.eu.web.shop.instance", "NOERROR"),
+        ("none.instance", "NXDOMAIN"),
+        ("_tcp.service", "NOERROR"),
+        ("shop._tcp.service", "NOERROR"),
+        ("shop._tcp", "NOERROR"),
+        ("none._tcp", "NXDOMAIN"),
+    ] {
+        let output = dig(at, &format!("{name}.q.example A")).await;
+        assert_eq!((&*output.status, output.answers().len()), (status, 0), "{}", output.text);
+        assert_eq!(output.sections["AUTHORITY"][0][3], "SOA", "{}", output.text);
+    }
+    // A name above a service exists as long as the service does.
+    assert_eq!(dig(at, "deep.service.q.example A").await.status, "NXDOMAIN");
+    register_permanently(&server, instance("very.deep", "a")).await;
+    assert_eq!(dig(at, "deep.service.q.example A").await.status, "NOERROR");
+    let request = v1::DeregisterRequest { service: "very.deep".into(), id: "a".into() };
+    client(&server).deregister(request).await.unwrap();
+    assert_eq!(dig(at, "deep.service.q.example A").await.status, "NXDOMAIN");
+    server.stop().await;
+}
+
+/// A client drops an answer that comes from another address than it queried (RFC 2181, 4.1). This matters on hosts with
+/// several addresses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dns_answer_is_sent_from_the_queried_address() {
+    let server = TestServer::single().await;
+    register_permanently(&server, instance("web", "a")).await;
+    for everywhere in ["0.0.0.0", "[::]"] {
+        let at = serve_at(&server, &format!("{everywhere}:0"));
+        let port = at.port();
+        let hosts: &[&str] =
+            if at.is_ipv4() { &["127.0.0.1", "127.0.0.2"] } else { &["::1", "127.0.0.1", "127.0.0.2"] };
+        for host in hosts {
+            let at = SocketAddr::new(host.parse().unwrap(), port);
+            assert_eq!(dig(at, "+notcp web.service.q.example A").await.answers(), ["10.0.0.1"], "{at}");
+            // The answer names the queried address as the name server.
+            let kind = if at.is_ipv4() { "A" } else { "AAAA" };
+            assert_eq!(dig(at, &format!("ns.q.example {kind}")).await.answers(), [*host]);
+            assert_eq!(dig(at, "+tcp q.example NS").await.data("ADDITIONAL"), [*host]);
+        }
+    }
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_there_is_told_from_what_has_nothing_and_what_is_not_ours() {
-    let doors = Doors::single().await;
-    let at = serve(&doors);
+async fn missing_names_empty_answers_and_foreign_domains_have_different_statuses() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
     let put = |key: &str, value: &str| v1::PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
         ..Default::default()
     };
-    doors.kv().put(put("/services/empty", r#"{"dns_ttl_s": 30}"#)).await.unwrap();
-    register(&doors, instance("web", "a")).await;
+    server.kv().put(put("/services/empty", r#"{"dns_ttl_s": 30}"#)).await.unwrap();
+    register_permanently(&server, instance("web", "a")).await;
     for (question, status) in [
         ("none.service.q.example A", "NXDOMAIN"),
         ("v9.web.service.q.example A", "NXDOMAIN"),
@@ -161,75 +298,80 @@ async fn what_is_not_there_is_told_from_what_has_nothing_and_what_is_not_ours() 
         ("service.q.example A", "NOERROR"),
         ("q.example A", "NOERROR"),
     ] {
-        let said = dig(at, question).await;
-        assert_eq!((said.status.as_str(), said.answers().len()), (status, 0), "{}", said.text);
-        assert_eq!(said.sections["AUTHORITY"][0][3], "SOA", "{}", said.text);
+        let output = dig(at, question).await;
+        assert_eq!((output.status.as_str(), output.answers().len()), (status, 0), "{}", output.text);
+        assert_eq!(output.sections["AUTHORITY"][0][3], "SOA", "{}", output.text);
         let ttl = if question.starts_with("empty") { "30" } else { "5" };
-        assert_eq!(said.sections["AUTHORITY"][0][1], ttl, "{}", said.text);
+        assert_eq!(output.sections["AUTHORITY"][0][1], ttl, "{}", output.text);
     }
     for question in ["www.example.com A", "example A", "xq.example A", "-c CH version.q.example TXT"] {
         assert_eq!(dig(at, question).await.status, "REFUSED");
     }
     assert_eq!(dig(at, "q.example SOA").await.answers().len(), 1);
+    assert_eq!(dig(at, "q.example NS").await.answers(), ["ns.q.example."]);
     assert_eq!(dig(at, "+opcode=notify q.example SOA").await.status, "NOTIMP");
     assert_eq!(dig(at, "+edns=1 +noednsneg web.service.q.example A").await.status, "BADVERS");
-    // Out of service is as good as not there, but the name stands.
+    // An instance in maintenance is not in the answer, but the name still exists.
     let maintain = v1::SetMaintenanceRequest { service: "web".into(), id: "a".into(), on: true, note: String::new() };
-    client(&doors).set_maintenance(maintain).await.unwrap();
-    let said = dig(at, "web.service.q.example A").await;
-    assert_eq!((said.status.as_str(), said.answers().len()), ("NOERROR", 0));
-    doors.stop().await;
+    client(&server).set_maintenance(maintain).await.unwrap();
+    let output = dig(at, "web.service.q.example A").await;
+    assert_eq!((output.status.as_str(), output.answers().len()), ("NOERROR", 0));
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_are_cut_to_what_fits_and_are_whole_over_tcp() {
-    let doors = Doors::single().await;
-    let at = serve(&doors);
+async fn udp_answers_are_truncated_to_fit_and_tcp_answers_are_complete() {
+    let server = TestServer::single().await;
+    let at = serve(&server);
     for id in 0..150 {
-        register(&doors, v1::Instance { address: format!("10.0.1.{id}"), ..instance("big", &format!("i{id}")) }).await;
+        register_permanently(
+            &server,
+            v1::Instance { address: format!("10.0.1.{id}"), ..instance("big", &format!("i{id}")) },
+        )
+        .await;
     }
-    let said = dig(at, "+noedns +ignore big.service.q.example A").await;
-    assert!(said.flags.contains("tc"), "{}", said.text);
-    let small = said.answers().len();
-    assert!((20..40).contains(&small), "512 bytes hold {small}");
-    let said = dig(at, "+bufsize=4096 +ignore big.service.q.example A").await;
-    assert!(said.flags.contains("tc") && (60..90).contains(&said.answers().len()), "{}", said.text);
-    // dig asks again over TCP, as it should.
-    let said = dig(at, "big.service.q.example A").await;
-    assert_eq!((said.answers().len(), said.flags.contains("tc")), (150, false));
-    let said = dig(at, "+tcp big.service.q.example SRV").await;
-    assert_eq!((said.answers().len(), said.data("ADDITIONAL").len()), (150, 150));
-    // What may be missing without harm is left out first.
-    let said = dig(at, "+bufsize=1232 +ignore i.big.service.q.example SRV").await;
-    assert_eq!(said.status, "NXDOMAIN");
+    let output = dig(at, "+noedns +ignore big.service.q.example A").await;
+    assert!(output.flags.contains("tc"), "{}", output.text);
+    let small = output.answers().len();
+    assert!((20..40).contains(&small), "an answer of 512 bytes has {small} records");
+    let output = dig(at, "+bufsize=4096 +ignore big.service.q.example A").await;
+    assert!(output.flags.contains("tc") && (60..90).contains(&output.answers().len()), "{}", output.text);
+    // After a truncated answer, `dig` repeats the query over TCP.
+    let output = dig(at, "big.service.q.example A").await;
+    assert_eq!((output.answers().len(), output.flags.contains("tc")), (150, false));
+    let output = dig(at, "+tcp big.service.q.example SRV").await;
+    assert_eq!((output.answers().len(), output.data("ADDITIONAL").len()), (150, 150));
+    // No instance has the tag `i`, so this name does not exist.
+    let output = dig(at, "+bufsize=1232 +ignore i.big.service.q.example SRV").await;
+    assert_eq!(output.status, "NXDOMAIN");
     let firsts = async || dig(at, "+tcp big.service.q.example A").await.sections["ANSWER"][0][4].clone();
     let mut seen = BTreeSet::new();
     for _ in 0..20 {
         seen.insert(firsts().await);
     }
-    assert!(seen.len() > 1, "shuffled");
-    doors.stop().await;
+    assert!(seen.len() > 1, "the order of the records changes");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_go_on_without_a_quorum() {
-    let mut three = Three::start().await;
-    let at = serve(&three.members[&3]);
+async fn dns_queries_are_answered_without_a_quorum() {
+    let mut cluster = TestCluster::start().await;
+    let at = serve(&cluster.members[&3]);
     let deadline = support::soon();
-    register(&three.members[&3], instance("web", "a")).await;
-    while three.members[&3].version_of("/services/web/a") == 0 {
-        assert!(tokio::time::Instant::now() < deadline, "the instance does not arrive");
+    register_permanently(&cluster.members[&3], instance("web", "a")).await;
+    while cluster.members[&3].version_of("/services/web/a") == 0 {
+        assert!(tokio::time::Instant::now() < deadline, "the instance does not reach the member");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for id in [1, 2] {
-        three.remove(id).await;
+        cluster.stop_member(id).await;
     }
     assert_eq!(dig(at, "web.service.q.example A").await.answers(), ["10.0.0.1"]);
-    three.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_answers_where_its_settings_say() {
+async fn a_member_serves_dns_at_the_configured_address_and_domain() {
     let dir = tempfile::tempdir().unwrap();
     let at = quorate_tests::address::free();
     let mut settings = quorate_server::config::Settings::default();
@@ -256,7 +398,7 @@ async fn a_member_answers_where_its_settings_say() {
     server.stop().await;
 }
 
-/// A random document: sometimes nearly one, sometimes bytes.
+/// A random document: a damaged valid one, or random bytes.
 fn document(random: &mut StdRng) -> Vec<u8> {
     let good = r#"{"address":"10.0.0.1","port":80,"tags":["a"],"metadata":{"k":"v"},"weight":5,"health":"passing",
         "reported":{"health":"warning"},"checks":[{"ttl_ms":1000,"status":"passing"}],"x":[1,{"y":null}]}"#;
@@ -277,21 +419,21 @@ fn document(random: &mut StdRng) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn neither_random_bytes_nor_random_documents_do_harm() {
+async fn random_queries_and_documents_do_not_break_dns() {
     let seed = std::env::var("QUORATE_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random);
     println!("QUORATE_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let doors = Doors::single().await;
-    let at = serve(&doors);
-    register(&doors, instance("web", "good")).await;
+    let server = TestServer::single().await;
+    let at = serve(&server);
+    register_permanently(&server, instance("web", "good")).await;
     for id in 0..200 {
         let key = format!("/services/web/r{id}").into();
         let put = v1::PutRequest { key, value: document(&mut random).into(), ..Default::default() };
-        doors.kv().put(put).await.unwrap();
+        server.kv().put(put).await.unwrap();
     }
     let worst = Health::Maintenance.into();
     let all = v1::ResolveRequest { service: "web".into(), worst, ..Default::default() };
-    assert_eq!(client(&doors).resolve(all).await.unwrap().into_inner().instances.len(), 201);
+    assert_eq!(client(&server).resolve(all).await.unwrap().into_inner().instances.len(), 201);
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let query =
         b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x03web\x07service\x01q\x07example\x00\x00\x01\x00\x01";
@@ -313,11 +455,13 @@ async fn neither_random_bytes_nor_random_documents_do_harm() {
             let _ = stream.write_all(&[&claimed.to_be_bytes()[..], &bytes].concat()).await;
             let _ = stream.shutdown().await;
             let mut rest = Vec::new();
-            let _ = timeout(Duration::from_secs(20), stream.read_to_end(&mut rest)).await.expect("it ends");
+            let _ = timeout(Duration::from_secs(20), stream.read_to_end(&mut rest))
+                .await
+                .expect("the member closes the connection");
         }
     }
-    let said = dig(at, "+tcp web.service.q.example A").await;
-    assert!(said.answers().contains(&"10.0.0.1".to_owned()), "{}", said.text);
+    let output = dig(at, "+tcp web.service.q.example A").await;
+    assert!(output.answers().contains(&"10.0.0.1".to_owned()), "{}", output.text);
     assert_eq!(dig(at, "good.web.instance.q.example A").await.answers(), ["10.0.0.1"]);
-    doors.stop().await;
+    server.stop().await;
 }

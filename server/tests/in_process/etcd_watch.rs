@@ -1,7 +1,7 @@
-//! Watches of etcd's wire over real sockets, and across the doors.
+//! Watches of etcd's API over real sockets, including events of writes through the native API.
 //!
 //! Invariants:
-//! - What one test waits for comes; what must not come is shown by something later that comes instead.
+//! - To show that an event does not arrive, a test waits for a later event that arrives instead.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use quorate_proto::v1;
 use quorate_server::config::Limits;
 use tonic::Code;
 
-use crate::doors::etcd::{Watching, delete, events, kv, lease, put, refused, watch, with_leader};
-use crate::doors::three::Three;
-use crate::doors::{Doors, Events};
+use crate::test_server::cluster::TestCluster;
+use crate::test_server::etcd::{EtcdWatchStream, assert_refused, delete, events, kv, lease, put, watch, with_leader};
+use crate::test_server::{TestServer, WatchStream};
 
 fn revision(response: &pb::WatchResponse) -> i64 {
     response.header.unwrap().revision
@@ -23,11 +23,11 @@ fn from(start_revision: i64, create: pb::WatchCreateRequest) -> pb::WatchCreateR
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_hears_of_its_keys_in_order_with_the_revision_of_the_events() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
+async fn a_watch_delivers_its_keys_in_order_with_the_revision_of_the_events() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
     kv.put(put("a", "0")).await.unwrap();
-    let mut watching = Watching::open(&doors).await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     let one = watching.create(watch("a", "")).await;
     let all = watching.create(watch("", "\0")).await;
     assert_eq!((one.watch_id, revision(&one), all.watch_id, revision(&all)), (0, 2, 1, 2));
@@ -48,17 +48,17 @@ async fn a_watch_hears_of_its_keys_in_order_with_the_revision_of_the_events() {
         rest.extend(events(&response));
     }
     assert_eq!(rest, ["PUT b=2@4", "DELETE b@5"]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_from_a_past_revision_and_waits_for_a_future_one() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
+async fn a_watch_can_start_at_a_past_or_a_future_revision() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
     for value in ["1", "2", "3"] {
         kv.put(put("a", value)).await.unwrap();
     }
-    let mut watching = Watching::open(&doors).await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     let past = watching.create(from(3, watch("a", ""))).await;
     assert_eq!(revision(&past), 4);
     let caught_up = watching.next().await;
@@ -70,15 +70,15 @@ async fn a_watch_goes_on_from_a_past_revision_and_waits_for_a_future_one() {
         kv.put(put("a", value)).await.unwrap();
     }
     assert_eq!(events(&watching.next().await), ["PUT a=7@7"]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_comes_whole_and_its_lease_takes_all_keys_at_once() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
-    lease(&doors).lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
-    let mut watching = Watching::open(&doors).await;
+async fn the_events_of_a_transaction_or_a_revoked_lease_arrive_together() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
+    lease(&server).lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(watch("k", "l")).await;
     let puts = ["k1", "k2", "x"].map(|key| {
         let put = pb::PutRequest { lease: 7, ..put(key, "v") };
@@ -86,16 +86,16 @@ async fn a_transaction_comes_whole_and_its_lease_takes_all_keys_at_once() {
     });
     kv.txn(pb::TxnRequest { success: puts.to_vec(), ..Default::default() }).await.unwrap();
     assert_eq!(events(&watching.next().await), ["PUT k1=v@2", "PUT k2=v@2"]);
-    lease(&doors).lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.unwrap();
+    lease(&server).lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.unwrap();
     assert_eq!(events(&watching.next().await), ["DELETE k1@3", "DELETE k2@3"]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn previous_values_and_filters() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
-    let mut watching = Watching::open(&doors).await;
+async fn watches_deliver_previous_values_and_apply_filters() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(pb::WatchCreateRequest { prev_kv: true, watch_id: 1, ..watch("a", "") }).await;
     watching.create(pb::WatchCreateRequest { filters: vec![0], watch_id: 2, ..watch("a", "") }).await;
     watching.create(pb::WatchCreateRequest { filters: vec![1], watch_id: 3, ..watch("a", "") }).await;
@@ -106,7 +106,7 @@ async fn previous_values_and_filters() {
     let mut previous = Vec::new();
     while heard.iter().map(Vec::len).sum::<usize>() < 6 {
         let response = watching.next().await;
-        assert!(!response.events.is_empty(), "what is filtered away is not sent as nothing");
+        assert!(!response.events.is_empty(), "a response without events is not sent");
         heard[usize::try_from(response.watch_id).unwrap()].extend(events(&response));
         let before = response.events.iter().map(|event| event.prev_kv.clone());
         previous.extend(before.filter(|_| response.watch_id == 1));
@@ -119,63 +119,63 @@ async fn previous_values_and_filters() {
     );
     let previous: Vec<_> = previous.into_iter().map(|kv| kv.map(|kv| (kv.value, kv.mod_revision))).collect();
     assert_eq!(previous, [None, Some(("1".into(), 2)), Some(("2".into(), 3))]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_previous_value_below_the_compaction_mark_is_not_told() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
+async fn previous_values_below_the_compaction_revision_are_omitted() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
     for value in ["1", "2", "3"] {
         kv.put(put("a", value)).await.unwrap();
     }
     kv.compact(pb::CompactionRequest { revision: 3, physical: false }).await.unwrap();
-    let mut watching = Watching::open(&doors).await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(pb::WatchCreateRequest { prev_kv: true, ..from(3, watch("a", "")) }).await;
     let response = watching.next().await;
     assert_eq!(events(&response), ["PUT a=2@3", "PUT a=3@4"]);
     let previous: Vec<_> = response.events.into_iter().map(|event| event.prev_kv.map(|kv| kv.value)).collect();
     assert_eq!(previous, [None, Some("2".into())]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_are_chosen_by_either_side_and_cancelled_by_the_client() {
-    let doors = Doors::single().await;
-    let mut watching = Watching::open(&doors).await;
+async fn watch_ids_are_chosen_by_client_or_member_and_cancelled_by_the_client() {
+    let server = TestServer::single().await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     let with_id = |watch_id| pb::WatchCreateRequest { watch_id, ..watch("a", "") };
     assert_eq!(watching.create(with_id(1)).await.watch_id, 1);
     assert_eq!(watching.create(with_id(0)).await.watch_id, 0);
-    assert_eq!(watching.create(with_id(0)).await.watch_id, 2, "1 is taken");
+    assert_eq!(watching.create(with_id(0)).await.watch_id, 2, "the id 1 is in use");
     let twice = watching.create(with_id(1)).await;
     assert_eq!((twice.watch_id, twice.canceled), (-1, true));
     assert_eq!(twice.cancel_reason, "mvcc: duplicate watch ID provided on the WatchStream");
-    // An unknown id is passed over; the answer to the next is the first to come.
+    // The cancellation of an unknown id is ignored. The next answer belongs to the next cancellation.
     watching.cancel(77).await;
     watching.cancel(1).await;
     let cancelled = watching.next().await;
     assert_eq!((cancelled.watch_id, cancelled.canceled, cancelled.compact_revision), (1, true, 0));
     assert_eq!((cancelled.cancel_reason.as_str(), revision(&cancelled)), ("", 1));
     assert_eq!(watching.create(with_id(1)).await.watch_id, 1);
-    kv(&doors).put(put("a", "1")).await.unwrap();
+    kv(&server).put(put("a", "1")).await.unwrap();
     let mut heard: Vec<i64> = Vec::new();
     for _ in 0..3 {
         heard.push(watching.next().await.watch_id);
     }
     heard.sort_unstable();
     assert_eq!(heard, [0, 1, 2]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_that_cannot_be_are_answered_and_the_stream_goes_on() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
+async fn invalid_watches_are_refused_and_the_stream_stays_open() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
     for value in ["1", "2", "3", "4"] {
         kv.put(put("a", value)).await.unwrap();
     }
     kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await.unwrap();
-    let mut watching = Watching::open(&doors).await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     for (create, reason) in [
         (watch("b", "a"), "mvcc: watcher range is empty"),
         (watch("b", "b"), "mvcc: watcher range is empty"),
@@ -191,16 +191,20 @@ async fn watches_that_cannot_be_are_answered_and_the_stream_goes_on() {
     assert_eq!((compacted.watch_id, compacted.canceled, compacted.compact_revision), (old.watch_id, true, 4));
     assert_eq!((compacted.cancel_reason.as_str(), revision(&compacted)), ("", 0));
     watching.create(from(4, watch("a", ""))).await;
-    assert_eq!(events(&watching.next().await), ["PUT a=3@4", "PUT a=4@5"], "the mark itself can be read");
-    doors.stop().await;
+    assert_eq!(
+        events(&watching.next().await),
+        ["PUT a=3@4", "PUT a=4@5"],
+        "the compaction revision itself can be read"
+    );
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn asked_for_progress_is_told_for_the_stream_when_all_watches_are_in_step() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
-    let mut watching = Watching::open(&doors).await;
-    // Without a watch there is nothing to say.
+async fn requested_progress_is_reported_once_all_watches_have_caught_up() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
+    let mut watching = EtcdWatchStream::open(&server).await;
+    // A stream without watches reports no progress.
     watching.ask_progress().await;
     watching.create(watch("a", "")).await;
     watching.create(watch("b", "")).await;
@@ -219,36 +223,36 @@ async fn asked_for_progress_is_told_for_the_stream_when_all_watches_are_in_step(
                 assert_eq!(
                     (last, revision(&response)),
                     (at + 3, at + 3),
-                    "events come before the mark that covers them"
+                    "events arrive before the progress report that covers them"
                 );
                 break;
             }
             last = response.events.last().unwrap().kv.as_ref().unwrap().mod_revision;
         }
     }
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn progress_is_told_by_time_to_watches_that_asked() {
+async fn progress_is_reported_periodically_to_watches_that_request_it() {
     let limits = Limits { watch_progress: Duration::from_millis(150), ..Limits::default() };
-    let doors = Doors::single_with(limits).await;
-    let mut watching = Watching::open(&doors).await;
+    let server = TestServer::single_with(limits).await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(watch("a", "")).await;
     let notified = watching.create(pb::WatchCreateRequest { progress_notify: true, ..watch("b", "") }).await;
-    kv(&doors).put(put("x", "1")).await.unwrap();
+    kv(&server).put(put("x", "1")).await.unwrap();
     for _ in 0..2 {
         let mark = watching.next().await;
         assert_eq!((mark.watch_id, revision(&mark), mark.events.len()), (notified.watch_id, 2, 0));
     }
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_transaction_comes_in_fragments_where_asked() {
-    let doors = Doors::single().await;
-    let mut kv = kv(&doors);
-    let mut watching = Watching::open(&doors).await;
+async fn a_large_transaction_arrives_in_fragments_if_requested() {
+    let server = TestServer::single().await;
+    let mut kv = kv(&server);
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(pb::WatchCreateRequest { fragment: true, ..watch("k", "l") }).await;
     let value = "v".repeat(1 << 20);
     let puts = (0..5).map(|at| {
@@ -266,53 +270,53 @@ async fn a_large_transaction_comes_in_fragments_where_asked() {
         }
     }
     assert_eq!((keys, parts), (["k0", "k1", "k2", "k3", "k4"].map(bytes::Bytes::from).to_vec(), 5));
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_the_clients_side_does_not_end_its_watches() {
-    let doors = Doors::single().await;
-    let mut watching = Watching::open(&doors).await;
+async fn watches_continue_after_the_client_closes_its_half_of_the_stream() {
+    let server = TestServer::single().await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(watch("a", "")).await;
     watching.half_close();
     for at in 2..5 {
-        kv(&doors).put(put("a", "1")).await.unwrap();
+        kv(&server).put(put("a", "1")).await.unwrap();
         assert_eq!(events(&watching.next().await), [format!("PUT a=1@{at}")]);
     }
-    // Nor does it keep the member from stopping.
-    doors.drain().await;
-    refused(watching.try_next().await, Code::Unavailable, "etcdserver: server stopped");
-    doors.stop().await;
+    // The open watch does not prevent the member from stopping.
+    server.drain().await;
+    assert_refused(watching.try_next().await, Code::Unavailable, "etcdserver: server stopped");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_leader_only_streams_that_asked_for_one_end() {
-    let three = Three::start().await;
-    let first = &three.members[&1];
+async fn a_lost_leader_ends_only_the_streams_that_require_one() {
+    let cluster = TestCluster::start().await;
+    let first = &cluster.members[&1];
     kv(first).put(put("a", "1")).await.unwrap();
-    let mut hasty = Watching::open_as(first, with_leader).await;
-    let mut patient = Watching::open(first).await;
+    let mut hasty = EtcdWatchStream::open_with(first, with_leader).await;
+    let mut patient = EtcdWatchStream::open(first).await;
     hasty.create(watch("a", "")).await;
     patient.create(watch("a", "")).await;
-    three.net.part(&[1], &[2, 3]);
-    refused(hasty.try_next().await, Code::Unavailable, "etcdserver: no leader");
-    three.net.heal();
-    let mut lost = first.rooms.hub.contact_lost();
+    cluster.net.partition(&[1], &[2, 3]);
+    assert_refused(hasty.try_next().await, Code::Unavailable, "etcdserver: no leader");
+    cluster.net.heal();
+    let mut lost = first.member.hub.contact_lost();
     tokio::time::timeout(Duration::from_secs(20), lost.wait_for(|lost| !*lost))
         .await
-        .expect("contact is back")
+        .expect("the member finds its leader again")
         .unwrap();
     kv(first).put(put("a", "2")).await.unwrap();
     assert_eq!(events(&patient.next().await), ["PUT a=2@3"]);
-    three.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_door_hears_of_what_came_through_the_other() {
-    let doors = Doors::single().await;
-    let mut watching = Watching::open(&doors).await;
+async fn watches_of_each_api_deliver_the_writes_of_the_other() {
+    let server = TestServer::single().await;
+    let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(watch("/", "0")).await;
-    let mut native = Events::open(&doors).await;
+    let mut native = WatchStream::open(&server).await;
     let create = v1::WatchCreate {
         watch_id: 1,
         key: "/".into(),
@@ -320,22 +324,22 @@ async fn each_door_hears_of_what_came_through_the_other() {
         ..Default::default()
     };
     native.create(create).await;
-    doors.kv().put(v1::PutRequest { key: "/n".into(), value: "1".into(), ..Default::default() }).await.unwrap();
+    server.kv().put(v1::PutRequest { key: "/n".into(), value: "1".into(), ..Default::default() }).await.unwrap();
     assert_eq!(events(&watching.next().await), ["PUT /n=1@2"]);
-    kv(&doors).put(put("/e", "2")).await.unwrap();
+    kv(&server).put(put("/e", "2")).await.unwrap();
     let heard = native.next_events(2).await;
     let keys: Vec<_> = heard.iter().map(|event| event.kv.as_ref().unwrap().key.clone()).collect();
     assert_eq!(keys, ["/n", "/e"]);
     assert_eq!(events(&watching.next().await), ["PUT /e=2@3"]);
-    // A lease granted through one door ends, and is heard of through both.
-    lease(&doors).lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 7 }).await.unwrap();
+    // A lease granted through etcd's API expires, and watches of both APIs deliver the delete.
+    lease(&server).lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 7 }).await.unwrap();
     let owner = Some(v1::put_request::Owner::LeaseId(7));
-    doors.kv().put(v1::PutRequest { key: "/l".into(), owner, ..Default::default() }).await.unwrap();
+    server.kv().put(v1::PutRequest { key: "/l".into(), owner, ..Default::default() }).await.unwrap();
     assert_eq!(events(&watching.next().await), ["PUT /l=@4"]);
     assert_eq!(events(&watching.next().await), ["DELETE /l@5"]);
     let heard = native.next_events(2).await;
     assert!(heard[1].lease_ended, "{heard:?}");
-    let gone = lease(&doors).lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false }).await.unwrap();
+    let gone = lease(&server).lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false }).await.unwrap();
     assert_eq!(gone.into_inner().ttl, -1);
-    doors.stop().await;
+    server.stop().await;
 }

@@ -1,60 +1,55 @@
-//! What takes several steps is broken off between any two of them: the installation of a snapshot, a member's joining,
-//! the way back after a lost majority.
+//! Operations of several steps that a crash interrupts between any two of them: the installation of a snapshot, a join,
+//! and `serve --force-new-cluster`.
 //!
 //! Invariants:
-//! - A directory as a crash leaves it is put together from those before and after: each step touches a part of its own.
+//! - Each step changes its own part of the directory. So the test builds the directory of a crash from the parts before
+//!   and after the operation.
 
 use std::path::Path;
 use std::time::Duration;
 
 use quorate_server::config::{Config, Start};
-use quorate_server::consensus::snapshot::Snapshots;
-use quorate_server::consensus::state_dir::StateDir;
+use quorate_server::consensus::store::rocks::RocksStore;
+use quorate_server::consensus::store::snapshot::Snapshots;
+use quorate_server::consensus::store::state_dir::StateDir;
 use quorate_server::consensus::types::{Snapshot, SnapshotDir};
 use quorate_server::data_dir::DataDir;
 use quorate_server::restore::force_new_cluster;
-use quorate_server::store_rocks::RocksStore;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
+use quorate_tests::copy::copy_dir;
 use rocksdb::Cache;
 use tokio::time::{Instant, sleep};
 
-use crate::peer_support::gate::Gate;
+use crate::peer_support::proxy::TcpProxy;
 use crate::peer_support::*;
-use crate::support::copy_dir;
 
-async fn three_eager(root: &tempfile::TempDir) -> Vec<Peer> {
+async fn three_eager(root: &tempfile::TempDir) -> Vec<TestPeer> {
     let mut peers = peers(root, 3);
-    let start = cluster_of(&peers);
     for peer in &mut peers {
-        peer.rules = eager();
-        peer.start(start.clone()).await;
+        peer.rules = frequent_snapshots();
     }
+    form_cluster(&mut peers).await;
     leader(&peers).await;
     peers
 }
 
-async fn wait_for_purge(peer: &Peer, beyond: u64) {
-    let waited = peer.consensus().raft().wait(Some(Duration::from_secs(20)));
-    waited.metrics(|metrics| metrics.purged.is_some_and(|at| at.index > beyond), "a purge").await.unwrap();
-}
-
-/// How far the installation came.
+/// The last completed step of a snapshot installation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reached {
-    /// The files are all there.
+    /// All files have arrived.
     Received,
-    /// They are in the next epoch, too.
+    /// The files are also in the directory of the next epoch.
     Staged,
-    /// The store was opened there, which writes to it.
+    /// The store of the next epoch was opened, which writes to it.
     Opened,
-    /// The next epoch is the one in force; the log is that of before.
+    /// The next epoch is in force. The log is still the old one.
     InForce,
-    /// The files became the current snapshot.
+    /// The files are the current snapshot.
     Adopted,
 }
 
-/// Does in a stopped member's directory what an installation does, up to there.
+/// Performs the steps of an installation in a stopped member's directory, up to and including this one.
 fn install_up_to(reached: Reached, path: &Path, name: &str, offered: &Snapshot) {
     let cache = Cache::new_lru_cache(1 << 20);
     let data = DataDir::open(path, name).unwrap();
@@ -80,13 +75,13 @@ fn install_up_to(reached: Reached, path: &Path, name: &str, offered: &Snapshot) 
     Snapshots::open(data.snapshots(), cache).unwrap().adopt(&offered.meta, &received).unwrap();
 }
 
-fn mark(peer: &Peer) -> (u64, u64) {
+fn mark(peer: &TestPeer) -> (u64, u64) {
     let mark = View::new(peer.consensus().store().snapshot()).unwrap().digest();
     (mark.index, mark.digest)
 }
 
-/// Waits until all that run have applied the same, and checks that it is the same.
-async fn agree(peers: &[Peer]) {
+/// Waits until all members have applied the same log index, and compares their digests.
+async fn agree(peers: &[TestPeer]) {
     let deadline = soon();
     loop {
         let marks: Vec<_> = peers.iter().map(mark).collect();
@@ -94,21 +89,21 @@ async fn agree(peers: &[Peer]) {
             assert!(marks.iter().all(|mark| *mark == marks[0]), "members differ: {marks:?}");
             return;
         }
-        assert!(Instant::now() < deadline, "members do not come to one index: {marks:?}");
+        assert!(Instant::now() < deadline, "members do not reach the same index: {marks:?}");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_between_any_two_steps_of_an_installation_leaves_a_member_that_goes_on() {
+async fn a_member_recovers_from_a_crash_between_any_steps_of_a_snapshot_installation() {
     for reached in [Reached::Received, Reached::Staged, Reached::Opened, Reached::InForce, Reached::Adopted] {
-        println!("broken off at: {reached:?}");
-        an_installation_is_broken_off_at(reached).await;
+        println!("interrupted after: {reached:?}");
+        recovers_after_a_crash_at(reached).await;
     }
 }
 
-/// With a cluster of its own: a leader may rely on what a follower once had in its log.
-async fn an_installation_is_broken_off_at(reached: Reached) {
+/// Each case needs its own cluster, because a leader may rely on entries that a follower once had.
+async fn recovers_after_a_crash_at(reached: Reached) {
     let root = tempfile::tempdir().unwrap();
     let mut peers = three_eager(&root).await;
     let lead = leader(&peers).await;
@@ -121,18 +116,18 @@ async fn an_installation_is_broken_off_at(reached: Reached) {
     for n in 0..300 {
         peers[lead].put(&format!("/k/{}", n % 100), &"x".repeat(1000)).await.unwrap();
     }
-    wait_for_purge(&peers[lead], 100).await;
-    let offered = peers[lead].consensus().snapshots().current().expect("what was purged is in a snapshot");
+    peers[lead].until_purged(100).await;
+    let offered = peers[lead].consensus().snapshots().current().expect("the purged entries are in a snapshot");
     install_up_to(reached, &peers[behind].dir, &peers[behind].name, &offered);
-    // The cluster goes on: what was installed is not the newest.
+    // The cluster continues, so the installed snapshot is not the newest state.
     for n in 0..30 {
         peers[lead].put(&format!("/later/{n}"), "later").await.unwrap();
     }
 
-    // Twice: as the crash left it, and from what it made of that.
+    // Starts the member twice: from the directory of the crash, and from the directory that the first start left.
     for round in 0..2 {
         peers[behind].start(Start::Single).await;
-        peers[behind].belongs().await.unwrap();
+        peers[behind].joined_cluster().await.unwrap();
         let last = format!("/after/{round}");
         peers[lead].put(&last, "1").await.unwrap();
         for (key, value) in [("/old/3", "old"), ("/later/29", "later"), (last.as_str(), "1")] {
@@ -147,49 +142,46 @@ async fn an_installation_is_broken_off_at(reached: Reached) {
     let is_epoch = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with("epoch-");
     let items = std::fs::read_dir(peers[behind].dir.join("state")).unwrap();
     let epochs = items.filter(|item| is_epoch(&item.as_ref().unwrap().file_name())).count();
-    assert_eq!(epochs, 1, "{reached:?}: nothing of the other epoch stays");
+    assert_eq!(epochs, 1, "{reached:?}: the other epoch is deleted");
 }
 
-/// It is added, and killed before it heard anything; killed as the snapshot arrives; killed once it has the data. It
-/// is started with the same command each time.
+/// The member is killed at three moments: after it was added but before it was contacted, while the snapshot arrives,
+/// and with the complete data. Each start uses the same command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_killed_again_and_again_while_it_joins_becomes_a_voter_once() {
+async fn a_member_killed_repeatedly_while_it_joins_becomes_a_voter_once() {
     let root = tempfile::tempdir().unwrap();
     let mut all = peers(&root, 4);
-    let start = cluster_of(&all[..3]);
     for peer in &mut all {
-        peer.rules = eager();
+        peer.rules = frequent_snapshots();
     }
-    for peer in &mut all[..3] {
-        peer.start(start.clone()).await;
-    }
+    form_cluster(&mut all[..3]).await;
     let lead = leader(&all[..3]).await;
     for n in 0..300 {
         all[lead].put(&format!("/k/{}", n % 100), &"x".repeat(1000)).await.unwrap();
     }
-    wait_for_purge(&all[lead], 50).await;
-    let mut gate = Gate::before(all[3].members_at).await;
-    all[3].told_at = gate.at;
-    let join = Start::Join(all[(lead + 1) % 3].clients_at.to_string());
+    all[lead].until_purged(50).await;
+    let mut proxy = TcpProxy::in_front_of(all[3].peer_listen).await;
+    all[3].peer_advertised = proxy.at;
+    let join = Start::Join(all[(lead + 1) % 3].client_listen.to_string());
 
-    // Nobody reaches it: it is a learner in the leader's list, and knows nothing of it.
-    gate.close().await;
+    // No other member reaches it. The leader lists it as a learner, and the learner does not know that.
+    proxy.close().await;
     all[3].start(join.clone()).await;
     let id = all[3].id();
     let deadline = soon();
     while !all[lead].consensus().status().members.iter().any(|member| member.id == id) {
-        assert!(Instant::now() < deadline, "it is not added");
+        assert!(Instant::now() < deadline, "the new member is not added");
         sleep(Duration::from_millis(1)).await;
     }
     all[3].kill();
 
     all[3].start(join.clone()).await;
-    assert_eq!(all[3].id(), id, "it is the same member");
-    gate.open().await;
+    assert_eq!(all[3].id(), id, "the member keeps its id");
+    proxy.open().await;
     let snapshots = all[3].dir.join("snapshots");
     let arriving = || std::fs::read_dir(&snapshots).is_ok_and(|items| items.count() > 0);
     while !arriving() {
-        assert!(Instant::now() < deadline, "no snapshot comes");
+        assert!(Instant::now() < deadline, "no snapshot arrives");
         tokio::task::yield_now().await;
     }
     all[3].kill();
@@ -201,33 +193,36 @@ async fn a_member_that_is_killed_again_and_again_while_it_joins_becomes_a_voter_
     all[3].start(join).await;
     let deadline = soon();
     while all[lead].voters() != ["a", "b", "c", "d"] {
-        assert!(Instant::now() < deadline, "it does not become a voter: {:?}", all[lead].voters());
+        assert!(Instant::now() < deadline, "the new member does not become a voter: {:?}", all[lead].voters());
         sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(all[lead].consensus().status().members.len(), 4, "it is there once");
+    assert_eq!(all[lead].consensus().status().members.len(), 4, "the new member is listed once");
     all[3].put("/from/d", "1").await.unwrap();
     assert_eq!(all[lead].value("/from/d").await.as_deref(), Some("1"));
     agree(&all).await;
 }
 
-/// The member's snapshots could not be removed, because beside each lies a file; so the way back ended half-way on
-/// every member that had ever taken one.
+/// The snapshots could not be removed, because each has a file beside its directory. So the command failed half-way on
+/// every member that had taken a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_that_was_broken_off_between_any_two_steps_is_begun_again() {
+async fn force_new_cluster_can_be_repeated_after_a_crash_between_any_steps() {
     let root = tempfile::tempdir().unwrap();
     let mut peers = three_eager(&root).await;
     let lead = leader(&peers).await;
     for n in 0..200 {
         peers[lead].put(&format!("/k/{n}"), &"x".repeat(1000)).await.unwrap();
     }
-    wait_for_purge(&peers[lead], 50).await;
+    peers[lead].until_purged(50).await;
     peers[lead].put("/last", "1").await.unwrap();
     let id = peers[lead].id();
     let mut one = peers.swap_remove(lead);
     one.stop().await;
     drop(peers);
     let before = one.dir.clone();
-    assert!(std::fs::read_dir(before.join("snapshots")).unwrap().count() > 1, "a snapshot and its meta");
+    assert!(
+        std::fs::read_dir(before.join("snapshots")).unwrap().count() > 1,
+        "the folder has a snapshot and its metadata"
+    );
 
     let after = root.path().join("after");
     copy_dir(&before, &after).unwrap();
@@ -236,7 +231,7 @@ async fn a_new_cluster_that_was_broken_off_between_any_two_steps_is_begun_again(
     let first = force_new_cluster(&config(&after)).unwrap();
     assert!(first.revision.get() > 1_000_000_000);
 
-    // In the order in which they are done; what is not listed is as before.
+    // The parts that each step has changed, in order. All other parts are as before.
     let steps: [&[&str]; 5] = [
         &[],
         &["identity"],
@@ -261,7 +256,7 @@ async fn a_new_cluster_that_was_broken_off_between_any_two_steps_is_begun_again(
         assert!(again.revision >= first.revision, "{done:?}: {again:?}");
         one.dir = crashed;
         one.start(Start::Single).await;
-        one.belongs().await.unwrap();
+        one.joined_cluster().await.unwrap();
         assert_eq!(one.value("/last").await.as_deref(), Some("1"), "{done:?}");
         let put = one.put("/more", "1").await.unwrap();
         assert_eq!(put.outcome.revision.get(), again.revision.get() + 1, "{done:?}");

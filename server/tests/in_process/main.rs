@@ -1,32 +1,42 @@
-//! Members in this process, alone and three together, and what is asked of them over sockets.
+//! Tests with members in this process, alone or as a cluster of three. Most tests send their requests over sockets.
 //!
-//! All files are one program: most of what the compiler does for one of them it would do again for each of the others.
+//! All files are one program, so that the compiler builds the shared part only once.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
-// Clusters to test, and what tests ask and expect of them.
-mod contenders;
-mod doors;
-mod found;
+// Clusters and clients for the tests.
+mod discovery_support;
+mod lock_support;
 mod peer_support;
 mod support;
+mod test_server;
 
 // The tests.
+mod authentication;
+mod bootstrap;
+mod client_limits;
+mod connections;
 mod consensus_cluster;
 mod consensus_single;
 mod discovery;
 mod discovery_checks;
 mod discovery_dns;
+mod discovery_maintenance;
 mod elections;
 mod etcd_api;
+mod etcd_auth;
 mod etcd_locks;
+mod etcd_refusals;
 mod etcd_watch;
 mod interrupted;
 mod leader_end;
+mod leases;
 mod locks;
 mod locks_cluster;
 mod moved;
 mod native_api;
 mod native_cluster;
 mod peers;
+mod rights;
 mod rocks_model;
+mod tls;

@@ -1,7 +1,7 @@
-//! The native API over real sockets, on a real single member, and on three.
+//! The native API of a single member, over real sockets.
 //!
 //! Invariants:
-//! - Every refusal is checked by gRPC code and by the details that travel with it.
+//! - Every refusal is compared by its gRPC code and its details.
 
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use quorate_state::view::View;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
-use crate::doors::{Doors, Events, detail, within};
 use crate::support::soon;
+use crate::test_server::raw_channel::{RawChannel, origin};
+use crate::test_server::{TestServer, WatchStream, detail, with_timeout};
 
 fn put(key: &str, value: &str) -> v1::PutRequest {
     v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
@@ -38,7 +39,7 @@ fn op(op: v1::txn_op::Op) -> v1::TxnOp {
 }
 
 #[track_caller]
-fn refused<T: std::fmt::Debug>(result: Result<T, tonic::Status>, code: Code, kind: Kind) -> v1::ErrorDetail {
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, tonic::Status>, code: Code, kind: Kind) -> v1::ErrorDetail {
     let status = result.unwrap_err();
     let detail = detail(&status);
     assert_eq!((status.code(), detail.kind()), (code, kind), "{status}");
@@ -46,9 +47,9 @@ fn refused<T: std::fmt::Debug>(result: Result<T, tonic::Status>, code: Code, kin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_put_got_ranged_and_deleted() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+async fn keys_are_put_read_and_deleted_alone_and_in_ranges() {
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     let first = kv.put(put("/a/b", "1")).await.unwrap().into_inner();
     assert_eq!(first.header.unwrap().revision, 2);
     let second = kv.put(v1::PutRequest { return_previous: true, ..put("/a/b", "2") }).await.unwrap().into_inner();
@@ -70,48 +71,48 @@ async fn keys_are_put_got_ranged_and_deleted() {
     let gone = v1::DeleteRequest { key: "/a".into(), scope, ..Default::default() };
     assert_eq!(kv.delete(gone.clone()).await.unwrap().into_inner().deleted, 1);
     assert_eq!(kv.delete(gone).await.unwrap().into_inner().deleted, 0);
-    doors.stop().await;
+    server.stop().await;
 }
 
-/// Whether a key that exists is answered without the store.
-fn is_in_memory(doors: &Doors, key: &str) -> bool {
-    let opened = doors.consensus.opened();
-    // Asked for anything, a promise to show an empty store is broken.
-    let store = Pinned::promised(&*opened.store, None);
+/// Whether the read cache can answer for this existing key.
+fn is_in_memory(server: &TestServer, key: &str) -> bool {
+    let opened = server.consensus.cached_store();
+    // The view has no store behind the cache, so any other read fails.
+    let store = Pinned::late(&*opened.store, None);
     let key = Key::new(key.to_owned()).unwrap();
-    let read = opened.hot.picture().map(|picture| View::of_picture(picture, store).get(&key, None));
+    let read = opened.read_cache.current().map(|read_cache| View::of_read_cache(read_cache, store).get(&key, None));
     matches!(read, Some(Ok(Some(_))))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_and_ranges_that_are_read_again_and_again_come_to_be_in_memory() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+async fn keys_and_ranges_that_are_read_often_enter_the_read_cache() {
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     for key in ["/a/one", "/a/two", "lone"] {
         kv.put(put(key, "1")).await.unwrap();
     }
-    assert!(!is_in_memory(&doors, "lone"));
+    assert!(!is_in_memory(&server, "lone"));
     let mut reads = 0;
-    while !is_in_memory(&doors, "lone") {
+    while !is_in_memory(&server, "lone") {
         kv.get(get("lone")).await.unwrap();
         reads += 1;
         assert!(reads < 1_000);
     }
-    assert!(!is_in_memory(&doors, "/a/one"));
-    while !(is_in_memory(&doors, "/a/one") && is_in_memory(&doors, "/a/two")) {
+    assert!(!is_in_memory(&server, "/a/one"));
+    while !(is_in_memory(&server, "/a/one") && is_in_memory(&server, "/a/two")) {
         assert_eq!(kv.range(range("/a/", "/a0")).await.unwrap().into_inner().kvs.len(), 2);
         reads += 1;
         assert!(reads < 2_000);
     }
     kv.put(put("lone", "2")).await.unwrap();
     assert_eq!(kv.get(get("lone")).await.unwrap().into_inner().kv.unwrap().value, "2");
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_are_listed_in_pages_of_one_revision() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     for at in 0..25 {
         kv.put(put(&format!("/d/{at:02}"), &format!("v{at}"))).await.unwrap();
     }
@@ -127,7 +128,7 @@ async fn directories_are_listed_in_pages_of_one_revision() {
             assert_eq!(child.is_directory, child.name == "00");
         }
         names.extend(answer.children.into_iter().map(|child| child.name));
-        // A change between pages is not seen.
+        // The following pages do not show this change.
         kv.put(put("/d/99", "late")).await.unwrap();
         if answer.next_cursor.is_empty() {
             break;
@@ -143,14 +144,14 @@ async fn directories_are_listed_in_pages_of_one_revision() {
     let sequential = v1::PutRequest { sequential: true, ..put("/q", "x") };
     let made = kv.put(sequential.clone()).await.unwrap().into_inner();
     assert!(kv.put(sequential).await.unwrap().into_inner().key > made.key);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_answer_in_the_form_of_their_operations() {
+async fn transaction_responses_match_their_operations() {
     use v1::txn_op_response::Response;
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     let compare =
         v1::Compare { key: "/a".into(), target: Some(v1::compare::Target::Exists(false)), ..v1::Compare::default() };
     let txn = v1::TxnRequest {
@@ -177,13 +178,13 @@ async fn transactions_answer_in_the_form_of_their_operations() {
     let again = kv.txn(txn).await.unwrap().into_inner();
     assert!(!again.succeeded);
     assert!(matches!(again.responses[0].response, Some(Response::Get(_))));
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_ids_a_write_sent_twice_is_applied_once() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+async fn a_write_sent_twice_with_one_request_id_is_applied_once() {
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     let id = |sequence| v1::WriteId { client_id: 77, sequence, lowest_unacknowledged: 1, seen_log_index: 0 };
     let txn = |sequence| v1::TxnRequest {
         id: Some(id(sequence)),
@@ -197,16 +198,16 @@ async fn request_ids_a_write_sent_twice_is_applied_once() {
     kv.txn(txn(2)).await.unwrap();
     assert_eq!(kv.get(get("/a")).await.unwrap().into_inner().kv.unwrap().version, 2);
     let other = v1::PutRequest { id: Some(id(2)), ..put("/a", "3") };
-    refused(kv.put(other).await, Code::InvalidArgument, Kind::InvalidArgument);
-    doors.stop().await;
+    assert_refused(kv.put(other).await, Code::InvalidArgument, Kind::InvalidArgument);
+    server.stop().await;
 }
 
-/// A put or a delete that asks for what stood there, whose answer is lost and which is sent again under its id, was answered
-/// as if nothing had stood there. What stood there is not remembered; but that must be said.
+/// The cluster does not remember previous values. A repeated put or delete was answered as if there had been no
+/// previous value. Now the answer says that the write was repeated.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_is_sent_twice_does_not_claim_that_nothing_stood_there() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+async fn a_repeated_write_without_its_previous_value_is_marked_as_repeated() {
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     kv.put(put("/a", "1")).await.unwrap();
     let id = |sequence| Some(v1::WriteId { client_id: 77, sequence, lowest_unacknowledged: 1, seen_log_index: 0 });
     let over = || v1::PutRequest { id: id(1), return_previous: true, ..put("/a", "2") };
@@ -219,58 +220,58 @@ async fn a_write_that_is_sent_twice_does_not_claim_that_nothing_stood_there() {
     assert_eq!((first.deleted, first.previous.len(), first.replayed), (1, 1, false));
     let again = kv.delete(gone()).await.unwrap().into_inner();
     assert_eq!((again.deleted, again.previous.len(), again.replayed), (1, 0, true));
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_is_refused_with_code_and_details() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+async fn invalid_requests_are_refused_with_code_and_details() {
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     kv.put(put("/a", "1")).await.unwrap();
     let invalid = (Code::InvalidArgument, Kind::InvalidArgument);
-    refused(kv.put(put("", "v")).await, invalid.0, invalid.1);
-    refused(kv.put(put(&"k".repeat(4097), "v")).await, invalid.0, invalid.1);
+    assert_refused(kv.put(put("", "v")).await, invalid.0, invalid.1);
+    assert_refused(kv.put(put(&"k".repeat(4097), "v")).await, invalid.0, invalid.1);
     for path in ["", "a", "/a//b", "//", "/a/"] {
-        refused(kv.list(list(path, 0)).await, invalid.0, invalid.1);
-        refused(kv.stat(v1::StatRequest { path: path.into(), read: None }).await, invalid.0, invalid.1);
+        assert_refused(kv.list(list(path, 0)).await, invalid.0, invalid.1);
+        assert_refused(kv.stat(v1::StatRequest { path: path.into(), read: None }).await, invalid.0, invalid.1);
     }
     let not_utf8 = v1::PutRequest { key: vec![b'/', 0xff].into(), must_have_parent: true, ..put("", "") };
-    refused(kv.put(not_utf8).await, invalid.0, invalid.1);
+    assert_refused(kv.put(not_utf8).await, invalid.0, invalid.1);
     let large = v1::PutRequest { value: vec![0; 1_572_865].into(), ..put("/a", "") };
-    assert_eq!(refused(kv.put(large).await, Code::InvalidArgument, Kind::TooLarge).happened(), Happened::No);
+    assert_eq!(assert_refused(kv.put(large).await, Code::InvalidArgument, Kind::TooLarge).happened(), Happened::No);
     let ops = |count: usize| (0..count).map(|at| op(v1::txn_op::Op::Put(put(&format!("/{at}"), "")))).collect();
     let too_many = v1::TxnRequest { then: ops(129), ..Default::default() };
-    refused(kv.txn(too_many).await, Code::InvalidArgument, Kind::TooLarge);
+    assert_refused(kv.txn(too_many).await, Code::InvalidArgument, Kind::TooLarge);
     let twice = v1::TxnRequest { then: [ops(1), ops(1)].concat(), ..Default::default() };
-    refused(kv.txn(twice).await, invalid.0, invalid.1);
+    assert_refused(kv.txn(twice).await, invalid.0, invalid.1);
     let leased = v1::PutRequest { owner: Some(v1::put_request::Owner::LeaseId(99)), ..put("/a", "") };
-    refused(kv.put(leased).await, Code::NotFound, Kind::LeaseNotFound);
-    refused(kv.get(v1::GetRequest { revision: 900, ..get("/a") }).await, Code::OutOfRange, Kind::FutureRevision);
+    assert_refused(kv.put(leased).await, Code::NotFound, Kind::LeaseNotFound);
+    assert_refused(kv.get(v1::GetRequest { revision: 900, ..get("/a") }).await, Code::OutOfRange, Kind::FutureRevision);
     let compact = |revision| v1::CompactRequest { id: None, revision };
-    refused(kv.compact(compact(900)).await, Code::OutOfRange, Kind::FutureRevision);
-    refused(kv.compact(compact(0)).await, invalid.0, invalid.1);
+    assert_refused(kv.compact(compact(900)).await, Code::OutOfRange, Kind::FutureRevision);
+    assert_refused(kv.compact(compact(0)).await, invalid.0, invalid.1);
     kv.put(put("/a", "2")).await.unwrap();
     kv.compact(compact(3)).await.unwrap();
     let compacted = kv.get(v1::GetRequest { revision: 2, ..get("/a") }).await;
-    assert_eq!(refused(compacted, Code::OutOfRange, Kind::Compacted).compact_revision, 3);
+    assert_eq!(assert_refused(compacted, Code::OutOfRange, Kind::Compacted).compact_revision, 3);
     let cursor = v1::ListRequest { cursor: "made up, long enough to be one".into(), ..list("/", 0) };
-    refused(kv.list(cursor).await, invalid.0, invalid.1);
-    refused(kv.list(list("/", 10_001)).await, invalid.0, invalid.1);
+    assert_refused(kv.list(cursor).await, invalid.0, invalid.1);
+    assert_refused(kv.list(list("/", 10_001)).await, invalid.0, invalid.1);
     let absent = Some(v1::Expect { what: Some(v1::expect::What::Absent(true)) });
     let there = kv.put(v1::PutRequest { expect: absent, ..put("/a", "") }).await;
-    assert_eq!(refused(there, Code::FailedPrecondition, Kind::Precondition).current_mod_revision, 3);
+    assert_eq!(assert_refused(there, Code::FailedPrecondition, Kind::Precondition).current_mod_revision, 3);
     let overlap = v1::CopyRequest { from: "/a".into(), to: "/a/b".into(), ..Default::default() };
-    refused(kv.copy(overlap).await, invalid.0, invalid.1);
-    refused(kv.get(within(get("/a"), "soon")).await, invalid.0, invalid.1);
-    doors.stop().await;
+    assert_refused(kv.copy(overlap).await, invalid.0, invalid.1);
+    assert_refused(kv.get(with_timeout(get("/a"), "soon")).await, invalid.0, invalid.1);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_answer_every_item_by_its_tag() {
     use v1::batch_answer::Answer;
     use v1::batch_item::Request as Item;
-    let doors = Doors::single().await;
-    let mut batch = v1::batch_client::BatchClient::new(doors.channel());
+    let server = TestServer::single().await;
+    let mut batch = v1::batch_client::BatchClient::new(server.channel());
     let item = |tag, request| v1::BatchItem { tag, timeout_ms: 0, request: Some(request) };
     let puts = (0..500).map(|tag| item(tag, Item::Put(put(&format!("/b/{tag}"), "v")))).collect();
     let others = vec![
@@ -283,7 +284,7 @@ async fn batches_answer_every_item_by_its_tag() {
     let mut seen = std::collections::BTreeMap::new();
     while let Some(message) = answers.message().await.unwrap() {
         for answer in message.answers {
-            assert!(seen.insert(answer.tag, answer.answer.unwrap()).is_none(), "one answer an item");
+            assert!(seen.insert(answer.tag, answer.answer.unwrap()).is_none(), "each item has one answer");
         }
     }
     assert_eq!(seen.len(), 503);
@@ -294,17 +295,17 @@ async fn batches_answer_every_item_by_its_tag() {
         assert_eq!(error.detail.as_ref().unwrap().happened(), Happened::No);
     }
     assert!(matches!(&seen[&1_002], Answer::Get(get) if get.kv.is_none()));
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watch_joint_history_and_live_meet_over_the_wire() {
-    let doors = Doors::single().await;
-    let mut kv = doors.kv();
+async fn a_watch_joins_history_and_live_events_without_gaps_or_duplicates() {
+    let server = TestServer::single().await;
+    let mut kv = server.kv();
     for at in 0..50 {
         kv.put(put(&format!("/w/{}", at % 5), "v")).await.unwrap();
     }
-    let mut events = Events::open(&doors).await;
+    let mut events = WatchStream::open(&server).await;
     let create = v1::WatchCreate {
         watch_id: 7,
         scope: v1::watch_create::Scope::Subtree.into(),
@@ -332,7 +333,7 @@ async fn watch_joint_history_and_live_meet_over_the_wire() {
     }
     assert_eq!(seen, (12..252).collect::<Vec<i64>>());
     let mut kv = writer.await.unwrap();
-    // A transaction is seen whole; a delete has only its key and revision.
+    // All deletes of one revision arrive in one message.
     let scope = v1::delete_request::Scope::Subtree.into();
     kv.delete(v1::DeleteRequest { key: "/w".into(), scope, ..Default::default() }).await.unwrap();
     let message = events.next().await;
@@ -340,7 +341,7 @@ async fn watch_joint_history_and_live_meet_over_the_wire() {
     assert!(message.events.iter().all(|event| event.kind() == v1::event::Kind::Delete && !event.lease_ended));
     events.send(v1::watch_request::Request::Progress(v1::WatchProgress {})).await;
     assert_eq!(events.next().await.progress_revision, 252);
-    // The same id twice, and a range that is none.
+    // A second watch with the same id is refused.
     events.send(v1::watch_request::Request::Create(create)).await;
     assert_eq!(events.next().await.end.unwrap().reason(), v1::watch_end::Reason::Invalid);
     kv.compact(v1::CompactRequest { id: None, revision: 100 }).await.unwrap();
@@ -351,17 +352,17 @@ async fn watch_joint_history_and_live_meet_over_the_wire() {
     assert_eq!((end.reason(), end.compact_revision), (v1::watch_end::Reason::Compacted, 100));
     events.send(v1::watch_request::Request::Cancel(v1::WatchCancel { watch_id: 7 })).await;
     assert_eq!(events.next().await.end.unwrap().reason(), v1::watch_end::Reason::Cancelled);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_transaction_comes_in_fragments() {
-    let doors = Doors::single().await;
-    let mut events = Events::open(&doors).await;
+async fn a_large_transaction_arrives_in_fragments() {
+    let server = TestServer::single().await;
+    let mut events = WatchStream::open(&server).await;
     let scope = v1::watch_create::Scope::Children.into();
     events.create(v1::WatchCreate { watch_id: 1, scope, key: "/f".into(), ..Default::default() }).await;
     let puts = (0..8).map(|at| op(v1::txn_op::Op::Put(put(&format!("/f/{at}"), &"x".repeat(1 << 20))))).collect();
-    doors.kv().txn(v1::TxnRequest { then: puts, ..Default::default() }).await.unwrap();
+    server.kv().txn(v1::TxnRequest { then: puts, ..Default::default() }).await.unwrap();
     let mut sizes = Vec::new();
     let mut count = 0;
     while count < 8 {
@@ -371,14 +372,14 @@ async fn a_large_transaction_comes_in_fragments() {
         assert_eq!(message.fragment, count < 8);
     }
     assert!(sizes.len() > 3 && sizes.iter().all(|bytes| *bytes < 3 << 20));
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_end_in_time_and_never_early() {
-    let doors = Doors::single().await;
-    let (mut kv, mut lease) = (doors.kv(), doors.lease());
-    let mut events = Events::open(&doors).await;
+async fn leases_expire_in_time_and_never_early() {
+    let server = TestServer::single().await;
+    let (mut kv, mut lease) = (server.kv(), server.lease());
+    let mut events = WatchStream::open(&server).await;
     let scope = v1::watch_create::Scope::Subtree.into();
     events.create(v1::WatchCreate { watch_id: 1, scope, key: "/l".into(), ..Default::default() }).await;
     let sent = Instant::now();
@@ -397,9 +398,9 @@ async fn leases_end_in_time_and_never_early() {
     assert!(gone.iter().all(|event| event.lease_ended && event.kind() == v1::event::Kind::Delete));
     let revisions: std::collections::BTreeSet<_> =
         gone.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
-    assert_eq!(revisions.len(), 1, "all keys of a lease go in one revision");
+    assert_eq!(revisions.len(), 1, "all keys of a lease are deleted in one revision");
     assert_eq!(lease.time_to_live(ask).await.unwrap().into_inner().granted_ttl_ms, 0);
-    // A key with a time to live of its own.
+    // A put with a time to live creates a lease for this key alone.
     let sent = Instant::now();
     let owner = Some(v1::put_request::Owner::TtlMs(600));
     let put = kv.put(v1::PutRequest { owner, ..put("/l/own", "1") }).await.unwrap().into_inner();
@@ -407,18 +408,18 @@ async fn leases_end_in_time_and_never_early() {
     events.next_events(2).await;
     assert!(sent.elapsed() >= Duration::from_millis(600));
     assert_eq!(lease.list_leases(v1::ListLeasesRequest::default()).await.unwrap().into_inner().lease_ids, [0_i64; 0]);
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_kept_alive_live_and_revoked_ones_do_not() {
-    let doors = Doors::single().await;
-    let mut lease = doors.lease();
+async fn leases_live_while_they_are_kept_alive_and_end_when_revoked() {
+    let server = TestServer::single().await;
+    let mut lease = server.lease();
     let grant = v1::GrantRequest { ttl_ms: 700, lease_id: 42, ..Default::default() };
     lease.grant(grant).await.unwrap();
-    refused(lease.grant(grant).await, Code::AlreadyExists, Kind::LeaseExists);
+    assert_refused(lease.grant(grant).await, Code::AlreadyExists, Kind::LeaseExists);
     let wrong = v1::GrantRequest { ttl_ms: 499, ..Default::default() };
-    refused(lease.grant(wrong).await, Code::InvalidArgument, Kind::InvalidArgument);
+    assert_refused(lease.grant(wrong).await, Code::InvalidArgument, Kind::InvalidArgument);
     let (sender, requests) = tokio::sync::mpsc::channel(4);
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
     let mut answers = lease.keep_alive(requests).await.unwrap().into_inner();
@@ -431,16 +432,20 @@ async fn leases_kept_alive_live_and_revoked_ones_do_not() {
     lease.revoke(v1::RevokeRequest { id: None, lease_id: 42 }).await.unwrap();
     sender.send(v1::KeepAliveRequest { lease_id: 42 }).await.unwrap();
     assert_eq!(answers.message().await.unwrap().unwrap().ttl_ms, 0);
-    refused(lease.revoke(v1::RevokeRequest { id: None, lease_id: 42 }).await, Code::NotFound, Kind::LeaseNotFound);
+    assert_refused(
+        lease.revoke(v1::RevokeRequest { id: None, lease_id: 42 }).await,
+        Code::NotFound,
+        Kind::LeaseNotFound,
+    );
     drop(sender);
     assert!(answers.message().await.unwrap().is_none());
-    doors.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_and_their_keys_are_listed_in_pages() {
-    let doors = Doors::single().await;
-    let (mut kv, mut lease) = (doors.kv(), doors.lease());
+    let server = TestServer::single().await;
+    let (mut kv, mut lease) = (server.kv(), server.lease());
     let ids: Vec<i64> = (-3..1_200).filter(|id| *id != 0).collect();
     for lease_id in &ids {
         let grant = v1::GrantRequest { ttl_ms: 600_000, lease_id: *lease_id, ..Default::default() };
@@ -462,7 +467,7 @@ async fn leases_and_their_keys_are_listed_in_pages() {
     assert_eq!((first.lease_ids.len(), first.next_cursor.is_empty()), (1_000, false));
     let cursor_of_leases = first.next_cursor;
 
-    // Keys: pages are cut by number and by bytes. A page that holds exactly the rest is the last.
+    // Pages of keys are limited by number and by bytes. A page that ends with the last key has no cursor.
     let key = |n: usize| format!("{n:04}{}", "k".repeat(4_000));
     for n in 0..900 {
         kv.put(v1::PutRequest { owner: Some(v1::put_request::Owner::LeaseId(7)), ..put(&key(n), "") }).await.unwrap();
@@ -480,41 +485,57 @@ async fn leases_and_their_keys_are_listed_in_pages() {
     let rest = lease.time_to_live(rest).await.unwrap().into_inner();
     assert_eq!((large.keys.len() + rest.keys.len(), rest.next_cursor.is_empty()), (900, true));
 
-    // Cursors belong to one listing.
+    // A cursor is valid for one list only.
     for cursor in ["made up, long enough to be one".into(), cursor_of_leases] {
         let asked = lease.time_to_live(v1::TimeToLiveRequest { cursor, ..ask.clone() }).await;
-        refused(asked, Code::InvalidArgument, Kind::InvalidArgument);
+        assert_refused(asked, Code::InvalidArgument, Kind::InvalidArgument);
     }
     let other = v1::TimeToLiveRequest { lease_id: 8, cursor: large.next_cursor.clone(), ..ask.clone() };
-    refused(lease.time_to_live(other).await, Code::InvalidArgument, Kind::InvalidArgument);
+    assert_refused(lease.time_to_live(other).await, Code::InvalidArgument, Kind::InvalidArgument);
     let listed = lease.list_leases(v1::ListLeasesRequest { cursor: large.next_cursor, page_size: 1 }).await;
-    refused(listed, Code::InvalidArgument, Kind::InvalidArgument);
+    assert_refused(listed, Code::InvalidArgument, Kind::InvalidArgument);
     let listed = lease.list_leases(v1::ListLeasesRequest { page_size: 10_001, ..Default::default() }).await;
-    refused(listed, Code::InvalidArgument, Kind::InvalidArgument);
+    assert_refused(listed, Code::InvalidArgument, Kind::InvalidArgument);
 
-    // etcd's wire knows no pages: it answers whole.
-    let mut wire = quorate_proto::etcd::etcdserverpb::lease_client::LeaseClient::new(doors.channel());
+    // etcd's API has no pages, so it returns all leases and keys at once.
+    let mut wire = quorate_proto::etcd::etcdserverpb::lease_client::LeaseClient::new(server.channel());
     let ask = quorate_proto::etcd::etcdserverpb::LeaseTimeToLiveRequest { id: 7, keys: true };
     assert_eq!(wire.lease_time_to_live(ask).await.unwrap().into_inner().keys.len(), 900);
     let all = wire.lease_leases(quorate_proto::etcd::etcdserverpb::LeaseLeasesRequest {}).await.unwrap().into_inner();
     assert_eq!(all.leases.len(), 1_202);
-    doors.stop().await;
+    server.stop().await;
+}
+
+/// The answer of this version of server reflection to a request for the list of services.
+macro_rules! reflected {
+    ($server:ident, $version:ident) => {{
+        use tonic_reflection::pb::$version::server_reflection_client::ServerReflectionClient;
+        use tonic_reflection::pb::$version::{ServerReflectionRequest, server_reflection_request::MessageRequest};
+        let message_request = Some(MessageRequest::ListServices(String::new()));
+        let asked = futures::stream::iter([ServerReflectionRequest { host: String::new(), message_request }]);
+        let answers = ServerReflectionClient::new($server.channel()).server_reflection_info(asked).await;
+        format!("{:?}", answers.unwrap().into_inner().message().await.unwrap().unwrap())
+    }};
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_digest_snapshot_health_and_reflection_answer() {
+async fn status_digest_snapshot_health_and_reflection_are_served() {
     use quorate_server::archive;
-    let doors = Doors::single().await;
+    let server = TestServer::single().await;
     for at in 0..100 {
-        doors.kv().put(put(&format!("/s/{at}"), "v")).await.unwrap();
+        server.kv().put(put(&format!("/s/{at}"), "v")).await.unwrap();
     }
-    let mut admin = doors.admin();
+    let mut admin = server.admin();
     let status = admin.status(v1::StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.keys, status.header.unwrap().revision, status.alarms.len()), (100, 101, 0));
     assert!(status.leader_id != 0 && status.store_bytes > 0 && status.disk_free_bytes > 0);
     let digest = admin.digest(v1::DigestRequest { log_index: 0 }).await.unwrap().into_inner();
     assert_eq!((digest.digest, digest.log_index), (status.digest, status.digest_index));
-    refused(admin.digest(v1::DigestRequest { log_index: 3 }).await, Code::InvalidArgument, Kind::InvalidArgument);
+    assert_refused(
+        admin.digest(v1::DigestRequest { log_index: 3 }).await,
+        Code::InvalidArgument,
+        Kind::InvalidArgument,
+    );
     let mut chunks = admin.snapshot(v1::SnapshotRequest {}).await.unwrap().into_inner();
     let mut bytes = Vec::new();
     let mut total = 0;
@@ -525,29 +546,38 @@ async fn status_digest_snapshot_health_and_reflection_answer() {
     }
     assert_eq!(bytes.len() as u64, total);
     assert!(!archive::verify(&bytes[..]).unwrap().files.is_empty());
-    let mut health = tonic_health::pb::health_client::HealthClient::new(doors.channel());
+    let mut health = tonic_health::pb::health_client::HealthClient::new(server.channel());
     let check = tonic_health::pb::HealthCheckRequest { service: "quorate.v1.Kv".into() };
     assert_eq!(health.check(check).await.unwrap().into_inner().status, 1);
-    let mut reflection =
-        tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient::new(doors.channel());
-    let ask = tonic_reflection::pb::v1::ServerReflectionRequest {
-        host: String::new(),
-        message_request: Some(tonic_reflection::pb::v1::server_reflection_request::MessageRequest::ListServices(
-            String::new(),
-        )),
-    };
-    let mut answers = reflection.server_reflection_info(futures::stream::iter([ask])).await.unwrap().into_inner();
-    let answer = format!("{:?}", answers.message().await.unwrap().unwrap());
-    assert!(answer.contains("quorate.v1.Kv") && answer.contains("quorate.v1.Watch"));
-    doors.stop().await;
+    // Many tools support only the older version.
+    for answer in [reflected!(server, v1), reflected!(server, v1alpha)] {
+        assert!(answer.contains("quorate.v1.Kv") && answer.contains("quorate.v1.Watch"), "{answer}");
+    }
+    server.stop().await;
+}
+
+/// Go clients reported `Internal` for most refusals, because they parse the details as a `google.rpc.Status`.
+#[tokio::test(flavor = "multi_thread")]
+async fn error_details_are_a_google_rpc_status() {
+    let server = TestServer::single().await;
+    let unnamed = RawChannel::connect(&server).await;
+    let mut kv = v1::kv_client::KvClient::with_origin(unnamed, origin());
+    let status = kv.get(get("")).await.unwrap_err();
+    let expected = detail(&status).to_status_details(status.code().into(), status.message());
+    assert_eq!((status.code(), detail(&status).kind()), (Code::InvalidArgument, Kind::InvalidArgument));
+    assert_eq!(status.details(), expected);
+    // Our older client libraries expect the details without the surrounding `google.rpc.Status`.
+    let status = server.kv().get(get("")).await.unwrap_err();
+    assert_eq!(status.details(), detail(&status).encode_to_vec());
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn draining_answers_what_is_under_way_and_ends_streams() {
-    let doors = Doors::single().await;
-    let mut events = Events::open(&doors).await;
+async fn draining_answers_calls_in_flight_and_ends_streams() {
+    let server = TestServer::single().await;
+    let mut events = WatchStream::open(&server).await;
     events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), ..Default::default() }).await;
-    let mut kv = doors.kv();
+    let mut kv = server.kv();
     let writer = tokio::spawn(async move {
         let mut written = 0;
         while kv.put(put("/a", "v")).await.is_ok() {
@@ -557,9 +587,9 @@ async fn draining_answers_what_is_under_way_and_ends_streams() {
     });
     tokio::time::sleep(Duration::from_millis(100)).await;
     let began = Instant::now();
-    doors.drain().await;
+    server.drain().await;
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
-    let (written, _) = timeout_at(soon(), writer).await.expect("the writer is told to go elsewhere").unwrap();
+    let (written, _) = timeout_at(soon(), writer).await.expect("the writer gets an error").unwrap();
     assert!(written > 0);
     let last = loop {
         match timeout_at(soon(), events.try_next()).await.expect("the watch ends") {
@@ -568,6 +598,6 @@ async fn draining_answers_what_is_under_way_and_ends_streams() {
         }
     };
     assert_eq!((last.code(), detail(&last).kind()), (Code::Unavailable, Kind::ShuttingDown));
-    assert_eq!(doors.version_of("/a"), written, "each write that was answered is there, and no other");
-    doors.stop().await;
+    assert_eq!(server.version_of("/a"), written, "exactly the acknowledged writes are stored");
+    server.stop().await;
 }

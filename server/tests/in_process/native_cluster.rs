@@ -1,7 +1,7 @@
-//! The native API on three members: through followers, across elections, without a quorum.
+//! The native API of three members: calls through followers, across elections, and without a quorum.
 //!
 //! Invariants:
-//! - What a member without a quorum says, it says within the caller's deadline.
+//! - A member without a quorum answers before the caller's deadline.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use quorate_proto::v1::error_detail::{Happened, Kind};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::doors::three::Three;
-use crate::doors::{Events, detail, told_in_time, within};
+use crate::test_server::cluster::TestCluster;
+use crate::test_server::{WatchStream, answered_in_time, detail, with_timeout};
 
 fn put(key: &str, value: &str) -> v1::PutRequest {
     v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_barrier_what_one_member_acknowledged_another_reads() {
-    let three = Three::start().await;
+async fn a_write_acknowledged_by_one_member_is_read_at_another() {
+    let cluster = TestCluster::start().await;
     for round in 0..30 {
-        let (writer, reader) = (&three.members[&(round % 3 + 1)], &three.members[&((round + 1) % 3 + 1)]);
+        let (writer, reader) = (&cluster.members[&(round % 3 + 1)], &cluster.members[&((round + 1) % 3 + 1)]);
         let value = round.to_string();
         let written = writer.kv().put(put("/a", &value)).await.unwrap().into_inner();
         let read =
@@ -31,83 +31,84 @@ async fn read_barrier_what_one_member_acknowledged_another_reads() {
         let bounded = v1::GetRequest { key: "/a".into(), read: Some(options), ..Default::default() };
         assert_eq!(writer.kv().get(bounded).await.unwrap().into_inner().kv.unwrap().value, value);
     }
-    three.stop().await;
+    cluster.stop().await;
 }
 
-/// Followers answer as soon as the leader has, which may be before they have applied it themselves.
+/// A follower answers when the leader has committed the write, which may be before the follower has applied it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_begins_after_all_that_its_member_has_answered() {
-    let three = Three::start().await;
-    for member in three.members.values() {
+async fn a_new_watch_starts_after_all_writes_that_its_member_acknowledged() {
+    let cluster = TestCluster::start().await;
+    for member in cluster.members.values() {
         for _ in 0..50 {
             member.kv().put(put("/a", "before")).await.unwrap();
-            let mut events = Events::open(member).await;
+            let mut events = WatchStream::open(member).await;
             events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), ..Default::default() }).await;
             member.kv().put(put("/a", "after")).await.unwrap();
             assert_eq!(events.next_events(1).await[0].kv.as_ref().unwrap().value, "after");
         }
     }
-    three.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_without_a_quorum_says_so_in_time() {
-    let three = Three::start().await;
-    let leader = three.leader().await;
-    let alone = three.others(leader)[0];
-    let rest: Vec<u64> = three.others(alone);
-    let member = &three.members[&alone];
-    let mut events = Events::open(member).await;
+async fn a_member_without_a_quorum_reports_this_before_the_deadline() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let alone = cluster.others(leader)[0];
+    let rest: Vec<u64> = cluster.others(alone);
+    let member = &cluster.members[&alone];
+    let mut events = WatchStream::open(member).await;
     events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), ..Default::default() }).await;
-    three.net.part(&[alone], &rest);
+    cluster.net.partition(&[alone], &rest);
     let end = events.next().await.end.unwrap();
     assert_eq!(end.reason(), v1::watch_end::Reason::Unavailable);
-    let status = told_in_time(async || {
+    let status = answered_in_time(async || {
         let began = Instant::now();
-        let status = member.kv().put(within(put("/a", "1"), "800m")).await.unwrap_err();
+        let status = member.kv().put(with_timeout(put("/a", "1"), "800m")).await.unwrap_err();
         (status, began.elapsed() < Duration::from_millis(800))
     });
     let status = status.await;
     assert_eq!((status.code(), detail(&status).kind()), (Code::Unavailable, Kind::NoQuorum), "{status}");
     let get = v1::GetRequest { key: "/a".into(), ..Default::default() };
-    let status = told_in_time(async || (member.kv().get(within(get.clone(), "500m")).await.unwrap_err(), true)).await;
+    let status =
+        answered_in_time(async || (member.kv().get(with_timeout(get.clone(), "500m")).await.unwrap_err(), true)).await;
     let detail = detail(&status);
     assert_eq!((status.code(), detail.kind(), detail.happened()), (Code::Unavailable, Kind::NoQuorum, Happened::No));
     let stale = v1::ReadOptions { serializable: true, min_revision: 0 };
     member.kv().get(v1::GetRequest { read: Some(stale), ..get }).await.unwrap();
     let mut health = tonic_health::pb::health_client::HealthClient::new(member.channel());
     let check = tonic_health::pb::HealthCheckRequest { service: String::new() };
-    assert_eq!(health.check(check).await.unwrap().into_inner().status, 2, "not serving");
-    three.net.heal();
+    assert_eq!(health.check(check).await.unwrap().into_inner().status, 2, "the status is NOT_SERVING");
+    cluster.net.heal();
     member.kv().put(put("/a", "2")).await.unwrap();
-    three.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deposed_leader_does_not_claim_that_a_write_did_not_happen() {
-    let three = Three::start().await;
-    let leader = three.leader().await;
-    let others = three.others(leader);
-    three.net.part(&[leader], &others);
-    // Appended at the leader, not committed: it may yet.
-    let status = three.members[&leader].kv().put(within(put("/a", "1"), "300m")).await.unwrap_err();
+async fn a_partitioned_leader_reports_an_uncommitted_write_as_unknown() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
+    cluster.net.partition(&[leader], &others);
+    // The leader has appended the entry but not committed it. The next leader may still commit it.
+    let status = cluster.members[&leader].kv().put(with_timeout(put("/a", "1"), "300m")).await.unwrap_err();
     assert_eq!(detail(&status).happened(), Happened::Unknown, "{status}");
-    three.leader_among(&others).await;
-    three.net.heal();
-    three.stop().await;
+    cluster.leader_among(&others).await;
+    cluster.net.heal();
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_live_through_followers_and_across_an_election() {
-    let three = Three::start().await;
-    let leader = three.leader().await;
-    let others = three.others(leader);
-    let (mut lease, mut kv) = (three.members[&others[0]].lease(), three.members[&others[0]].kv());
+async fn leases_are_kept_alive_through_followers_and_across_an_election() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
+    let (mut lease, mut kv) = (cluster.members[&others[0]].lease(), cluster.members[&others[0]].kv());
     lease.grant(v1::GrantRequest { ttl_ms: 1_500, lease_id: 9, ..Default::default() }).await.unwrap();
     let owner = Some(v1::put_request::Owner::LeaseId(9));
     let written = kv.put(v1::PutRequest { owner, ..put("/a", "1") }).await.unwrap().into_inner();
-    let mut events = Events::open(&three.members[&others[1]]).await;
-    // Another member answered: this one may still be about to hear of it.
+    let mut events = WatchStream::open(&cluster.members[&others[1]]).await;
+    // Another member acknowledged the write, and this one may not have applied it yet.
     let min_revision = written.header.unwrap().revision;
     events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), min_revision, ..Default::default() }).await;
     let (sender, requests) = tokio::sync::mpsc::channel(4);
@@ -115,8 +116,8 @@ async fn leases_live_through_followers_and_across_an_election() {
     let mut answers = lease.keep_alive(requests).await.unwrap().into_inner();
     for round in 0..10 {
         if round == 4 {
-            three.net.part(&[leader], &others);
-            three.leader_among(&others).await;
+            cluster.net.partition(&[leader], &others);
+            cluster.leader_among(&others).await;
         }
         sender.send(v1::KeepAliveRequest { lease_id: 9 }).await.unwrap();
         assert_eq!(answers.message().await.unwrap().unwrap().ttl_ms, 1_500);
@@ -129,37 +130,37 @@ async fn leases_live_through_followers_and_across_an_election() {
     assert!(event.lease_ended, "{event:?}");
     let took = sent.elapsed();
     assert!(took >= Duration::from_millis(1_500) && took < Duration::from_secs(4), "{took:?}");
-    three.net.heal();
-    three.stop().await;
+    cluster.net.heal();
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_an_old_leader_that_is_cut_off_confirms_nothing() {
-    let three = Three::start().await;
-    let leader = three.leader().await;
-    let others = three.others(leader);
-    let mut lease = three.members[&leader].lease();
+async fn a_partitioned_leader_confirms_no_lease() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
+    let mut lease = cluster.members[&leader].lease();
     lease.grant(v1::GrantRequest { ttl_ms: 60_000, lease_id: 9, ..Default::default() }).await.unwrap();
-    three.net.part(&[leader], &others);
+    cluster.net.partition(&[leader], &others);
     let ask = v1::TimeToLiveRequest { lease_id: 9, ..Default::default() };
-    let status = lease.time_to_live(within(ask, "1S")).await.unwrap_err();
+    let status = lease.time_to_live(with_timeout(ask, "1S")).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status}");
-    three.net.heal();
-    three.stop().await;
+    cluster.net.heal();
+    cluster.stop().await;
 }
 
-/// It had all that was written, and took itself for one that had seen nothing: once the cluster had forgotten the ids of old
-/// requests, the first writes through it were refused as too old to tell.
+/// A restarted member had the whole log, but reported position 0. After the cluster had forgotten old request ids, it
+/// refused the first writes through this member as too old.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_member_knows_how_far_the_log_is_before_anything_new_comes() {
-    let mut three = Three::start().await;
-    let id = three.others(three.leader().await)[0];
-    let follower = &three.members[&id];
+async fn a_restarted_member_knows_its_log_position_before_new_entries_arrive() {
+    let mut cluster = TestCluster::start().await;
+    let id = cluster.others(cluster.leader().await)[0];
+    let follower = &cluster.members[&id];
     follower.kv().put(put("/a", "1")).await.unwrap();
     follower.kv().get(v1::GetRequest { key: "/a".into(), ..Default::default() }).await.unwrap();
-    let seen = follower.rooms.seen_index();
+    let seen = follower.member.seen_index();
     assert!(seen > 0);
-    three.restart(id).await;
-    assert!(three.members[&id].rooms.seen_index() >= seen);
-    three.stop().await;
+    cluster.restart(id).await;
+    assert!(cluster.members[&id].member.seen_index() >= seen);
+    cluster.stop().await;
 }

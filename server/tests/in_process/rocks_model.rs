@@ -1,26 +1,26 @@
-//! Random histories over `RocksDB`: the machine against the model, on the store that a member has.
+//! Compares the state machine on `RocksDB` with the model, for random histories.
 
 use std::time::{Duration, Instant};
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use quorate_server::store_rocks::RocksStore;
+use quorate_server::consensus::store::rocks::RocksStore;
 use quorate_state::testing::{check_history, histories};
 use rocksdb::Cache;
 
 const HISTORIES: u32 = 50;
-/// As the state's own test of the model has it.
+/// The same window as in the test of the crate `quorate-state`.
 const WINDOW: u64 = 7;
-/// Enough of them for a slow machine.
+/// On a slow machine, the test ends after this time with fewer histories.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// `QUORATE_SEED` runs a seed again.
+/// The seed of this run. `QUORATE_SEED` repeats an earlier one.
 fn seed() -> u64 {
     std::env::var("QUORATE_SEED").map_or_else(|_| rand::random(), |asked| asked.parse().expect("a number"))
 }
 
 #[test]
-fn the_machine_over_rocksdb_does_what_the_model_does() {
+fn the_state_machine_on_rocksdb_matches_the_model() {
     let seed = seed();
     println!("QUORATE_SEED={seed}");
     let seed = [seed.to_be_bytes(); 4];

@@ -1,17 +1,18 @@
-//! The payload of a log entry: a batch of envelopes in our own versioned format.
+//! Encodes batches, which are the payload of log entries.
 //!
 //! Invariants:
-//! - An envelope is encoded once, where the command came in; a batch takes it as it is.
+//! - The member that receives a command encodes its envelope once. A batch contains these bytes unchanged.
 //! - Values of a decoded batch are slices of the input.
 //! - Transactions nest at most [`DEPTH_MAX`] deep, so that decoding cannot exhaust the stack.
 //!
-//! Example: a put of `k` = `v` without request id or user, stamped 1:
-//! batch `01 02 01 0a`, one envelope of 10 bytes: `00 00 00` nobody, `01` put, `01 6b` key, `01 01 76` value, `00` no owner … .
+//! Example: a put of `k` = `v` without request id and user, with the stamp 1. The batch is `01 02 01 0a`, then an
+//! envelope of 10 bytes: `00 00 00` no request id and no user, `01` put, `01 6b` key, `01 01 76` value, and the options.
 
 use bytes::Bytes;
 use quorate_proto::{ClientId, Revision};
 
-use super::varint::{DecodeError, Reader, put_bool, put_bytes, put_i64, put_lease, put_len, put_option, put_u64};
+use super::accounts::{read_api_token_id, read_change};
+use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, RangeQuery, Refine,
     Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
@@ -19,43 +20,30 @@ use crate::command::{
 
 const FORMAT: u8 = 1;
 
-/// Deepest nesting of transactions. The doors allow less.
+/// The APIs allow less.
 const DEPTH_MAX: usize = 32;
 
-/// Encodes a command with what stands around it.
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
-    let mut out = Vec::with_capacity(64);
-    put_option(&mut out, envelope.request, |out, request| {
-        out.extend_from_slice(&request.client.get().to_be_bytes());
-        put_u64(out, request.sequence);
-        put_u64(out, request.lowest_unacknowledged);
-        put_u64(out, request.seen_index);
+    let mut out = Writer::with_capacity(64);
+    out.option(envelope.request, |out, request| {
+        out.fixed(request.client.get()).u64(request.sequence).u64(request.lowest_unacknowledged).u64(request.seen_index)
     });
-    put_bytes(&mut out, envelope.principal.user.as_bytes());
-    put_u64(&mut out, envelope.principal.auth_revision);
-    put_command(&mut out, &envelope.command);
-    out.into()
+    out.principal(&envelope.principal).command(&envelope.command).finish().into()
 }
 
-/// Reads what [`encode_envelope`] wrote.
 pub fn decode_envelope(bytes: &Bytes) -> Result<Envelope, DecodeError> {
     read_envelope(Reader::sharing(bytes))
 }
 
-/// Encodes one log entry from envelopes that are encoded already.
+/// Encodes a batch of encoded envelopes.
 pub fn encode_batch(stamp_ms: i64, envelopes: &[Bytes]) -> Bytes {
     let length: usize = envelopes.iter().map(|envelope| envelope.len() + 5).sum();
-    let mut out = Vec::with_capacity(16 + length);
-    out.push(FORMAT);
-    put_i64(&mut out, stamp_ms);
-    put_len(&mut out, envelopes.len());
-    for envelope in envelopes {
-        put_bytes(&mut out, envelope);
-    }
-    out.into()
+    let mut out = Writer::with_capacity(16 + length);
+    out.byte(FORMAT).i64(stamp_ms).list(envelopes, |out, envelope| out.bytes(envelope));
+    out.finish().into()
 }
 
-/// Reads what [`encode_batch`] wrote. Values are slices of `bytes`.
+/// Values are slices of `bytes`.
 pub fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
     let mut reader = Reader::sharing(bytes);
     reader.format("a batch", FORMAT)?;
@@ -74,65 +62,168 @@ fn read_envelope(mut reader: Reader<'_>) -> Result<Envelope, DecodeError> {
             seen_index: reader.u64()?,
         })
     })?;
-    let principal = Principal { user: reader.string()?, auth_revision: reader.u64()? };
+    let principal = read_principal(&mut reader)?;
     let command = read_command(&mut reader)?;
     reader.end()?;
     Ok(Envelope { request, principal, command })
 }
 
-fn put_command(out: &mut Vec<u8>, command: &Command) {
-    match command {
-        Command::Put(put) => {
-            out.push(1);
-            put_put(out, put);
-        }
-        Command::Delete(delete) => {
-            out.push(2);
-            put_delete(out, delete);
-        }
-        Command::Txn(txn) => {
-            out.push(3);
-            put_txn(out, txn);
-        }
-        Command::CopyTree(copy) => {
-            out.push(4);
-            put_bytes(out, copy.from.as_bytes());
-            put_bytes(out, copy.to.as_bytes());
-            put_bool(out, copy.keep_leases);
-            put_bool(out, copy.remove_source);
-            put_u64(out, copy.limit);
-        }
-        Command::LeaseGrant { lease, ttl_ms } => {
-            out.push(5);
-            put_lease(out, Some(*lease));
-            put_u64(out, *ttl_ms);
-        }
-        Command::LeaseRevoke { leases, cause } => {
-            out.push(6);
-            put_bool(out, *cause == LeaseEnd::Expired);
-            put_len(out, leases.len());
-            for lease in leases {
-                put_lease(out, Some(*lease));
+/// Added to a relation: [`Compare::empty_as_missing`].
+const EMPTY_AS_MISSING: u8 = 4;
+
+impl Writer {
+    /// Writes the name of a user and its auth revision. Other principals have an empty name, and then a kind. So no
+    /// user is mistaken for another principal, whatever its name. Older programs read the kinds 0 and 1 too.
+    fn principal(&mut self, principal: &Principal) -> &mut Self {
+        match principal {
+            Principal::User { name, auth_revision } if !name.is_empty() => {
+                self.bytes(name.as_bytes()).u64(*auth_revision)
             }
+            Principal::Nobody | Principal::User { .. } => self.byte(0).byte(0),
+            Principal::Cluster => self.byte(0).byte(1),
+            Principal::ApiToken(id) => self.byte(0).byte(2).u64(id.get()),
         }
-        Command::LeaseCheckpoint(notes) => {
-            out.push(7);
-            put_len(out, notes.len());
-            for (lease, remaining_ms) in notes {
-                put_lease(out, Some(*lease));
-                put_option(out, *remaining_ms, put_u64);
-            }
-        }
-        Command::Compact { revision, only_forward } => {
-            out.push(if *only_forward { 10 } else { 8 });
-            put_asked(out, *revision);
-        }
-        Command::SetStateVersion(version) => {
-            out.push(9);
-            put_u64(out, u64::from(*version));
-        }
-        Command::Scrub => out.push(11),
     }
+
+    fn command(&mut self, command: &Command) -> &mut Self {
+        match command {
+            Command::Put(put) => self.byte(1).put(put),
+            Command::Delete(delete) => self.byte(2).delete(delete),
+            Command::Txn(txn) => self.byte(3).txn(txn),
+            Command::CopyTree(copy) => self
+                .byte(4)
+                .bytes(copy.from.as_bytes())
+                .bytes(copy.to.as_bytes())
+                .boolean(copy.keep_leases)
+                .boolean(copy.remove_source)
+                .u64(copy.limit),
+            Command::LeaseGrant { lease, ttl_ms } => self.byte(5).some_lease(*lease).u64(*ttl_ms),
+            Command::LeaseRevoke { leases, cause } => {
+                self.byte(6).boolean(*cause == LeaseEnd::Expired).list(leases, |out, lease| out.some_lease(*lease))
+            }
+            Command::LeaseCheckpoint(notes) => self
+                .byte(7)
+                .list(notes, |out, (lease, remaining_ms)| out.some_lease(*lease).option(*remaining_ms, Self::u64)),
+            Command::Compact { revision, only_forward } => {
+                self.byte(if *only_forward { 10 } else { 8 }).asked(*revision)
+            }
+            Command::SetStateVersion(version) => self.byte(9).u64(u64::from(*version)),
+            Command::Scrub => self.byte(11),
+            Command::Accounts(change) => self.byte(12).account_change(change),
+        }
+    }
+
+    fn put(&mut self, put: &Put) -> &mut Self {
+        self.bytes(put.key.as_bytes()).option(put.value.as_ref(), |out, value| out.bytes(value));
+        match put.owner {
+            Owner::None => self.byte(0),
+            Owner::Lease(lease) => self.byte(1).some_lease(lease),
+            Owner::Keep => self.byte(2),
+            Owner::Ttl { lease, ttl_ms } => self.byte(3).some_lease(lease).u64(ttl_ms),
+        };
+        self.expect(put.expect).flags(&[put.return_previous, put.must_have_parent, put.sequential])
+    }
+
+    /// Writes a revision from a client. It may be any number, so that no command in the log is unreadable.
+    fn asked(&mut self, revision: Revision) -> &mut Self {
+        self.i64(revision.0)
+    }
+
+    /// Bit 0 is the first flag.
+    fn flags(&mut self, flags: &[bool]) -> &mut Self {
+        self.byte(flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag)))
+    }
+
+    fn expect(&mut self, expect: Expect) -> &mut Self {
+        match expect {
+            Expect::Anything => self.byte(0),
+            Expect::Absent => self.byte(1),
+            Expect::Present => self.byte(2),
+            Expect::ModRevision(revision) => self.byte(3).asked(revision),
+        }
+    }
+
+    pub(super) fn span(&mut self, span: &Span) -> &mut Self {
+        match span {
+            Span::Key(key) => self.byte(0).bytes(key.as_bytes()),
+            Span::Range { start, end } => self.byte(1).bytes(start).option(end.as_ref(), |out, end| out.bytes(end)),
+            Span::Subtree(path) => self.byte(2).bytes(path.as_bytes()),
+        }
+    }
+
+    fn delete(&mut self, delete: &Delete) -> &mut Self {
+        self.span(&delete.span)
+            .expect(delete.expect)
+            .flags(&[delete.must_be_empty, delete.return_previous])
+            .option(delete.limit, Self::u64)
+    }
+
+    fn txn(&mut self, txn: &Txn) -> &mut Self {
+        self.list(&txn.compares, Self::compare).list(&txn.then, Self::op).list(&txn.otherwise, Self::op)
+    }
+
+    fn op(&mut self, op: &TxnOp) -> &mut Self {
+        match op {
+            TxnOp::Range(query) => self.byte(1).query(query),
+            TxnOp::Put(put) => self.byte(2).put(put),
+            TxnOp::Delete(delete) => self.byte(3).delete(delete),
+            TxnOp::Txn(txn) => self.byte(4).txn(txn),
+        }
+    }
+
+    fn compare(&mut self, compare: &Compare) -> &mut Self {
+        let relation = match compare.relation {
+            Relation::Equal => 0,
+            Relation::NotEqual => 1,
+            Relation::Greater => 2,
+            Relation::Less => 3,
+        };
+        self.span(&compare.span).byte(relation | if compare.empty_as_missing { EMPTY_AS_MISSING } else { 0 });
+        match &compare.target {
+            Target::Version(version) => self.byte(0).i64(*version),
+            Target::CreateRevision(revision) => self.byte(1).asked(*revision),
+            Target::ModRevision(revision) => self.byte(2).asked(*revision),
+            Target::Lease(lease) => self.byte(3).lease(*lease),
+            Target::Value(value) => self.byte(4).bytes(value),
+            Target::Exists(exists) => self.byte(5).boolean(*exists),
+        }
+    }
+
+    fn query(&mut self, query: &RangeQuery) -> &mut Self {
+        let refined = query.refine != Refine::default();
+        self.span(&query.span)
+            .option(query.revision, Self::asked)
+            .option(query.limit, Self::count)
+            .option(query.bytes_max, Self::count)
+            .flags(&[query.descending, query.keys_only, query.count_only, query.count_all, refined]);
+        if refined { self.refine(&query.refine) } else { self }
+    }
+
+    fn refine(&mut self, refine: &Refine) -> &mut Self {
+        self.byte(match refine.sort {
+            None => 0,
+            Some(SortBy::Version) => 1,
+            Some(SortBy::CreateRevision) => 2,
+            Some(SortBy::ModRevision) => 3,
+            Some(SortBy::Value) => 4,
+        });
+        self.flags(&[refine.window_first])
+            .option(refine.mod_min, Self::asked)
+            .option(refine.mod_max, Self::asked)
+            .option(refine.create_min, Self::asked)
+            .option(refine.create_max, Self::asked)
+    }
+}
+
+fn read_principal(reader: &mut Reader<'_>) -> Result<Principal, DecodeError> {
+    let (name, number) = (reader.string()?, reader.u64()?);
+    Ok(match number {
+        auth_revision if !name.is_empty() => Principal::User { name, auth_revision },
+        0 => Principal::Nobody,
+        1 => Principal::Cluster,
+        2 => Principal::ApiToken(read_api_token_id(reader)?),
+        _ => return Err(DecodeError::Invalid("a principal")),
+    })
 }
 
 fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
@@ -157,29 +248,9 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         9 => Command::SetStateVersion(reader.u32()?),
         10 => Command::Compact { revision: read_asked(reader)?, only_forward: true },
         11 => Command::Scrub,
+        12 => Command::Accounts(reader.copying(read_change)?),
         found => return Err(DecodeError::UnknownKind { what: "a command", found }),
     })
-}
-
-fn put_put(out: &mut Vec<u8>, put: &Put) {
-    put_bytes(out, put.key.as_bytes());
-    put_option(out, put.value.as_ref(), |out, value| put_bytes(out, value));
-    match put.owner {
-        Owner::None => out.push(0),
-        Owner::Lease(lease) => {
-            out.push(1);
-            put_lease(out, Some(lease));
-        }
-        Owner::Keep => out.push(2),
-        Owner::Ttl { lease, ttl_ms } => {
-            out.push(3);
-            put_lease(out, Some(lease));
-            put_u64(out, ttl_ms);
-        }
-    }
-    put_expect(out, put.expect);
-    let flags = [put.return_previous, put.must_have_parent, put.sequential];
-    put_flags(out, &flags);
 }
 
 fn read_put(reader: &mut Reader<'_>) -> Result<Put, DecodeError> {
@@ -197,18 +268,8 @@ fn read_put(reader: &mut Reader<'_>) -> Result<Put, DecodeError> {
     Ok(Put { key, value, owner, expect, return_previous, must_have_parent, sequential })
 }
 
-/// A revision that a client names: any number, so that no command is refused after it was logged.
-fn put_asked(out: &mut Vec<u8>, revision: Revision) {
-    put_i64(out, revision.0);
-}
-
 fn read_asked(reader: &mut Reader<'_>) -> Result<Revision, DecodeError> {
     reader.i64().map(Revision)
-}
-
-/// Bit 0 is the first flag.
-fn put_flags(out: &mut Vec<u8>, flags: &[bool]) {
-    out.push(flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag)));
 }
 
 fn read_flags<const N: usize>(reader: &mut Reader<'_>) -> Result<[bool; N], DecodeError> {
@@ -217,18 +278,6 @@ fn read_flags<const N: usize>(reader: &mut Reader<'_>) -> Result<[bool; N], Deco
         return Err(DecodeError::Invalid("a set of flags"));
     }
     Ok(std::array::from_fn(|flag| bits >> flag & 1 == 1))
-}
-
-fn put_expect(out: &mut Vec<u8>, expect: Expect) {
-    match expect {
-        Expect::Anything => out.push(0),
-        Expect::Absent => out.push(1),
-        Expect::Present => out.push(2),
-        Expect::ModRevision(revision) => {
-            out.push(3);
-            put_asked(out, revision);
-        }
-    }
 }
 
 fn read_expect(reader: &mut Reader<'_>) -> Result<Expect, DecodeError> {
@@ -241,25 +290,7 @@ fn read_expect(reader: &mut Reader<'_>) -> Result<Expect, DecodeError> {
     })
 }
 
-fn put_span(out: &mut Vec<u8>, span: &Span) {
-    match span {
-        Span::Key(key) => {
-            out.push(0);
-            put_bytes(out, key.as_bytes());
-        }
-        Span::Range { start, end } => {
-            out.push(1);
-            put_bytes(out, start);
-            put_option(out, end.as_ref(), |out, end| put_bytes(out, end));
-        }
-        Span::Subtree(path) => {
-            out.push(2);
-            put_bytes(out, path.as_bytes());
-        }
-    }
-}
-
-fn read_span(reader: &mut Reader<'_>) -> Result<Span, DecodeError> {
+pub(super) fn read_span(reader: &mut Reader<'_>) -> Result<Span, DecodeError> {
     Ok(match reader.byte()? {
         0 => Span::Key(reader.key()?),
         1 => Span::Range { start: reader.bytes()?, end: reader.option(Reader::bytes)? },
@@ -268,51 +299,10 @@ fn read_span(reader: &mut Reader<'_>) -> Result<Span, DecodeError> {
     })
 }
 
-fn put_delete(out: &mut Vec<u8>, delete: &Delete) {
-    put_span(out, &delete.span);
-    put_expect(out, delete.expect);
-    put_flags(out, &[delete.must_be_empty, delete.return_previous]);
-    put_option(out, delete.limit, put_u64);
-}
-
 fn read_delete(reader: &mut Reader<'_>) -> Result<Delete, DecodeError> {
     let (span, expect) = (read_span(reader)?, read_expect(reader)?);
     let [must_be_empty, return_previous] = read_flags(reader)?;
     Ok(Delete { span, expect, must_be_empty, return_previous, limit: reader.option(Reader::u64)? })
-}
-
-fn put_txn(out: &mut Vec<u8>, txn: &Txn) {
-    put_len(out, txn.compares.len());
-    for compare in &txn.compares {
-        put_compare(out, compare);
-    }
-    for branch in [&txn.then, &txn.otherwise] {
-        put_len(out, branch.len());
-        for op in branch {
-            put_op(out, op);
-        }
-    }
-}
-
-fn put_op(out: &mut Vec<u8>, op: &TxnOp) {
-    match op {
-        TxnOp::Range(query) => {
-            out.push(1);
-            put_query(out, query);
-        }
-        TxnOp::Put(put) => {
-            out.push(2);
-            put_put(out, put);
-        }
-        TxnOp::Delete(delete) => {
-            out.push(3);
-            put_delete(out, delete);
-        }
-        TxnOp::Txn(txn) => {
-            out.push(4);
-            put_txn(out, txn);
-        }
-    }
 }
 
 fn read_txn(reader: &mut Reader<'_>, depth: usize) -> Result<Txn, DecodeError> {
@@ -333,46 +323,6 @@ fn read_txn(reader: &mut Reader<'_>, depth: usize) -> Result<Txn, DecodeError> {
     };
     let (then, otherwise) = (branch()?, branch()?);
     Ok(Txn { compares, then, otherwise })
-}
-
-/// Beside a relation: [`Compare::empty_as_missing`].
-const EMPTY_AS_MISSING: u8 = 4;
-
-fn put_compare(out: &mut Vec<u8>, compare: &Compare) {
-    put_span(out, &compare.span);
-    let relation = match compare.relation {
-        Relation::Equal => 0,
-        Relation::NotEqual => 1,
-        Relation::Greater => 2,
-        Relation::Less => 3,
-    };
-    out.push(relation | if compare.empty_as_missing { EMPTY_AS_MISSING } else { 0 });
-    match &compare.target {
-        Target::Version(version) => {
-            out.push(0);
-            put_i64(out, *version);
-        }
-        Target::CreateRevision(revision) => {
-            out.push(1);
-            put_asked(out, *revision);
-        }
-        Target::ModRevision(revision) => {
-            out.push(2);
-            put_asked(out, *revision);
-        }
-        Target::Lease(lease) => {
-            out.push(3);
-            put_lease(out, *lease);
-        }
-        Target::Value(value) => {
-            out.push(4);
-            put_bytes(out, value);
-        }
-        Target::Exists(exists) => {
-            out.push(5);
-            put_bool(out, *exists);
-        }
-    }
 }
 
 fn read_compare(reader: &mut Reader<'_>) -> Result<Compare, DecodeError> {
@@ -397,18 +347,6 @@ fn read_compare(reader: &mut Reader<'_>) -> Result<Compare, DecodeError> {
     Ok(Compare { span, empty_as_missing: bits & EMPTY_AS_MISSING != 0, relation, target })
 }
 
-fn put_query(out: &mut Vec<u8>, query: &RangeQuery) {
-    put_span(out, &query.span);
-    put_option(out, query.revision, put_asked);
-    put_option(out, query.limit, put_len);
-    put_option(out, query.bytes_max, put_len);
-    let refined = query.refine != Refine::default();
-    put_flags(out, &[query.descending, query.keys_only, query.count_only, query.count_all, refined]);
-    if refined {
-        put_refine(out, &query.refine);
-    }
-}
-
 fn read_query(reader: &mut Reader<'_>) -> Result<RangeQuery, DecodeError> {
     let size = |reader: &mut Reader<'_>| usize::try_from(reader.u64()?).map_err(|_| DecodeError::Invalid("a size"));
     let span = read_span(reader)?;
@@ -417,20 +355,6 @@ fn read_query(reader: &mut Reader<'_>) -> Result<RangeQuery, DecodeError> {
     let [descending, keys_only, count_only, count_all, refined] = read_flags(reader)?;
     let refine = if refined { read_refine(reader)? } else { Refine::default() };
     Ok(RangeQuery { span, revision, limit, bytes_max, descending, keys_only, count_only, count_all, refine })
-}
-
-fn put_refine(out: &mut Vec<u8>, refine: &Refine) {
-    out.push(match refine.sort {
-        None => 0,
-        Some(SortBy::Version) => 1,
-        Some(SortBy::CreateRevision) => 2,
-        Some(SortBy::ModRevision) => 3,
-        Some(SortBy::Value) => 4,
-    });
-    put_flags(out, &[refine.window_first]);
-    for bound in [refine.mod_min, refine.mod_max, refine.create_min, refine.create_max] {
-        put_option(out, bound, put_asked);
-    }
 }
 
 fn read_refine(reader: &mut Reader<'_>) -> Result<Refine, DecodeError> {

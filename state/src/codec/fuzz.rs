@@ -1,25 +1,25 @@
-//! Damaged bytes for every decoder of this crate: refused or read, never a panic; what is read is written the same.
+//! Fuzzes all decoders of this crate. A decoder must not panic, and what it accepts must encode and decode to the same
+//! value.
 //!
 //! Invariants:
-//! - What is read takes memory by the bytes that came, not by the lengths that they claim.
-//! - Numbers may be written in more than one way, so that values are compared, not bytes.
+//! - The memory of a decoder is limited by the length of the input, not by the lengths that the input claims.
+//! - Values are compared and not bytes, because some numbers have several encodings.
 
 use bytes::Bytes;
 use quorate_proto::{Key, Path};
 
 use super::*;
-use crate::testing::fuzz::{Room, fuzz, fuzz_within};
+use crate::testing::fuzz::{MemoryLimit, fuzz, fuzz_within};
 
 fn measure(run: &mut dyn FnMut()) -> u64 {
     allocation_counter::measure(run).bytes_max
 }
 
-/// The same as `fuzz`, within the memory of a decoder.
+/// The same as `fuzz`, with a limit on memory.
 fn fuzz_decoder(name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
-    fuzz_within(Room::DECODER, measure, name, corpus, target);
+    fuzz_within(MemoryLimit::DECODER, measure, name, corpus, target);
 }
 
-/// What is decoded, encoded, and decoded again is the same.
 fn stays_the_same<T: PartialEq + std::fmt::Debug>(
     input: &[u8],
     decode: impl Fn(&Bytes) -> Result<T, DecodeError>,
@@ -74,6 +74,15 @@ fn stored_keys_and_values() {
         }
         if let Ok(change) = records::ChangeRecord::decode(value) {
             assert_eq!(records::ChangeRecord::decode(&change.encode()).as_ref(), Ok(&change));
+        }
+        if let Ok(user) = accounts::read_user(value) {
+            assert_eq!(accounts::read_user(&accounts::user(&user)).as_ref(), Ok(&user));
+        }
+        if let Ok(role) = accounts::read_role(value) {
+            assert_eq!(accounts::read_role(&accounts::role(&role)).as_ref(), Ok(&role));
+        }
+        if let Ok(token) = accounts::read_api_token(value) {
+            assert_eq!(accounts::read_api_token(&accounts::api_token(&token)).as_ref(), Ok(&token));
         }
         if let Ok(number) = records::read_number(value) {
             assert_eq!(records::read_number(&records::number(number)), Ok(number));

@@ -1,13 +1,13 @@
-//! Keys of the store: one byte says which table, the rest orders it.
+//! Keys of the store. The first byte names the table.
 //!
 //! Invariants:
-//! - Numbers are 8 bytes big-endian, so that byte order is number order; in `h` the revision is inverted, so that
-//!   the newest version of a key comes first.
-//! - `esc` keeps byte order for any bytes: `00` becomes `00 ff`, and `00 01` ends. Keys `61`, `61 00`, `61 01` give
-//!   `61 00 01` < `61 00 ff 00 01` < `61 01 00 01`. The next key after `k` is found by a seek to `esc(k) 00 02`.
+//! - Numbers have 8 bytes, big-endian, so that byte order is number order. In `h` the revision is inverted, so that the
+//!   newest version of a key comes first.
+//! - `esc` keeps byte order: `00` becomes `00 ff`, and `00 01` is the end. The keys `61`, `61 00`, `61 01` become
+//!   `61 00 01` < `61 00 ff 00 01` < `61 01 00 01`. A seek to `esc(k) 00 02` finds the next key after `k`.
 
 use bytes::Bytes;
-use quorate_proto::{LeaseId, Revision};
+use quorate_proto::{ApiTokenId, LeaseId, MemberId, Revision};
 
 use super::DecodeError;
 
@@ -19,25 +19,32 @@ pub(crate) mod table {
     pub(crate) const HISTORY: u8 = b'h';
     /// One record for each applied batch.
     pub(crate) const RECORD: u8 = b'r';
-    /// Directories.
+    /// The record of each directory that has children.
     pub(crate) const DIRECTORY: u8 = b'd';
-    /// Children of directories.
+    /// What each child of a directory is, by directory and name.
     pub(crate) const CHILD: u8 = b'e';
     /// Leases.
     pub(crate) const LEASE: u8 = b'l';
-    /// Keys of leases.
+    /// The keys of each lease.
     pub(crate) const ATTACHED: u8 = b'a';
-    /// Singletons.
+    /// Records of which there is one, or few.
     pub(crate) const SINGLETON: u8 = b's';
+    /// Users, by name.
+    pub(crate) const USER: u8 = b'u';
+    /// Roles, by name.
+    pub(crate) const ROLE: u8 = b'g';
+    /// API tokens.
+    pub(crate) const API_TOKEN: u8 = b't';
+    /// The public keys of sessions, by the member that signs them.
+    pub(crate) const SESSION_KEY: u8 = b'k';
 }
 
-/// Singletons.
 pub(crate) const FORMAT: &[u8] = b"sformat";
 pub(crate) const HEAD: &[u8] = b"shead";
 pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
 pub(crate) const PURGED: &[u8] = b"spurged";
 pub(crate) const DIGEST_PREFIX: &[u8] = b"sdigest/";
-/// With the number of the scrub's definition.
+/// Has the number of the scrub's definition.
 pub(crate) const SCRUB_PREFIX: &[u8] = b"sscrub1/";
 
 fn with_prefix(table: u8, rest: &[u8]) -> Vec<u8> {
@@ -48,7 +55,7 @@ fn with_prefix(table: u8, rest: &[u8]) -> Vec<u8> {
 }
 
 fn escape_into(out: &mut Vec<u8>, bytes: &[u8]) {
-    // Zero bytes are rare: copy the stretches between them.
+    // Zero bytes are rare, so the parts between them are copied at once.
     let mut parts = bytes.split(|byte| *byte == 0);
     if let Some(first) = parts.next() {
         out.extend_from_slice(first);
@@ -74,7 +81,7 @@ fn unescape(escaped: &[u8]) -> Result<(Vec<u8>, &[u8]), DecodeError> {
     Ok((bytes, rest))
 }
 
-/// The same, in place of what `bytes` held.
+/// The same, but replaces the content of `bytes`.
 fn unescape_into<'a>(bytes: &mut Vec<u8>, escaped: &'a [u8]) -> Result<&'a [u8], DecodeError> {
     bytes.clear();
     let mut rest = escaped;
@@ -101,31 +108,30 @@ pub(crate) fn history(key: &[u8], revision: Revision) -> Vec<u8> {
     out
 }
 
-/// The first possible entry of a key ≥ `key`: where a scan of keys from `key` on begins.
+/// The start of a scan of `h` from `key` on.
 pub(crate) fn history_from(key: &[u8]) -> Vec<u8> {
     escaped(table::HISTORY, key, [0, 1], 0)
 }
 
-/// Before every key ≥ `key` and after every smaller one; a shorter bound than `history_from`, for ends of scans.
+/// After all entries of `key` in `h`, and before those of the next key.
 pub(crate) fn history_after(key: &[u8]) -> Vec<u8> {
     escaped(table::HISTORY, key, [0, 2], 0)
 }
 
-/// Takes a key of `h` apart.
 pub(crate) fn split_history(stored: &[u8]) -> Result<(Bytes, Revision), DecodeError> {
     let mut key = Vec::with_capacity(stored.len());
     let revision = split_history_into(&mut key, stored)?;
     Ok((key.into(), revision))
 }
 
-/// The same with the key in place of what `key` held: many are taken apart without an allocation for each.
+/// The same, but replaces the content of `key`, so that a scan does not allocate for each entry.
 pub(crate) fn split_history_into(key: &mut Vec<u8>, stored: &[u8]) -> Result<Revision, DecodeError> {
     let rest = unescape_into(key, stored.get(1..).ok_or(DecodeError::Truncated)?)?;
     let inverted: [u8; 8] = rest.try_into().map_err(|_| DecodeError::Truncated)?;
     Ok(Revision((!u64::from_be_bytes(inverted)).cast_signed()))
 }
 
-/// What all entries of a key of `h` begin with.
+/// The prefix that all versions of a key have in `h`.
 pub(crate) fn history_prefix(stored: &[u8]) -> &[u8] {
     &stored[..stored.len().saturating_sub(8)]
 }
@@ -138,7 +144,7 @@ pub(crate) fn record(first_revision: Revision, log_index: u64) -> Vec<u8> {
     key
 }
 
-/// Takes a key of `r` apart: first revision and log index.
+/// The first revision and the log index of a key of `r`.
 pub(crate) fn split_record(stored: &[u8]) -> Result<(Revision, u64), DecodeError> {
     let number = |range: std::ops::Range<usize>| {
         let bytes = stored.get(range).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
@@ -157,7 +163,7 @@ pub(crate) fn child(directory: &[u8], name: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Takes a key of `e` apart: directory and name.
+/// The directory and the name of a key of `e`.
 pub(crate) fn split_child(stored: &[u8]) -> Result<(Vec<u8>, &[u8]), DecodeError> {
     unescape(stored.get(1..).ok_or(DecodeError::Truncated)?)
 }
@@ -171,7 +177,7 @@ pub(crate) fn lease(lease: LeaseId) -> Vec<u8> {
     with_prefix(table::LEASE, &lease_number(lease))
 }
 
-/// Takes a key of `l`, or the front of a key of `a`, apart.
+/// The lease of a key of `l` or `a`.
 pub(crate) fn split_lease(stored: &[u8]) -> Result<LeaseId, DecodeError> {
     let number: [u8; 8] =
         stored.get(1..9).and_then(|bytes| bytes.try_into().ok()).ok_or(DecodeError::Invalid("a lease key"))?;
@@ -186,24 +192,49 @@ pub(crate) fn attached(lease: LeaseId, key: &[u8]) -> Vec<u8> {
     out
 }
 
-pub(crate) fn digest(log_index: u64) -> Vec<u8> {
-    [DIGEST_PREFIX, &log_index.to_be_bytes()].concat()
+pub(crate) fn user(name: &str) -> Vec<u8> {
+    with_prefix(table::USER, name.as_bytes())
 }
 
-/// Takes the key of a digest mark apart.
-pub(crate) fn split_digest(stored: &[u8]) -> Result<u64, DecodeError> {
-    let number = stored.strip_prefix(DIGEST_PREFIX).and_then(|rest| rest.try_into().ok());
-    number.map(u64::from_be_bytes).ok_or(DecodeError::Invalid("a digest key"))
+pub(crate) fn role(name: &str) -> Vec<u8> {
+    with_prefix(table::ROLE, name.as_bytes())
 }
 
-pub(crate) fn scrub(log_index: u64) -> Vec<u8> {
-    [SCRUB_PREFIX, &log_index.to_be_bytes()].concat()
+/// The name in a key of `u` or `g`.
+pub(crate) fn split_name(stored: &[u8]) -> Result<&str, DecodeError> {
+    let name = stored.get(1..).and_then(|name| std::str::from_utf8(name).ok());
+    name.filter(|name| !name.is_empty()).ok_or(DecodeError::Invalid("the name of a user or role"))
 }
 
-/// Takes the key of a scrub's mark apart.
-pub(crate) fn split_scrub(stored: &[u8]) -> Result<u64, DecodeError> {
-    let number = stored.strip_prefix(SCRUB_PREFIX).and_then(|rest| rest.try_into().ok());
-    number.map(u64::from_be_bytes).ok_or(DecodeError::Invalid("a scrub key"))
+pub(crate) fn api_token(id: ApiTokenId) -> Vec<u8> {
+    with_prefix(table::API_TOKEN, &id.get().to_be_bytes())
+}
+
+pub(crate) fn split_api_token(stored: &[u8]) -> Result<ApiTokenId, DecodeError> {
+    split_id(stored).and_then(ApiTokenId::new).ok_or(DecodeError::Invalid("the id of an API token"))
+}
+
+pub(crate) fn session_key(member: MemberId) -> Vec<u8> {
+    with_prefix(table::SESSION_KEY, &member.get().to_be_bytes())
+}
+
+pub(crate) fn split_session_key(stored: &[u8]) -> Result<MemberId, DecodeError> {
+    split_id(stored).and_then(MemberId::new).ok_or(DecodeError::Invalid("the id of a member"))
+}
+
+fn split_id(stored: &[u8]) -> Option<u64> {
+    stored.get(1..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes)
+}
+
+/// The key of a digest or a scrub, depending on the prefix.
+pub(crate) fn mark(prefix: &[u8], log_index: u64) -> Vec<u8> {
+    [prefix, &log_index.to_be_bytes()].concat()
+}
+
+/// The log index of such a key.
+pub(crate) fn split_mark(prefix: &[u8], stored: &[u8]) -> Result<u64, DecodeError> {
+    let number = stored.strip_prefix(prefix).and_then(|rest| rest.try_into().ok());
+    number.map(u64::from_be_bytes).ok_or(DecodeError::Invalid("the key of a digest"))
 }
 
 #[cfg(test)]
@@ -243,7 +274,10 @@ mod tests {
         assert_eq!(child(b"/a", b"b"), *b"e/a\0\x01b");
         assert_eq!(directory(b"/"), *b"d/");
         assert_eq!(attached(LeaseId::new(1).unwrap(), b"k"), *b"a\x80\0\0\0\0\0\0\x01k");
-        assert_eq!(digest(1024), *b"sdigest/\0\0\0\0\0\0\x04\0");
-        assert_eq!(scrub(1027), *b"sscrub1/\0\0\0\0\0\0\x04\x03");
+        assert_eq!((user("a"), role("a")), (b"ua".to_vec(), b"ga".to_vec()));
+        assert_eq!(api_token(ApiTokenId::new(1).unwrap()), *b"t\0\0\0\0\0\0\0\x01");
+        assert_eq!(session_key(MemberId::new(1).unwrap()), *b"k\0\0\0\0\0\0\0\x01");
+        assert_eq!(mark(DIGEST_PREFIX, 1024), *b"sdigest/\0\0\0\0\0\0\x04\0");
+        assert_eq!(mark(SCRUB_PREFIX, 1027), *b"sscrub1/\0\0\0\0\0\0\x04\x03");
     }
 }

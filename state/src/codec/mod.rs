@@ -1,9 +1,10 @@
-//! The formats: log entries, outcomes, and every stored key and value. docs/formats.md has the bytes in words.
+//! Encodes log entries, outcomes, and stored keys and values. docs/formats.md describes the formats.
 //!
 //! Invariants:
-//! - What is encoded decodes to the same; any other input is refused with an error, never a panic.
-//! - Each value starts with a format byte; a change of layout takes a new one.
+//! - Encoded data decodes to the same value. Other input gives an error, never a panic.
+//! - Each value starts with a format byte. A change of the layout needs a new one.
 
+pub(crate) mod accounts;
 mod command;
 mod describe;
 pub(crate) mod keys;
@@ -14,9 +15,9 @@ pub(crate) mod varint;
 pub use command::{decode_batch, decode_envelope, encode_batch, encode_envelope};
 pub use describe::{describe, describe_key};
 pub use outcome::{decode_outcome, encode_outcome};
-pub use varint::DecodeError;
+pub use varint::{DecodeError, Reader, Writer};
 
-pub(crate) use outcome::{put_outcome, read_outcome};
+pub(crate) use outcome::read_outcome;
 
 #[cfg(test)]
 mod fuzz;

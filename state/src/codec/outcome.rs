@@ -1,30 +1,25 @@
-//! Outcomes in bytes: between members, for forwarded commands, and in the memory of request ids.
+//! Encodes outcomes, for forwarded commands and for the window of request ids.
 //!
 //! Invariants:
-//! - The same format on the wire between members and in the store; results of nested transactions nest at most
-//!   [`DEPTH_MAX`] deep.
+//! - The format is the same between members and in the store.
+//! - Results of transactions nest at most [`DEPTH_MAX`] deep.
 
 use bytes::Bytes;
 
-use super::varint::{
-    DecodeError, Reader, put_bool, put_bytes, put_i64, put_lease, put_len, put_option, put_revision, put_u64,
-};
+use super::accounts::read_access_error;
+use super::varint::{DecodeError, Reader, Writer};
 use crate::outcome::{DeleteDone, Done, KeyValue, Meta, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult};
 
 const FORMAT: u8 = 1;
 
-/// Deepest nesting of transactions, as for commands.
+/// The same as for commands.
 const DEPTH_MAX: usize = 32;
 
-/// Encodes an outcome.
 pub fn encode_outcome(outcome: &Outcome) -> Bytes {
-    let mut out = Vec::with_capacity(64);
-    out.push(FORMAT);
-    put_outcome(&mut out, outcome);
-    out.into()
+    Writer::with_capacity(64).byte(FORMAT).outcome(outcome).finish().into()
 }
 
-/// Reads what [`encode_outcome`] wrote. Values are slices of `bytes`.
+/// Values are slices of `bytes`.
 pub fn decode_outcome(bytes: &Bytes) -> Result<Outcome, DecodeError> {
     let mut reader = Reader::sharing(bytes);
     reader.format("an outcome", FORMAT)?;
@@ -33,12 +28,82 @@ pub fn decode_outcome(bytes: &Bytes) -> Result<Outcome, DecodeError> {
     Ok(outcome)
 }
 
-pub(crate) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
-    put_revision(out, outcome.revision);
-    put_bool(out, outcome.replayed);
-    match &outcome.result {
-        Ok(done) => put_done(out, done),
-        Err(rejection) => put_rejection(out, rejection),
+impl Writer {
+    pub(crate) fn outcome(&mut self, outcome: &Outcome) -> &mut Self {
+        self.revision(outcome.revision).boolean(outcome.replayed);
+        match &outcome.result {
+            Ok(done) => self.done(done),
+            Err(rejection) => self.rejection(rejection),
+        }
+    }
+
+    fn done(&mut self, done: &Done) -> &mut Self {
+        match done {
+            Done::Put(put) => self.byte(1).put_done(put),
+            Done::Delete(delete) => self.byte(2).delete_done(delete),
+            Done::Txn(txn) => self.byte(3).txn_done(txn),
+            Done::CopyTree(keys) => self.byte(4).u64(*keys),
+            Done::LeaseGrant { lease, ttl_ms } => self.byte(5).some_lease(*lease).u64(*ttl_ms),
+            Done::LeaseRevoke { deleted } => self.byte(6).u64(*deleted),
+            Done::LeaseCheckpoint => self.byte(7),
+            Done::Compact => self.byte(8),
+            Done::StateVersion(version) => self.byte(9).u64(u64::from(*version)),
+            Done::Scrub => self.byte(10),
+            Done::Accounts => self.byte(11),
+        }
+    }
+
+    fn put_done(&mut self, put: &PutDone) -> &mut Self {
+        self.bytes(put.key.as_bytes()).lease(put.lease).option(put.previous.as_ref(), Self::kv)
+    }
+
+    fn delete_done(&mut self, delete: &DeleteDone) -> &mut Self {
+        self.u64(delete.deleted).list(&delete.previous, Self::kv)
+    }
+
+    fn txn_done(&mut self, txn: &TxnDone) -> &mut Self {
+        self.boolean(txn.succeeded).list(&txn.results, |out, result| match result {
+            TxnResult::Range(range) => out.byte(1).list(&range.kvs, Self::kv).boolean(range.more).u64(range.count),
+            TxnResult::Put(put) => out.byte(2).put_done(put),
+            TxnResult::Delete(delete) => out.byte(3).delete_done(delete),
+            TxnResult::Txn(txn) => out.byte(4).txn_done(txn),
+        })
+    }
+
+    fn kv(&mut self, kv: &KeyValue) -> &mut Self {
+        self.bytes(kv.key.as_bytes()).bytes(&kv.value).meta(&kv.meta)
+    }
+
+    /// Writes metadata, here and in stored records: mod revision, its distance to the create revision, version, lease,
+    /// time of the last change, its distance to the time of the creation.
+    pub(crate) fn meta(&mut self, meta: &Meta) -> &mut Self {
+        self.revision(meta.mod_revision)
+            .u64(meta.mod_revision.0.wrapping_sub(meta.create_revision.0).cast_unsigned())
+            .u64(meta.version.cast_unsigned())
+            .lease(meta.lease)
+            .i64(meta.modified_ms)
+            .i64(meta.modified_ms.wrapping_sub(meta.created_ms))
+    }
+
+    fn rejection(&mut self, rejection: &Rejection) -> &mut Self {
+        match rejection {
+            Rejection::Precondition { key, reason, current } => {
+                self.byte(0x80).bytes(key.as_bytes()).bytes(reason.as_bytes()).revision(*current)
+            }
+            Rejection::KeyNotFound { key } => self.byte(0x81).bytes(key.as_bytes()),
+            Rejection::LeaseNotFound { lease } => self.byte(0x82).some_lease(*lease),
+            Rejection::LeaseExists { lease } => self.byte(0x83).some_lease(*lease),
+            Rejection::NotAPath { key } => self.byte(0x84).bytes(key.as_bytes()),
+            Rejection::DuplicateKey { key } => self.byte(0x85).bytes(key.as_bytes()),
+            Rejection::TooManyChanges { limit } => self.byte(0x86).u64(*limit),
+            Rejection::Overlap { from, to } => self.byte(0x87).bytes(from.as_bytes()).bytes(to.as_bytes()),
+            Rejection::FutureRevision { asked, current } => self.byte(0x88).i64(asked.0).revision(*current),
+            Rejection::Compacted { asked, compacted } => self.byte(0x89).i64(asked.0).revision(*compacted),
+            Rejection::RequestExpired => self.byte(0x8a),
+            Rejection::RequestIdReused => self.byte(0x8b),
+            Rejection::Invalid(reason) => self.byte(0x8c).bytes(reason.as_bytes()),
+            Rejection::Access(error) => self.byte(0x8d).access_error(error),
+        }
     }
 }
 
@@ -49,43 +114,6 @@ pub(crate) fn read_outcome(reader: &mut Reader<'_>) -> Result<Outcome, DecodeErr
         kind => Err(read_rejection(reader, kind)?),
     };
     Ok(Outcome { revision, replayed, result })
-}
-
-fn put_done(out: &mut Vec<u8>, done: &Done) {
-    match done {
-        Done::Put(put) => {
-            out.push(1);
-            put_put(out, put);
-        }
-        Done::Delete(delete) => {
-            out.push(2);
-            put_delete(out, delete);
-        }
-        Done::Txn(txn) => {
-            out.push(3);
-            put_txn(out, txn);
-        }
-        Done::CopyTree(keys) => {
-            out.push(4);
-            put_u64(out, *keys);
-        }
-        Done::LeaseGrant { lease, ttl_ms } => {
-            out.push(5);
-            put_lease(out, Some(*lease));
-            put_u64(out, *ttl_ms);
-        }
-        Done::LeaseRevoke { deleted } => {
-            out.push(6);
-            put_u64(out, *deleted);
-        }
-        Done::LeaseCheckpoint => out.push(7),
-        Done::Compact => out.push(8),
-        Done::StateVersion(version) => {
-            out.push(9);
-            put_u64(out, u64::from(*version));
-        }
-        Done::Scrub => out.push(10),
-    }
 }
 
 fn read_done(reader: &mut Reader<'_>, kind: u8) -> Result<Done, DecodeError> {
@@ -100,61 +128,17 @@ fn read_done(reader: &mut Reader<'_>, kind: u8) -> Result<Done, DecodeError> {
         8 => Done::Compact,
         9 => Done::StateVersion(reader.u32()?),
         10 => Done::Scrub,
+        11 => Done::Accounts,
         found => return Err(DecodeError::UnknownKind { what: "an outcome", found }),
     })
-}
-
-fn put_put(out: &mut Vec<u8>, put: &PutDone) {
-    put_bytes(out, put.key.as_bytes());
-    put_lease(out, put.lease);
-    put_option(out, put.previous.as_ref(), put_kv);
 }
 
 fn read_put(reader: &mut Reader<'_>) -> Result<PutDone, DecodeError> {
     Ok(PutDone { key: reader.key()?, lease: reader.lease()?, previous: reader.option(read_kv)? })
 }
 
-fn put_kvs(out: &mut Vec<u8>, kvs: &[KeyValue]) {
-    put_len(out, kvs.len());
-    for kv in kvs {
-        put_kv(out, kv);
-    }
-}
-
-fn put_delete(out: &mut Vec<u8>, delete: &DeleteDone) {
-    put_u64(out, delete.deleted);
-    put_kvs(out, &delete.previous);
-}
-
 fn read_delete(reader: &mut Reader<'_>) -> Result<DeleteDone, DecodeError> {
     Ok(DeleteDone { deleted: reader.u64()?, previous: reader.list(read_kv)? })
-}
-
-fn put_txn(out: &mut Vec<u8>, txn: &TxnDone) {
-    put_bool(out, txn.succeeded);
-    put_len(out, txn.results.len());
-    for result in &txn.results {
-        match result {
-            TxnResult::Range(range) => {
-                out.push(1);
-                put_kvs(out, &range.kvs);
-                put_bool(out, range.more);
-                put_u64(out, range.count);
-            }
-            TxnResult::Put(put) => {
-                out.push(2);
-                put_put(out, put);
-            }
-            TxnResult::Delete(delete) => {
-                out.push(3);
-                put_delete(out, delete);
-            }
-            TxnResult::Txn(txn) => {
-                out.push(4);
-                put_txn(out, txn);
-            }
-        }
-    }
 }
 
 fn read_txn(reader: &mut Reader<'_>, depth: usize) -> Result<TxnDone, DecodeError> {
@@ -178,28 +162,10 @@ fn read_txn(reader: &mut Reader<'_>, depth: usize) -> Result<TxnDone, DecodeErro
     Ok(TxnDone { succeeded, results })
 }
 
-fn put_kv(out: &mut Vec<u8>, kv: &KeyValue) {
-    put_bytes(out, kv.key.as_bytes());
-    put_bytes(out, &kv.value);
-    put_meta(out, &kv.meta);
-}
-
 fn read_kv(reader: &mut Reader<'_>) -> Result<KeyValue, DecodeError> {
     Ok(KeyValue { key: reader.key()?, value: reader.bytes()?, meta: read_meta(reader)? })
 }
 
-/// Metadata, also in the store: mod revision, its distance to the create revision, version, lease,
-/// modified, its distance to created.
-pub(crate) fn put_meta(out: &mut Vec<u8>, meta: &Meta) {
-    put_revision(out, meta.mod_revision);
-    put_u64(out, meta.mod_revision.0.wrapping_sub(meta.create_revision.0).cast_unsigned());
-    put_u64(out, meta.version.cast_unsigned());
-    put_lease(out, meta.lease);
-    put_i64(out, meta.modified_ms);
-    put_i64(out, meta.modified_ms.wrapping_sub(meta.created_ms));
-}
-
-/// Reads what [`put_meta`] wrote.
 pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<Meta, DecodeError> {
     let mod_revision = reader.revision()?;
     let age = reader.revision()?;
@@ -212,62 +178,6 @@ pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<Meta, DecodeError> {
     let modified_ms = reader.i64()?;
     let created_ms = modified_ms.wrapping_sub(reader.i64()?);
     Ok(Meta { create_revision, mod_revision, version, lease, created_ms, modified_ms })
-}
-
-fn put_rejection(out: &mut Vec<u8>, rejection: &Rejection) {
-    match rejection {
-        Rejection::Precondition { key, reason, current } => {
-            out.push(0x80);
-            put_bytes(out, key.as_bytes());
-            put_bytes(out, reason.as_bytes());
-            put_revision(out, *current);
-        }
-        Rejection::KeyNotFound { key } => {
-            out.push(0x81);
-            put_bytes(out, key.as_bytes());
-        }
-        Rejection::LeaseNotFound { lease } => {
-            out.push(0x82);
-            put_lease(out, Some(*lease));
-        }
-        Rejection::LeaseExists { lease } => {
-            out.push(0x83);
-            put_lease(out, Some(*lease));
-        }
-        Rejection::NotAPath { key } => {
-            out.push(0x84);
-            put_bytes(out, key.as_bytes());
-        }
-        Rejection::DuplicateKey { key } => {
-            out.push(0x85);
-            put_bytes(out, key.as_bytes());
-        }
-        Rejection::TooManyChanges { limit } => {
-            out.push(0x86);
-            put_u64(out, *limit);
-        }
-        Rejection::Overlap { from, to } => {
-            out.push(0x87);
-            put_bytes(out, from.as_bytes());
-            put_bytes(out, to.as_bytes());
-        }
-        Rejection::FutureRevision { asked, current } => {
-            out.push(0x88);
-            put_i64(out, asked.0);
-            put_revision(out, *current);
-        }
-        Rejection::Compacted { asked, compacted } => {
-            out.push(0x89);
-            put_i64(out, asked.0);
-            put_revision(out, *compacted);
-        }
-        Rejection::RequestExpired => out.push(0x8a),
-        Rejection::RequestIdReused => out.push(0x8b),
-        Rejection::Invalid(reason) => {
-            out.push(0x8c);
-            put_bytes(out, reason.as_bytes());
-        }
-    }
 }
 
 fn read_rejection(reader: &mut Reader<'_>, kind: u8) -> Result<Rejection, DecodeError> {
@@ -287,6 +197,7 @@ fn read_rejection(reader: &mut Reader<'_>, kind: u8) -> Result<Rejection, Decode
         0x8a => Rejection::RequestExpired,
         0x8b => Rejection::RequestIdReused,
         0x8c => Rejection::Invalid(reader.string()?),
+        0x8d => Rejection::Access(read_access_error(reader)?),
         found => return Err(DecodeError::UnknownKind { what: "a rejection", found }),
     })
 }

@@ -1,32 +1,33 @@
-//! Stored values, table by table.
+//! Encodes the stored values of each table.
 //!
 //! Invariants:
-//! - Each starts with its format byte. Numbers are of variable length (see `varint`).
-//! - Reading gives back what was written or an error that says which table is damaged.
+//! - Each value starts with its format byte. Numbers have variable length (see `varint`).
+//! - An error says which table is damaged.
 
 use bytes::Bytes;
 use quorate_proto::{ClientId, Key, Revision};
 
-use super::outcome::{put_meta, read_meta};
-use super::varint::{DecodeError, Reader, put_bool, put_bytes, put_i64, put_len, put_option, put_revision, put_u64};
+use super::accounts::read_auth_status;
+use super::outcome::read_meta;
+use super::varint::{DecodeError, Reader, Writer};
+use crate::accounts::AuthStatus;
 use crate::apply::LogPosition;
 use crate::outcome::Meta;
 use crate::view::LeaseRecord;
 
 const FORMAT: u8 = 1;
 
-/// The format of the whole store; what opens it must know it.
+/// The format of a head whose store has had users. It also has the state of access control.
+const HEAD_FORMAT: u8 = 2;
+
+/// The format of the whole store. A program that does not know it refuses to open the store.
 pub(crate) const STORE_FORMAT: u32 = 1;
 
 /// Value of `c`.
 pub(crate) fn current(meta: &Meta) -> Vec<u8> {
-    let mut out = Vec::with_capacity(32);
-    out.push(FORMAT);
-    put_meta(&mut out, meta);
-    out
+    Writer::with_capacity(32).byte(FORMAT).meta(meta).finish()
 }
 
-/// Reads a value of `c`.
 pub(crate) fn read_current(bytes: &[u8]) -> Result<Meta, DecodeError> {
     let mut reader = Reader::new(bytes);
     reader.format("c", FORMAT)?;
@@ -40,11 +41,7 @@ const TOMBSTONE: u8 = 1;
 
 /// Value of `h` for a version with a value.
 pub(crate) fn version(meta: &Meta, value: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(32 + value.len());
-    out.extend_from_slice(&[FORMAT, LIVE]);
-    put_meta(&mut out, meta);
-    out.extend_from_slice(value);
-    out
+    Writer::with_capacity(32 + value.len()).byte(FORMAT).byte(LIVE).meta(meta).rest(value).finish()
 }
 
 /// Value of `h` for a deletion.
@@ -52,63 +49,45 @@ pub(crate) fn tombstone() -> Vec<u8> {
     vec![FORMAT, TOMBSTONE]
 }
 
-fn read_liveness(reader: &mut Reader<'_>) -> Result<bool, DecodeError> {
-    reader.format("h", FORMAT)?;
-    match reader.byte()? {
-        LIVE => Ok(true),
-        TOMBSTONE => Ok(false),
-        found => Err(DecodeError::UnknownKind { what: "h", found }),
-    }
-}
-
-/// Reads a value of `h`, sharing its bytes: `None` for a deletion.
+/// Reads a value of `h`. `None` is a deletion. The value is a slice of `bytes`.
 pub(crate) fn read_version(bytes: &Bytes) -> Result<Option<(Meta, Bytes)>, DecodeError> {
-    read_version_from(Reader::sharing(bytes))
+    Ok(version_parts(bytes)?.map(|(meta, value)| (meta, bytes.slice_ref(value))))
 }
 
-/// Reads a value of `h`, copying.
+/// The same, but copies the value.
 pub(crate) fn copy_version(bytes: &[u8]) -> Result<Option<(Meta, Bytes)>, DecodeError> {
-    read_version_from(Reader::new(bytes))
+    Ok(version_parts(bytes)?.map(|(meta, value)| (meta, Bytes::copy_from_slice(value))))
 }
 
-/// Metadata and value of a value of `h`, not copied: `None` for a deletion.
+/// The same, but borrows the value.
 pub(crate) fn version_parts(bytes: &[u8]) -> Result<Option<(Meta, &[u8])>, DecodeError> {
     let mut reader = Reader::new(bytes);
-    if !read_liveness(&mut reader)? {
-        reader.end()?;
-        return Ok(None);
+    reader.format("h", FORMAT)?;
+    match reader.byte()? {
+        LIVE => Ok(Some((read_meta(&mut reader)?, reader.rest()))),
+        TOMBSTONE => reader.end().map(|()| None),
+        found => Err(DecodeError::UnknownKind { what: "h", found }),
     }
-    let meta = read_meta(&mut reader)?;
-    Ok(Some((meta, reader.rest_slice())))
-}
-
-fn read_version_from(mut reader: Reader<'_>) -> Result<Option<(Meta, Bytes)>, DecodeError> {
-    if !read_liveness(&mut reader)? {
-        reader.end()?;
-        return Ok(None);
-    }
-    let meta = read_meta(&mut reader)?;
-    Ok(Some((meta, reader.rest())))
 }
 
 /// Value of `d`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct DirectoryRecord {
     pub(crate) children: u64,
-    /// When a child last came or went.
+    /// The revision at which a child was last created or deleted.
     pub(crate) children_revision: Revision,
-    /// 0: none was handed out yet.
+    /// 0 until the first sequential put.
     pub(crate) next_sequence: u64,
 }
 
 impl DirectoryRecord {
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(16);
-        out.push(FORMAT);
-        put_u64(&mut out, self.children);
-        put_revision(&mut out, self.children_revision);
-        put_u64(&mut out, self.next_sequence);
-        out
+        Writer::with_capacity(16)
+            .byte(FORMAT)
+            .u64(self.children)
+            .revision(self.children_revision)
+            .u64(self.next_sequence)
+            .finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -121,7 +100,7 @@ impl DirectoryRecord {
     }
 }
 
-/// Value of `e`: what a child is; never neither.
+/// Value of `e`. At least one is true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChildBits {
     pub(crate) is_key: bool,
@@ -147,16 +126,15 @@ impl ChildBits {
 
 /// Value of `l`.
 pub(crate) fn lease(record: &LeaseRecord) -> Vec<u8> {
-    let mut out = Vec::with_capacity(16);
-    out.push(FORMAT);
-    put_u64(&mut out, record.ttl_ms);
-    put_option(&mut out, record.remaining_ms, put_u64);
-    put_revision(&mut out, record.granted_revision);
-    put_bool(&mut out, record.own_key);
-    out
+    Writer::with_capacity(16)
+        .byte(FORMAT)
+        .u64(record.ttl_ms)
+        .option(record.remaining_ms, Writer::u64)
+        .revision(record.granted_revision)
+        .boolean(record.own_key)
+        .finish()
 }
 
-/// Reads a value of `l`.
 pub(crate) fn read_lease(bytes: &[u8]) -> Result<LeaseRecord, DecodeError> {
     let mut reader = Reader::new(bytes);
     reader.format("l", FORMAT)?;
@@ -173,9 +151,9 @@ pub(crate) fn read_lease(bytes: &[u8]) -> Result<LeaseRecord, DecodeError> {
 /// Value of `r`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ChangeRecord {
-    /// For each revision, from the first on, its changes in order.
+    /// The changes of each revision, from the first revision on.
     pub(crate) revisions: Vec<Vec<ChangeEntry>>,
-    /// Commands with a request id, in order.
+    /// The commands with a request id, in order.
     pub(crate) requests: Vec<RequestEntry>,
 }
 
@@ -184,11 +162,10 @@ pub(crate) struct ChangeRecord {
 pub(crate) struct ChangeEntry {
     pub(crate) kind: ChangeTag,
     pub(crate) key: Key,
-    /// Zero: the key was created.
+    /// Zero if the key was created.
     pub(crate) previous: Revision,
 }
 
-/// What kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChangeTag {
     Put = 0,
@@ -201,53 +178,24 @@ pub(crate) enum ChangeTag {
 pub(crate) struct RequestEntry {
     pub(crate) client: ClientId,
     pub(crate) sequence: u64,
-    /// The lowest sequence of the client that is still of interest after this command.
+    /// The lowest sequence of the client that is not acknowledged after this command.
     pub(crate) lowest: u64,
-    /// See `dedup`.
-    pub(crate) memory: Bytes,
-}
-
-/// A [`RequestEntry`] that was not copied out of its record.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestRef<'a> {
-    pub(crate) client: ClientId,
-    pub(crate) sequence: u64,
-    pub(crate) lowest: u64,
-    pub(crate) memory: &'a [u8],
-}
-
-impl<'a> RequestRef<'a> {
-    fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            client: ClientId::new(reader.fixed()?).ok_or(DecodeError::Invalid("a client of id 0"))?,
-            sequence: reader.u64()?,
-            lowest: reader.u64()?,
-            memory: reader.slice()?,
-        })
-    }
+    /// Encoded by `dedup`.
+    pub(crate) answer: Bytes,
 }
 
 impl ChangeRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(64);
-        out.push(FORMAT);
-        put_len(&mut out, self.revisions.len());
-        for changes in &self.revisions {
-            put_len(&mut out, changes.len());
-            for change in changes {
-                out.push(change.kind as u8);
-                put_bytes(&mut out, change.key.as_bytes());
-                put_revision(&mut out, change.previous);
-            }
-        }
-        put_len(&mut out, self.requests.len());
-        for request in &self.requests {
-            out.extend_from_slice(&request.client.get().to_be_bytes());
-            put_u64(&mut out, request.sequence);
-            put_u64(&mut out, request.lowest);
-            put_bytes(&mut out, &request.memory);
-        }
-        out
+        let mut out = Writer::with_capacity(64);
+        out.byte(FORMAT).list(&self.revisions, |out, changes| {
+            out.list(changes, |out, change| {
+                out.byte(change.kind as u8).bytes(change.key.as_bytes()).revision(change.previous)
+            })
+        });
+        out.list(&self.requests, |out, request| {
+            out.fixed(request.client.get()).u64(request.sequence).u64(request.lowest).bytes(&request.answer)
+        });
+        out.finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -255,15 +203,19 @@ impl ChangeRecord {
         reader.format("r", FORMAT)?;
         let revisions = reader.list(|reader| reader.list(ChangeEntry::read))?;
         let requests = reader.list(|reader| {
-            let RequestRef { client, sequence, lowest, memory } = RequestRef::read(reader)?;
-            Ok(RequestEntry { client, sequence, lowest, memory: Bytes::copy_from_slice(memory) })
+            Ok(RequestEntry {
+                client: ClientId::new(reader.fixed()?).ok_or(DecodeError::Invalid("a client of id 0"))?,
+                sequence: reader.u64()?,
+                lowest: reader.u64()?,
+                answer: reader.bytes()?,
+            })
         })?;
         reader.end()?;
         Ok(Self { revisions, requests })
     }
 }
 
-/// A [`ChangeEntry`] that was not copied out of its record.
+/// A [`ChangeEntry`] that borrows from its record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ChangeRef<'a> {
     pub(crate) kind: ChangeTag,
@@ -291,8 +243,8 @@ impl ChangeEntry {
     }
 }
 
-/// Visits the changes of a value of `r` without copying them, with revision and position in it, until `visit` says
-/// false. A revision may have more changes than one would like to hold.
+/// Visits the changes of a value of `r`, with their revision and their position in it, until `visit` returns false.
+/// Nothing is copied, because a revision may have very many changes.
 pub(crate) fn visit_changes(
     bytes: &[u8],
     first: Revision,
@@ -312,39 +264,24 @@ pub(crate) fn visit_changes(
     Ok(())
 }
 
-/// Visits the requests of a value of `r` without copying them, in order.
-pub(crate) fn visit_requests(bytes: &[u8], mut visit: impl FnMut(RequestRef<'_>)) -> Result<(), DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("r", FORMAT)?;
-    for _ in 0..reader.count()? {
-        for _ in 0..reader.u64()? {
-            ChangeRef::read(&mut reader)?;
-        }
-    }
-    for _ in 0..reader.count()? {
-        visit(RequestRef::read(&mut reader)?);
-    }
-    reader.end()
-}
-
-/// Value of `s head`: all that changes with every entry, and what every view needs.
+/// Value of `s head`, which changes with every entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) revision: Revision,
     pub(crate) applied: Option<LogPosition>,
     pub(crate) digest: u64,
-    /// The latest stamp used.
     pub(crate) stamp_ms: i64,
     pub(crate) keys: u64,
     pub(crate) leases: u64,
-    /// Requests at this log index and below may be forgotten.
+    /// Requests up to this log index are forgotten.
     pub(crate) forgotten_index: u64,
-    /// First revision of the oldest record of `r` that holds remembered requests; `next` of the revision if none does.
+    /// The first revision of the oldest change record with remembered requests. Without one, the revision after the
+    /// newest.
     pub(crate) window_revision: Revision,
-    /// The compaction mark; zero: none.
+    /// The compaction mark, or zero before the first compaction.
     pub(crate) compacted: Revision,
-    /// Version of apply's behaviour in force.
     pub(crate) state_version: u32,
+    pub(crate) auth: AuthStatus,
 }
 
 impl Default for Head {
@@ -360,30 +297,33 @@ impl Default for Head {
             window_revision: Revision::FIRST,
             compacted: Revision::ZERO,
             state_version: crate::versions::FIRST,
+            auth: AuthStatus::default(),
         }
     }
 }
 
 impl Head {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(64);
-        out.push(FORMAT);
-        put_revision(&mut out, self.revision);
-        put_option(&mut out, self.applied, put_position);
-        out.extend_from_slice(&self.digest.to_be_bytes());
-        put_i64(&mut out, self.stamp_ms);
-        put_u64(&mut out, self.keys);
-        put_u64(&mut out, self.leases);
-        put_u64(&mut out, self.forgotten_index);
-        put_revision(&mut out, self.window_revision);
-        put_revision(&mut out, self.compacted);
-        put_u64(&mut out, u64::from(self.state_version));
-        out
+        let has_users = self.auth != AuthStatus::default();
+        let mut out = Writer::with_capacity(64);
+        out.byte(if has_users { HEAD_FORMAT } else { FORMAT })
+            .revision(self.revision)
+            .option(self.applied, Writer::position)
+            .fixed(self.digest)
+            .i64(self.stamp_ms)
+            .u64(self.keys)
+            .u64(self.leases)
+            .u64(self.forgotten_index)
+            .revision(self.window_revision)
+            .revision(self.compacted)
+            .u64(u64::from(self.state_version));
+        if has_users { out.auth_status(self.auth).finish() } else { out.finish() }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        reader.format("s head", FORMAT)?;
+        let has_users = bytes.first() == Some(&HEAD_FORMAT);
+        reader.format("s head", if has_users { HEAD_FORMAT } else { FORMAT })?;
         let head = Self {
             revision: reader.revision()?,
             applied: reader.option(read_position)?,
@@ -395,15 +335,17 @@ impl Head {
             window_revision: reader.revision()?,
             compacted: reader.revision()?,
             state_version: reader.u32()?,
+            auth: if has_users { read_auth_status(&mut reader)? } else { AuthStatus::default() },
         };
         reader.end()?;
         Ok(head)
     }
 }
 
-fn put_position(out: &mut Vec<u8>, position: LogPosition) {
-    put_u64(out, position.term);
-    put_u64(out, position.index);
+impl Writer {
+    fn position(&mut self, position: LogPosition) -> &mut Self {
+        self.u64(position.term).u64(position.index)
+    }
 }
 
 fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, DecodeError> {
@@ -412,42 +354,39 @@ fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, DecodeError> {
 
 /// Value of `s membership`.
 pub(crate) fn membership(position: LogPosition, members: &[u8]) -> Vec<u8> {
-    let mut out = vec![FORMAT];
-    put_position(&mut out, position);
-    out.extend_from_slice(members);
-    out
+    Writer::with_capacity(32 + members.len()).byte(FORMAT).position(position).rest(members).finish()
 }
 
-/// Reads a value of `s membership`.
 pub(crate) fn read_membership(bytes: &Bytes) -> Result<(LogPosition, Bytes), DecodeError> {
-    let mut reader = Reader::sharing(bytes);
+    let mut reader = Reader::new(bytes);
     reader.format("s membership", FORMAT)?;
-    Ok((read_position(&mut reader)?, reader.rest()))
+    Ok((read_position(&mut reader)?, bytes.slice_ref(reader.rest())))
 }
 
 /// Value of `s purged`: how far this member has purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Purged {
-    /// All changes up to and with this revision are dealt with.
+    /// All changes up to this revision are purged.
     pub(crate) revision: Revision,
-    /// And so many of the next one.
+    /// This many changes of the next revision are purged too.
     pub(crate) changes: u64,
-    /// Records of `r` before this first revision and log index are dropped.
+    /// Change records before this revision and log index are deleted.
     pub(crate) dropped_revision: Revision,
     pub(crate) dropped_index: u64,
-    /// Steps since records were dropped.
+    /// Steps since change records were deleted.
     pub(crate) steps: u64,
 }
 
 impl Purged {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![FORMAT];
-        put_revision(&mut out, self.revision);
-        put_u64(&mut out, self.changes);
-        put_revision(&mut out, self.dropped_revision);
-        put_u64(&mut out, self.dropped_index);
-        put_u64(&mut out, self.steps);
-        out
+        Writer::with_capacity(32)
+            .byte(FORMAT)
+            .revision(self.revision)
+            .u64(self.changes)
+            .revision(self.dropped_revision)
+            .u64(self.dropped_index)
+            .u64(self.steps)
+            .finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -465,14 +404,11 @@ impl Purged {
     }
 }
 
-/// Value of a singleton that is one number: `s format`, `s digest/…`.
+/// Value of `s format`, `s digest/…` and `s scrub1/…`.
 pub(crate) fn number(number: u64) -> Vec<u8> {
-    let mut out = vec![FORMAT];
-    put_u64(&mut out, number);
-    out
+    Writer::with_capacity(11).byte(FORMAT).u64(number).finish()
 }
 
-/// Reads a singleton that is one number.
 pub(crate) fn read_number(bytes: &[u8]) -> Result<u64, DecodeError> {
     let mut reader = Reader::new(bytes);
     reader.format("s", FORMAT)?;

@@ -1,13 +1,13 @@
-//! The bytes themselves: golden values of every format, and what happens to damaged ones.
+//! Golden values of all formats, and damaged input.
 //!
-//! Invariants:
-//! - A golden value that changes is a new format: raise its format byte and keep reading the old one.
+//! If a golden value changes, this is a new format: raise its format byte, and keep reading the old one.
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
+use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, MemberId, Path, Revision};
 
 use super::*;
+use crate::accounts::*;
 use crate::apply::{LogPosition, Machine, Payload};
 use crate::command::*;
 use crate::outcome::*;
@@ -109,6 +109,56 @@ fn golden_commands() {
 }
 
 #[test]
+fn golden_changes_of_accounts() {
+    let (name, role) = (|| "a".to_owned(), || "r".to_owned());
+    let hash = || SecretHash(Bytes::from("h"));
+    let id = ApiTokenId::new(300).unwrap();
+    let token = ApiToken { hash: hash(), role: role(), expires_ms: Some(1), note: "n".into() };
+    let right = Right::Keys { span: Span::Subtree(Path::new("/a").unwrap()), access: Access::Write };
+    let member = MemberId::new(7).unwrap();
+    for (change, bytes) in [
+        (AccountChange::Enable, "01"),
+        (AccountChange::Disable, "02"),
+        (AccountChange::UserAdd { name: name(), password: Some(hash()) }, "030161010168"),
+        (AccountChange::UserDelete { name: name() }, "040161"),
+        (AccountChange::UserPassword { name: name(), password: None }, "05016100"),
+        (AccountChange::UserGrantRole { name: name(), role: role() }, "0601610172"),
+        (AccountChange::UserRevokeRole { name: name(), role: role() }, "0701610172"),
+        (AccountChange::RoleAdd { name: role() }, "080172"),
+        (AccountChange::RoleDelete { name: role() }, "090172"),
+        (AccountChange::RoleGrant { name: role(), right }, "0a01720102022f61"),
+        (AccountChange::RoleRevoke { name: role(), right: Right::Snapshot }, "0b017204"),
+        (AccountChange::TokenAdd { id, token }, "0cac02016801720102016e"),
+        (AccountChange::TokenDelete { id }, "0dac02"),
+        (AccountChange::SessionKey { member, public_key: Some(Bytes::from("p")) }, "0e07010170"),
+    ] {
+        golden_command(Command::Accounts(change), &format!("0c{bytes}"));
+    }
+}
+
+/// A user can have any name. No name may look like another principal in the log.
+#[test]
+fn golden_principals() {
+    let user = |name: &str, auth_revision| Principal::User { name: name.into(), auth_revision };
+    let sent_by = |principal| Envelope { request: None, principal, command: Command::Scrub };
+    for (principal, bytes) in [
+        (Principal::Nobody, "0000"),
+        (Principal::Cluster, "0001"),
+        (Principal::ApiToken(ApiTokenId::new(300).unwrap()), "0002ac02"),
+        (user("a", 300), "0161ac02"),
+        (user("\0", 1), "010001"),
+    ] {
+        let encoded = encode_envelope(&sent_by(principal.clone()));
+        assert_eq!(hex(&encoded), format!("00{bytes}0b"));
+        assert_eq!(decode_envelope(&encoded).unwrap().principal, principal);
+    }
+    for auth_revision in [0, 1, 2, u64::MAX] {
+        let encoded = encode_envelope(&sent_by(user("", auth_revision)));
+        assert_eq!(decode_envelope(&encoded).unwrap().principal, Principal::Nobody);
+    }
+}
+
+#[test]
 fn golden_refined_reads_and_compares() {
     let refine = Refine {
         sort: Some(SortBy::Value),
@@ -137,7 +187,7 @@ fn golden_batch() {
         lowest_unacknowledged: 2,
         seen_index: 300,
     };
-    let principal = Principal { user: "u".into(), auth_revision: 4 };
+    let principal = Principal::User { name: "u".into(), auth_revision: 4 };
     let first = Envelope {
         request: Some(request),
         principal,
@@ -191,6 +241,7 @@ fn golden_outcomes() {
     golden_outcome(Ok(Done::Compact), "08");
     golden_outcome(Ok(Done::StateVersion(1)), "0901");
     golden_outcome(Ok(Done::Scrub), "0a");
+    golden_outcome(Ok(Done::Accounts), "0b");
 }
 
 #[test]
@@ -214,6 +265,42 @@ fn golden_rejections() {
 }
 
 #[test]
+fn golden_refusals_of_access_control() {
+    let text = || "a".to_owned();
+    for (error, bytes) in [
+        (AccessError::NoUser, "0100"),
+        (AccessError::OldRevision, "0200"),
+        (AccessError::TokenEnded, "0300"),
+        (AccessError::Denied(text()), "040161"),
+        (AccessError::InvalidChange(text()), "050161"),
+        (AccessError::NoRootUser, "0600"),
+        (AccessError::NoRootRole, "0700"),
+        (AccessError::UserExists(text()), "080161"),
+        (AccessError::UserNotFound(text()), "090161"),
+        (AccessError::RoleExists(text()), "0a0161"),
+        (AccessError::RoleNotFound(text()), "0b0161"),
+        (AccessError::RoleNotGranted(text()), "0c0161"),
+        (AccessError::RightNotGranted(text()), "0d0161"),
+        (AccessError::TokenNotFound, "0e00"),
+    ] {
+        golden_outcome(Err(error.into()), &format!("8d{bytes}"));
+    }
+}
+
+#[test]
+fn golden_accounts() {
+    let (roles, hash) = (["r".to_owned()].into(), SecretHash(Bytes::from("h")));
+    let user = User { password: Some(hash.clone()), roles, changed: 300, password_changed: 2 };
+    assert_eq!(hex(&accounts::user(&user)), "01 010168 010172 ac02 02".replace(' ', ""));
+    let keys = Right::Keys { span: Span::Key(key("k")), access: Access::ReadWrite };
+    assert_eq!(hex(&accounts::role(&Role { rights: vec![keys, Right::Cluster] })), "01020200016b03");
+    let token = ApiToken { hash, role: "r".into(), expires_ms: None, note: "n".into() };
+    assert_eq!(hex(&accounts::api_token(&token)), "010168017200016e");
+    assert_eq!(hex(&accounts::session_key(b"p")), "0170");
+    assert_eq!(format!("{:?} {:?}", user.password, token.hash), "Some((hidden)) (hidden)");
+}
+
+#[test]
 fn golden_records() {
     assert_eq!(hex(&records::current(&meta())), "0105030307d20f02");
     assert_eq!(hex(&records::version(&meta(), b"v")), "010005030307d20f0276");
@@ -224,8 +311,8 @@ fn golden_records() {
     let record = LeaseRecord { ttl_ms: 500, remaining_ms: Some(300), granted_revision: Revision(4), own_key: true };
     assert_eq!(hex(&records::lease(&record)), "01f40301ac020401");
     let change = records::ChangeEntry { kind: records::ChangeTag::LeaseEnded, key: key("k"), previous: Revision(2) };
-    let memory = Bytes::from_static(&[1, 1, 5, 0, 0]);
-    let request = records::RequestEntry { client: ClientId::new(1).unwrap(), sequence: 2, lowest: 1, memory };
+    let answer = Bytes::from_static(&[1, 1, 5, 0, 0]);
+    let request = records::RequestEntry { client: ClientId::new(1).unwrap(), sequence: 2, lowest: 1, answer };
     let record = records::ChangeRecord { revisions: vec![vec![change], vec![]], requests: vec![request] };
     assert_eq!(hex(&record.encode()), "0102 0102016b02 00 01 0000000000000001 02 01 050101050000".replace(' ', ""));
     let at = LogPosition { term: 1, index: 300 };
@@ -240,8 +327,12 @@ fn golden_records() {
         window_revision: Revision(4),
         compacted: Revision(2),
         state_version: 1,
+        auth: AuthStatus::default(),
     };
     assert_eq!(hex(&head.encode()), "01050101ac020102030405060708d00f020103040201");
+    assert_eq!(records::Head::decode(&head.encode()).unwrap(), head);
+    let head = records::Head { auth: AuthStatus { enabled: true, revision: 300 }, ..head };
+    assert_eq!(hex(&head.encode()), "02050101ac020102030405060708d00f02010304020101ac02");
     assert_eq!(records::Head::decode(&head.encode()).unwrap(), head);
     assert_eq!(hex(&records::membership(at, b"m")), "0101ac026d");
     let purged = records::Purged {
@@ -256,7 +347,6 @@ fn golden_records() {
     assert_eq!(hex(&records::number(300)), "01ac02");
 }
 
-/// The example of docs/formats.md.
 #[test]
 fn golden_store() {
     let mut machine = Machine::open(MemoryStore::new()).unwrap();
@@ -280,15 +370,14 @@ fn golden_store() {
     assert_eq!((others, head), (wanted.to_vec(), 1));
 }
 
-/// Encoding, and even dropping, needs a stack as deep as the transaction; what is refused may need none. So the deepest
-/// ones are written by hand.
+/// Encoding and dropping a transaction needs stack for each level. So the deepest ones are written as bytes.
 #[test]
 fn transactions_that_nest_too_deep_are_refused() {
     let nested =
         |depth| (0..depth).fold(Txn::default(), |inner, _| Txn { then: vec![TxnOp::Txn(inner)], ..Txn::default() });
     let encoded = |depth| encode_envelope(&envelope(Command::Txn(nested(depth))));
     let head = encoded(0).len() - 3;
-    // No compares, one operation, which is a transaction; and behind it no operation otherwise.
+    // No compares, one operation, which is a transaction, and no other operations.
     let by_hand = |depth: usize| -> Bytes {
         [&encoded(0)[..head], &[0, 1, 4].repeat(depth)[..], &[0, 0, 0], &vec![0; depth][..]].concat().into()
     };
@@ -297,7 +386,7 @@ fn transactions_that_nest_too_deep_are_refused() {
     for depth in [32, 33, 10_000, 1_000_000] {
         assert!(decode_envelope(&by_hand(depth)).is_err(), "{depth}");
     }
-    // Cut off where it is deepest.
+    // Cut off at the deepest level.
     assert!(decode_envelope(&[&encoded(0)[..head], &[0, 1, 4].repeat(1_000_000)[..]].concat().into()).is_err());
 }
 
@@ -309,7 +398,7 @@ fn another_format_is_refused_by_its_number() {
     assert_eq!(error.to_string(), "a batch has the format 2, this program knows 1");
 }
 
-/// Every proper prefix is refused; a changed byte is read or refused, and never a panic.
+/// A decoder refuses each shorter prefix. With a changed byte, it must not panic.
 fn damage<T>(bytes: &Bytes, at: usize, with: u8, decode: impl Fn(&Bytes) -> Result<T, DecodeError>) {
     for length in 0..bytes.len() {
         assert!(decode(&bytes.slice(..length)).is_err(), "read from {length} of {} bytes", bytes.len());
@@ -350,8 +439,8 @@ proptest! {
         for (key, value) in dump(machine.store()) {
             prop_assert!(!describe(&key, &value).contains("unreadable"), "{}", describe(&key, &value));
             for length in 0..value.len() {
-                // In `h` and in the membership what follows the head is free.
-                let free = matches!(key[0], b'h') || key == keys::MEMBERSHIP;
+                // In `h`, `k` and the membership, any bytes may follow the first fields.
+                let free = matches!(key[0], b'h' | b'k') || key == keys::MEMBERSHIP;
                 prop_assert!(free || describe(&key, &value[..length]).contains("unreadable"));
             }
             let mut other = value.clone();
@@ -365,7 +454,7 @@ proptest! {
     #[test]
     fn garbage_is_refused_without_a_panic(
         garbage in prop::collection::vec(any::<u8>(), 0..60),
-        table in prop::sample::select(b"chrdelas\0\xff".to_vec()),
+        table in prop::sample::select(b"chrdelasugtk\0\xff".to_vec()),
     ) {
         let mut stored = vec![table];
         stored.extend_from_slice(&garbage);

@@ -1,112 +1,131 @@
-//! The primitives of every stored byte: integers of variable length, byte strings with a length before them,
-//! and a reader that refuses instead of panicking.
+//! The parts of all formats: integers of variable length, and byte strings with their length.
 //!
 //! Invariants:
-//! - An unsigned integer is 7 bits a byte, lowest first, the high bit says that more follow, at most 10 bytes;
-//!   a signed one is zigzagged before. `300` is `ac 02`; `-1` is `01`.
-//! - Any input is either read whole or refused with a [`DecodeError`].
+//! - An unsigned integer has 7 bits in each byte, lowest first. The high bit says that more bytes follow, at most 10.
+//!   Signed integers are zigzag-encoded first. `300` is `ac 02`, and `-1` is `01`.
+//! - Invalid input gives a [`DecodeError`], never a panic.
 
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Path, Revision};
 
-/// Why some bytes cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They end in the middle of something.
     #[error("the bytes end too early")]
     Truncated,
-    /// They go on after the end.
     #[error("{bytes} bytes are left over")]
-    LeftOver {
-        /// How many.
-        bytes: usize,
-    },
-    /// A byte that names a kind is unknown.
+    LeftOver { bytes: usize },
     #[error("{what} has the unknown kind {found}")]
-    UnknownKind {
-        /// Of what.
-        what: &'static str,
-        /// The byte.
-        found: u8,
-    },
-    /// Written in a format that this program does not know.
+    UnknownKind { what: &'static str, found: u8 },
     #[error("{what} has the format {found}, this program knows {known}")]
-    UnknownFormat {
-        /// Of what.
-        what: &'static str,
-        /// The byte.
-        found: u8,
-        /// Here.
-        known: u8,
-    },
-    /// A value that cannot be.
+    UnknownFormat { what: &'static str, found: u8, known: u8 },
     #[error("{0} is not valid")]
     Invalid(&'static str),
 }
 
-/// Appends an unsigned integer.
-pub(crate) fn put_u64(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
+/// Collects the bytes of a value. Each method writes what the method of the same name in [`Reader`] reads.
+pub struct Writer(Vec<u8>);
+
+impl Writer {
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self(Vec::with_capacity(bytes))
     }
-    out.push(number.to_le_bytes()[0]);
-}
 
-/// Appends a signed integer.
-pub(crate) fn put_i64(out: &mut Vec<u8>, number: i64) {
-    put_u64(out, (number << 1 ^ number >> 63).cast_unsigned());
-}
+    /// Takes the written bytes.
+    pub fn finish(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.0)
+    }
 
-/// Appends a length.
-pub(crate) fn put_len(out: &mut Vec<u8>, length: usize) {
-    put_u64(out, u64::try_from(length).unwrap_or(u64::MAX));
-}
+    pub fn byte(&mut self, byte: u8) -> &mut Self {
+        self.0.push(byte);
+        self
+    }
 
-/// Appends a byte string.
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_len(out, bytes.len());
-    out.extend_from_slice(bytes);
-}
+    pub fn u64(&mut self, mut number: u64) -> &mut Self {
+        while number >= 0x80 {
+            self.0.push(number.to_le_bytes()[0] | 0x80);
+            number >>= 7;
+        }
+        self.byte(number.to_le_bytes()[0])
+    }
 
-/// Appends a truth.
-pub(crate) fn put_bool(out: &mut Vec<u8>, truth: bool) {
-    out.push(u8::from(truth));
-}
+    pub(crate) fn i64(&mut self, number: i64) -> &mut Self {
+        self.u64((number << 1 ^ number >> 63).cast_unsigned())
+    }
 
-/// Appends a revision. Revisions are never negative; one that is reads back as invalid.
-pub(crate) fn put_revision(out: &mut Vec<u8>, revision: Revision) {
-    put_u64(out, revision.0.cast_unsigned());
-}
+    /// 8 bytes, big-endian.
+    pub fn fixed(&mut self, number: u64) -> &mut Self {
+        self.rest(&number.to_be_bytes())
+    }
 
-/// Appends a lease, 0 for none.
-pub(crate) fn put_lease(out: &mut Vec<u8>, lease: Option<LeaseId>) {
-    put_u64(out, LeaseId::wire(lease).cast_unsigned());
-}
+    pub fn count(&mut self, count: usize) -> &mut Self {
+        self.u64(u64::try_from(count).unwrap_or(u64::MAX))
+    }
 
-/// Appends an optional thing: a byte 0 or 1, then the thing.
-pub(crate) fn put_option<T>(out: &mut Vec<u8>, option: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
-    put_bool(out, option.is_some());
-    if let Some(thing) = option {
-        put(out, thing);
+    pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.count(bytes.len()).rest(bytes)
+    }
+
+    pub fn boolean(&mut self, truth: bool) -> &mut Self {
+        self.byte(u8::from(truth))
+    }
+
+    /// The revision must not be negative.
+    pub(crate) fn revision(&mut self, revision: Revision) -> &mut Self {
+        self.u64(revision.0.cast_unsigned())
+    }
+
+    /// Without a lease, writes 0.
+    pub(crate) fn lease(&mut self, lease: Option<LeaseId>) -> &mut Self {
+        self.u64(LeaseId::wire(lease).cast_unsigned())
+    }
+
+    pub(crate) fn some_lease(&mut self, lease: LeaseId) -> &mut Self {
+        self.lease(Some(lease))
+    }
+
+    /// Writes 0, or 1 and the value.
+    pub fn option<T>(&mut self, option: Option<T>, write: impl FnOnce(&mut Self, T) -> &mut Self) -> &mut Self {
+        self.boolean(option.is_some());
+        match option {
+            Some(thing) => write(self, thing),
+            None => self,
+        }
+    }
+
+    pub fn list<T>(
+        &mut self,
+        things: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+        write: impl Fn(&mut Self, T) -> &mut Self,
+    ) -> &mut Self {
+        let things = things.into_iter();
+        self.count(things.len());
+        for thing in things {
+            write(self, thing);
+        }
+        self
+    }
+
+    /// The last part of a value, without its length.
+    pub fn rest(&mut self, bytes: &[u8]) -> &mut Self {
+        self.0.extend_from_slice(bytes);
+        self
     }
 }
 
-/// Reads what the functions above wrote.
-pub(crate) struct Reader<'a> {
+pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What `rest` is a part of, if byte strings are to be shared rather than copied.
+    /// The whole input, if byte strings are slices of it and not copies.
     whole: Option<&'a Bytes>,
 }
 
 impl<'a> Reader<'a> {
-    /// Byte strings will be copied.
+    /// Copies byte strings.
     pub(crate) fn new(input: &'a [u8]) -> Self {
         Self { rest: input, whole: None }
     }
 
-    /// Byte strings will be slices of `whole`.
-    pub(crate) fn sharing(whole: &'a Bytes) -> Self {
+    /// Returns byte strings as slices of `whole`.
+    pub fn sharing(whole: &'a Bytes) -> Self {
         Self { rest: whole, whole: Some(whole) }
     }
 
@@ -115,13 +134,13 @@ impl<'a> Reader<'a> {
         Ok(Self { rest: self.slice()?, whole: self.whole })
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, DecodeError> {
+    pub fn byte(&mut self) -> Result<u8, DecodeError> {
         let (first, rest) = self.rest.split_first().ok_or(DecodeError::Truncated)?;
         self.rest = rest;
         Ok(*first)
     }
 
-    /// The format byte of `what`; anything but `known` is refused.
+    /// Checks the format byte of `what`.
     pub(crate) fn format(&mut self, what: &'static str, known: u8) -> Result<(), DecodeError> {
         match self.byte()? {
             found if found == known => Ok(()),
@@ -129,7 +148,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(crate) fn u64(&mut self) -> Result<u64, DecodeError> {
+    pub fn u64(&mut self) -> Result<u64, DecodeError> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -155,13 +174,13 @@ impl<'a> Reader<'a> {
     }
 
     /// 8 bytes, big-endian.
-    pub(crate) fn fixed(&mut self) -> Result<u64, DecodeError> {
+    pub fn fixed(&mut self) -> Result<u64, DecodeError> {
         let (number, rest) = self.rest.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
         self.rest = rest;
         Ok(u64::from_be_bytes(*number))
     }
 
-    /// A number of things of which each takes a byte at least.
+    /// The length of a list whose elements have at least one byte each.
     pub(crate) fn count(&mut self) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.u64()?).map_err(|_| DecodeError::Truncated)?;
         if count > self.rest.len() { Err(DecodeError::Truncated) } else { Ok(count) }
@@ -174,28 +193,42 @@ impl<'a> Reader<'a> {
         Ok(slice)
     }
 
-    pub(crate) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
+    pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let slice = self.slice()?;
-        Ok(self.shared(slice))
+        Ok(self.own(slice))
     }
 
-    fn shared(&self, slice: &'a [u8]) -> Bytes {
+    /// The last part of a value, as a byte string.
+    pub fn rest_bytes(&mut self) -> Bytes {
+        let rest = self.rest();
+        self.own(rest)
+    }
+
+    fn own(&self, slice: &[u8]) -> Bytes {
         match self.whole {
             Some(whole) => whole.slice_ref(slice),
             None => Bytes::copy_from_slice(slice),
         }
     }
 
-    pub(crate) fn string(&mut self) -> Result<String, DecodeError> {
+    /// Copies the byte strings of a part that lives longer than the whole input, which a slice would keep in memory.
+    pub(crate) fn copying<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let whole = self.whole.take();
+        let part = read(self);
+        self.whole = whole;
+        part
+    }
+
+    pub fn string(&mut self) -> Result<String, DecodeError> {
         let text = std::str::from_utf8(self.slice()?).map_err(|_| DecodeError::Invalid("a text"))?;
         Ok(text.to_owned())
     }
 
-    pub(crate) fn boolean(&mut self) -> Result<bool, DecodeError> {
+    pub fn boolean(&mut self) -> Result<bool, DecodeError> {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::Invalid("a truth")),
+            _ => Err(DecodeError::Invalid("a boolean")),
         }
     }
 
@@ -207,7 +240,6 @@ impl<'a> Reader<'a> {
         Ok(LeaseId::new(self.u64()?.cast_signed()))
     }
 
-    /// A lease that is not "none".
     pub(crate) fn some_lease(&mut self) -> Result<LeaseId, DecodeError> {
         self.lease()?.ok_or(DecodeError::Invalid("a lease of id 0"))
     }
@@ -220,20 +252,19 @@ impl<'a> Reader<'a> {
         Path::new(self.bytes()?).map_err(|_| DecodeError::Invalid("a path"))
     }
 
-    pub(crate) fn option<T>(
+    pub fn option<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
         if self.boolean()? { read(self).map(Some) } else { Ok(None) }
     }
 
-    /// `count()` things, one after another.
-    pub(crate) fn list<T>(
+    pub fn list<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
         let count = self.count()?;
-        // A count that lies must not reserve memory that its bytes do not justify.
+        // A wrong count must not reserve much memory.
         let mut things = Vec::with_capacity(count.min(1024));
         for _ in 0..count {
             things.push(read(self)?);
@@ -241,19 +272,11 @@ impl<'a> Reader<'a> {
         Ok(things)
     }
 
-    /// All that is left.
-    pub(crate) fn rest(&mut self) -> Bytes {
-        let rest = self.rest_slice();
-        self.shared(rest)
-    }
-
-    /// The same, neither copied nor shared.
-    pub(crate) fn rest_slice(&mut self) -> &'a [u8] {
+    pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
-    /// Nothing may be left.
-    pub(crate) fn end(self) -> Result<(), DecodeError> {
+    pub fn end(self) -> Result<(), DecodeError> {
         match self.rest.len() {
             0 => Ok(()),
             bytes => Err(DecodeError::LeftOver { bytes }),
@@ -268,9 +291,7 @@ mod tests {
     #[test]
     fn integers_of_any_size_come_back() {
         for number in [0, 1, -1, 63, 64, 300, -300, i64::MAX, i64::MIN] {
-            let mut out = Vec::new();
-            put_i64(&mut out, number);
-            put_u64(&mut out, number.cast_unsigned());
+            let out = Writer::with_capacity(20).i64(number).u64(number.cast_unsigned()).finish();
             let mut reader = Reader::new(&out);
             assert_eq!(reader.i64(), Ok(number));
             assert_eq!(reader.u64(), Ok(number.cast_unsigned()));
@@ -280,10 +301,7 @@ mod tests {
 
     #[test]
     fn golden_integers() {
-        let mut out = Vec::new();
-        put_u64(&mut out, 300);
-        put_i64(&mut out, -1);
-        assert_eq!(out, [0xac, 0x02, 0x01]);
+        assert_eq!(Writer::with_capacity(3).u64(300).i64(-1).finish(), [0xac, 0x02, 0x01]);
     }
 
     #[test]

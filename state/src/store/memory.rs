@@ -1,7 +1,4 @@
-//! A store in memory: an ordered map behind a lock, copied when written while a snapshot of it lives.
-//!
-//! Invariants:
-//! - A snapshot and a cursor hold the map as it was when they were taken.
+//! A store in memory, for tests. A write copies the map if a snapshot or cursor still uses it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,14 +10,13 @@ use super::{Cursor, Read, Store, StoreError, Write, WriteBatch};
 
 type Map = BTreeMap<Vec<u8>, Bytes>;
 
-/// A store in memory. Clones of it are independent.
+/// Clones are independent.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     map: RwLock<Arc<Map>>,
 }
 
 impl MemoryStore {
-    /// An empty store.
     pub fn new() -> Self {
         Self::default()
     }
@@ -54,10 +50,10 @@ impl Read for MemoryStore {
 }
 
 impl Store for MemoryStore {
-    type Snapshot<'a> = MemorySnapshot;
+    type Snapshot<'a> = Self;
 
-    fn snapshot(&self) -> MemorySnapshot {
-        MemorySnapshot { map: self.map() }
+    fn snapshot(&self) -> Self {
+        self.clone()
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
@@ -83,25 +79,6 @@ impl Store for MemoryStore {
     }
 }
 
-/// What a [`MemoryStore`] held at one moment.
-#[derive(Debug, Clone)]
-pub struct MemorySnapshot {
-    map: Arc<Map>,
-}
-
-impl Read for MemorySnapshot {
-    type Cursor<'a> = MemoryCursor;
-
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.map.get(key).cloned())
-    }
-
-    fn cursor(&self, _fill_cache: bool) -> MemoryCursor {
-        MemoryCursor { map: self.map.clone(), here: None }
-    }
-}
-
-/// A position in a [`MemoryStore`].
 #[derive(Debug)]
 pub struct MemoryCursor {
     map: Arc<Map>,

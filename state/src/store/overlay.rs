@@ -1,9 +1,9 @@
-//! Writes that are decided but not yet in the store, laid over it: commands of one entry, and entries of one
-//! write, see each other's effects through it.
+//! A store with pending writes on top. Commands see the effects of earlier ones through it, before all are written at
+//! once.
 //!
 //! Invariants:
-//! - Reading through the overlay gives what reading the store would give after [`Overlay::into_batch`] was written.
-//! - [`Overlay::rollback`] leaves exactly what stood at the last [`Overlay::begin`].
+//! - A read of the overlay has the same result as a read of the store after the write of [`Overlay::into_batch`].
+//! - [`Overlay::rollback`] restores the state at the last [`Overlay::begin`].
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,33 +12,29 @@ use bytes::Bytes;
 
 use super::{Cursor, Read, StoreError, WriteBatch};
 
-/// A pending write: a value, or `None` for a delete.
+/// The new value, or `None` for a delete.
 type Pending = Option<Bytes>;
 
 type Writes = BTreeMap<Vec<u8>, Pending>;
 
-/// Pending writes over a base.
 #[derive(Debug)]
-pub struct Overlay<'b, R> {
+pub(crate) struct Overlay<'b, R> {
     base: &'b R,
     writes: Writes,
-    /// What the keys written since `begin` had before; `None` while nothing may be rolled back.
+    /// The keys written since `begin`, with their pending writes before. `None` outside of transactions.
     journal: Option<Vec<(Vec<u8>, Option<Pending>)>>,
 }
 
 impl<'b, R: Read> Overlay<'b, R> {
-    /// Nothing pending.
-    pub fn new(base: &'b R) -> Self {
+    pub(crate) fn new(base: &'b R) -> Self {
         Self { base, writes: Writes::new(), journal: None }
     }
 
-    /// Sets a key.
-    pub fn put(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
+    pub(crate) fn put(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
         self.set(key, Some(value.into()));
     }
 
-    /// Removes a key.
-    pub fn delete(&mut self, key: Vec<u8>) {
+    pub(crate) fn delete(&mut self, key: Vec<u8>) {
         self.set(key, None);
     }
 
@@ -51,18 +47,16 @@ impl<'b, R: Read> Overlay<'b, R> {
         }
     }
 
-    /// From here on writes can be rolled back.
-    pub fn begin(&mut self) {
+    /// Starts a transaction, which ends with [`Self::commit`] or [`Self::rollback`].
+    pub(crate) fn begin(&mut self) {
         self.journal = Some(Vec::new());
     }
 
-    /// Keeps the writes since `begin`.
-    pub fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) {
         self.journal = None;
     }
 
-    /// Undoes the writes since `begin`.
-    pub fn rollback(&mut self) {
+    pub(crate) fn rollback(&mut self) {
         for (key, before) in self.journal.take().unwrap_or_default().into_iter().rev() {
             match before {
                 Some(value) => self.writes.insert(key, value),
@@ -71,8 +65,8 @@ impl<'b, R: Read> Overlay<'b, R> {
         }
     }
 
-    /// The pending writes, in key order.
-    pub fn into_batch(self) -> WriteBatch {
+    /// The pending writes, in order of their keys.
+    pub(crate) fn into_batch(self) -> WriteBatch {
         let mut batch = WriteBatch { writes: Vec::with_capacity(self.writes.len()) };
         for (key, value) in self.writes {
             match value {
@@ -106,16 +100,6 @@ impl<R: Read> Read for Overlay<'_, R> {
             backward: false,
         }
     }
-
-    fn known_empty_until(&self, start: &[u8]) -> Option<Vec<u8>> {
-        let end = self.base.known_empty_until(start)?;
-        let mut pending = self.writes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(&end[..])));
-        Some(pending.find(|(_, write)| write.is_some()).map_or(end, |(key, _)| key.clone()))
-    }
-
-    fn known(&self, key: &[u8]) -> Option<Bytes> {
-        self.writes.get(key).map_or_else(|| self.base.known(key), Clone::clone)
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,12 +107,12 @@ enum Here {
     Nowhere,
     Base,
     Pending,
-    /// The pending write hides an entry of the base with the same key.
+    /// Base and pending writes both have this key. The pending write counts.
     Both,
 }
 
-/// A position in the merged order of base and pending writes.
-pub struct OverlayCursor<'a, R: Read + 'a> {
+/// Merges the entries of the base with the pending writes.
+pub(crate) struct OverlayCursor<'a, R: Read + 'a> {
     base: R::Cursor<'a>,
     writes: &'a Writes,
     pending: Option<(&'a [u8], &'a Option<Bytes>)>,
@@ -145,7 +129,7 @@ impl<'a, R: Read> OverlayCursor<'a, R> {
         self.writes.range::<[u8], _>((Bound::Unbounded, key)).next_back().map(|(key, value)| (&key[..], value))
     }
 
-    /// Takes the nearer of the two sides; steps over pending deletes and what they hide.
+    /// Chooses the nearer one of the two sides. Skips deleted keys.
     fn settle(&mut self) {
         loop {
             self.here = match (self.base.entry(), self.pending) {
@@ -155,7 +139,7 @@ impl<'a, R: Read> OverlayCursor<'a, R> {
                 (Some((base, _)), Some((pending, _))) if (base < pending) != self.backward => Here::Base,
                 _ => Here::Pending,
             };
-            // A base that failed must not look like a base that ended.
+            // After an error, the pending writes must not look like the rest of the store.
             if self.base.status().is_err() {
                 self.here = Here::Nowhere;
                 return;
@@ -167,7 +151,7 @@ impl<'a, R: Read> OverlayCursor<'a, R> {
         }
     }
 
-    /// Moves the sides that stand at the current entry.
+    /// Moves the sides that are at the current entry.
     fn step(&mut self) {
         if matches!(self.here, Here::Base | Here::Both) {
             if self.backward { self.base.prev() } else { self.base.next() }

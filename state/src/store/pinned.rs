@@ -1,8 +1,9 @@
-//! A snapshot to read from, or the promise of one: a read that a picture answers takes none.
+//! The snapshot that a [`crate::view::View`] reads. It may be taken only when it is needed, because most reads get
+//! their answer from the read cache.
 //!
 //! Invariants:
-//! - What a promised snapshot shows is what its picture shows: it is refused once the store has moved on.
-//! - A promised one gives values, and no cursor: a scan may be long, and is not for where it is tried first.
+//! - A late snapshot shows the same state as the read cache. If the store has changed since, reads are refused.
+//! - A late snapshot has no cursors, so that a read that was tried on the read cache first cannot take long.
 
 use std::cell::OnceCell;
 
@@ -10,51 +11,49 @@ use bytes::Bytes;
 
 use super::{Cursor, Read, Store, StoreError};
 use crate::apply::LogPosition;
+use crate::range_counts::RangeCounts;
 use crate::view;
 
-/// See the module.
 pub struct Pinned<'s, S: Store>(Source<'s, S>);
 
 enum Source<'s, S: Store> {
-    There(S::Snapshot<'s>),
-    Promised {
+    Now {
+        snapshot: S::Snapshot<'s>,
+        counts: &'s RangeCounts,
+    },
+    Late {
         store: &'s S,
-        /// The last entry of what it has to show.
+        /// The last entry of the state that the snapshot must show.
         applied: Option<LogPosition>,
         snapshot: OnceCell<S::Snapshot<'s>>,
     },
 }
 
-/// The cursor of a [`Pinned`].
-pub enum PinnedCursor<C> {
-    /// Of a snapshot.
-    There(C),
-    /// Refused.
-    Refused,
-}
+/// Refuses everything if it has no cursor.
+pub struct PinnedCursor<C>(Option<C>);
 
 impl<'s, S: Store> Pinned<'s, S> {
-    /// What the store shows now.
-    pub fn now(store: &'s S) -> Self {
-        Self(Source::There(store.snapshot()))
+    /// Takes a snapshot now. `counts` must belong to this store.
+    pub fn now(store: &'s S, counts: &'s RangeCounts) -> Self {
+        Self(Source::Now { snapshot: store.snapshot(), counts })
     }
 
-    /// What the store shows after this entry, if it still does when it is asked.
-    pub fn promised(store: &'s S, applied: Option<LogPosition>) -> Self {
-        Self(Source::Promised { store, applied, snapshot: OnceCell::new() })
+    /// Takes a snapshot when it is first read. It must show the state after the entry `applied`.
+    pub fn late(store: &'s S, applied: Option<LogPosition>) -> Self {
+        Self(Source::Late { store, applied, snapshot: OnceCell::new() })
     }
 
     fn snapshot(&self) -> Result<&S::Snapshot<'s>, StoreError> {
         let (store, applied, kept) = match &self.0 {
-            Source::There(snapshot) => return Ok(snapshot),
-            Source::Promised { store, applied, snapshot } => (*store, applied, snapshot),
+            Source::Now { snapshot, .. } => return Ok(snapshot),
+            Source::Late { store, applied, snapshot } => (*store, applied, snapshot),
         };
         if let Some(snapshot) = kept.get() {
             return Ok(snapshot);
         }
         let snapshot = store.snapshot();
         let head = view::head(&snapshot).map_err(|fault| StoreError::Io(fault.to_string()))?;
-        if head.applied == *applied { Ok(kept.get_or_init(|| snapshot)) } else { Err(StoreError::NotAtHand) }
+        if head.applied == *applied { Ok(kept.get_or_init(|| snapshot)) } else { Err(StoreError::NotCached) }
     }
 }
 
@@ -73,50 +72,51 @@ impl<'s, S: Store> Read for Pinned<'s, S> {
     }
 
     fn cursor(&self, fill_cache: bool) -> Self::Cursor<'_> {
+        PinnedCursor(match &self.0 {
+            Source::Now { snapshot, .. } => Some(snapshot.cursor(fill_cache)),
+            Source::Late { .. } => None,
+        })
+    }
+
+    fn counts(&self) -> Option<&RangeCounts> {
         match &self.0 {
-            Source::There(snapshot) => PinnedCursor::There(snapshot.cursor(fill_cache)),
-            Source::Promised { .. } => PinnedCursor::Refused,
+            Source::Now { counts, .. } => Some(counts),
+            Source::Late { .. } => None,
         }
     }
 }
 
 impl<C: Cursor> Cursor for PinnedCursor<C> {
     fn seek(&mut self, key: &[u8]) {
-        if let Self::There(cursor) = self {
+        if let Some(cursor) = &mut self.0 {
             cursor.seek(key);
         }
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) {
-        if let Self::There(cursor) = self {
+        if let Some(cursor) = &mut self.0 {
             cursor.seek_for_prev(key);
         }
     }
 
     fn next(&mut self) {
-        if let Self::There(cursor) = self {
+        if let Some(cursor) = &mut self.0 {
             cursor.next();
         }
     }
 
     fn prev(&mut self) {
-        if let Self::There(cursor) = self {
+        if let Some(cursor) = &mut self.0 {
             cursor.prev();
         }
     }
 
     fn entry(&self) -> Option<(&[u8], &[u8])> {
-        match self {
-            Self::There(cursor) => cursor.entry(),
-            Self::Refused => None,
-        }
+        self.0.as_ref()?.entry()
     }
 
     fn status(&self) -> Result<(), StoreError> {
-        match self {
-            Self::There(cursor) => cursor.status(),
-            Self::Refused => Err(StoreError::NotAtHand),
-        }
+        self.0.as_ref().map_or(Err(StoreError::NotCached), C::status)
     }
 }
 
@@ -127,22 +127,23 @@ mod tests {
     use crate::store::MemoryStore;
 
     #[test]
-    fn a_promise_is_kept_until_the_store_moves_on_and_gives_no_cursor() {
+    fn a_late_snapshot_is_refused_after_a_change_and_has_no_cursors() {
         let store = MemoryStore::new();
         let mut machine = Machine::open(&store).unwrap();
         let blank = |index| Entry { position: LogPosition { term: 1, index }, payload: Payload::Blank };
         machine.apply(&[blank(1)]).unwrap();
         let at = Some(LogPosition { term: 1, index: 1 });
-        let (kept, late) = (Pinned::promised(&store, at), Pinned::promised(&store, at));
+        let (kept, late) = (Pinned::late(&store, at), Pinned::late(&store, at));
         let head = kept.get(crate::codec::keys::HEAD).unwrap();
         assert!(head.is_some());
         let mut cursor = kept.cursor(true);
         cursor.seek(b"");
-        assert!(cursor.entry().is_none() && matches!(cursor.status(), Err(StoreError::NotAtHand)));
+        assert!(cursor.entry().is_none() && matches!(cursor.status(), Err(StoreError::NotCached)));
         machine.apply(&[blank(2)]).unwrap();
         assert_eq!(kept.get(crate::codec::keys::HEAD).unwrap(), head);
-        assert!(matches!(late.get(b"k"), Err(StoreError::NotAtHand)));
-        let now = Pinned::now(&store);
+        assert!(matches!(late.get(b"k"), Err(StoreError::NotCached)));
+        let counts = RangeCounts::default();
+        let now = Pinned::now(&store, &counts);
         let mut cursor = now.cursor(true);
         cursor.seek(b"");
         assert!(cursor.entry().is_some());

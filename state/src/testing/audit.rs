@@ -1,7 +1,7 @@
-//! The tables of a store against each other: what must hold of the stored bytes whatever the history was.
+//! Checks that the tables of a store agree with each other.
 //!
-//! Invariants:
-//! - Directories, attachments, newest metadata and counts follow from the newest versions in `h` alone.
+//! Directories, attached keys, newest metadata and counts are derived from the newest versions in `h`, and then
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,6 @@ use crate::outcome::Meta;
 use crate::store::Read;
 use crate::view;
 
-/// Panics when tables of the store contradict each other.
 pub fn audit<R: Read>(read: &R) {
     let head = view::head(read).expect("a head");
     let (mut current, mut newest) = (BTreeMap::<Key, Meta>::new(), BTreeMap::<Key, Option<Meta>>::new());
@@ -56,7 +55,8 @@ pub fn audit<R: Read>(read: &R) {
                 let last = first.0 + i64::try_from(record.revisions.len()).expect("few") - 1;
                 assert!(last <= head.revision.0 && index <= head.applied.expect("applied").index, "r of the future");
             }
-            b's' => {}
+            // The machine opens them and compares them with the model.
+            b's' | b'u' | b'g' | b't' | b'k' => {}
             table => panic!("an unknown table {table}"),
         }
     }

@@ -1,27 +1,27 @@
-//! A history through machine and model, compared after every entry; and a view compared with the model.
-//!
-//! Invariants:
-//! - A panic names what differs.
+//! Runs a history through the machine and the model, and compares them after every entry. A panic says what differs.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_proto::{Key, Revision};
+use quorate_proto::{Key, Path, Revision};
 
+use super::audit::audit;
+use super::model::Model;
 use super::model::directories;
 use super::model_work::range;
-use super::{History, Model, audit, open_with_window};
+use super::{History, open_with_window};
 use crate::apply::{Applied, Machine};
 use crate::command::{RangeQuery, Span};
 use crate::compaction::{Purge, purge_at_most, purge_step};
-use crate::outcome::{Change, KeyValue, Outcome, Rejection};
-use crate::picture::Picture;
+use crate::outcome::{AccessError, Change, KeyValue, Outcome, Rejection};
+use crate::range_counts::RangeCounts;
+use crate::read_cache::ReadCache;
 use crate::restore::{RebaseOptions, rebase};
-use crate::store::{Cursor, MemoryStore, Read, Store};
+use crate::scan::{self, Wanted};
+use crate::store::{Cursor, MemoryStore, Pinned, Read, Store};
 use crate::view::{Child, Directory, ListQuery, ReadError, View};
 
-/// Every key and value of a store, in order.
 pub fn dump<R: Read>(read: &R) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut cursor = read.cursor(false);
     cursor.seek(b"");
@@ -40,7 +40,7 @@ fn same<T: PartialEq + Debug>(what: &str, found: T, wanted: T) {
     assert!(found == wanted, "{what}\n   found {found:?}\n  wanted {wanted:?}");
 }
 
-/// Leaves the reasons of rejections out: the model does not word them.
+/// Removes the reasons of rejections, which the model does not have.
 fn without_reasons(applied: Applied) -> Applied {
     let reduce = |outcome: Outcome| Outcome {
         result: outcome.result.map_err(|rejection| match rejection {
@@ -48,6 +48,8 @@ fn without_reasons(applied: Applied) -> Applied {
                 Rejection::Precondition { key, reason: String::new(), current }
             }
             Rejection::Invalid(_) => Rejection::Invalid(String::new()),
+            Rejection::Access(AccessError::Denied(_)) => AccessError::Denied(String::new()).into(),
+            Rejection::Access(AccessError::InvalidChange(_)) => AccessError::InvalidChange(String::new()).into(),
             other => other,
         }),
         ..outcome
@@ -55,24 +57,32 @@ fn without_reasons(applied: Applied) -> Applied {
     Applied { outcomes: applied.outcomes.into_iter().map(reduce).collect(), ..applied }
 }
 
-/// Runs a history over the store and over one in memory, entry by entry there, grouped here, with purging here and
-/// none there; compares each with the model, and both with each other.
+/// Runs a history on `store` in groups, with purges, and on a store in memory entry by entry, without purges. Compares
+/// both with the model and with each other.
 pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S) {
     let mut grouped = open_with_window(&store, window_indexes, usize::MAX).expect("an empty store opens");
     let single_store = MemoryStore::new();
     let mut single = open_with_window(&single_store, window_indexes, usize::MAX).expect("an empty store opens");
     let mut model = Model::new(window_indexes);
-    let mut pictures = [PICTURE_BYTES, usize::MAX].map(|bytes_max| Picture::new(&grouped, bytes_max));
+    let mut read_caches = [READ_CACHE_BYTES, usize::MAX].map(|bytes_max| ReadCache::new(&grouped, bytes_max));
+    let counts = RangeCounts::of_any_size();
     for (number, group) in history.grouped().into_iter().enumerate() {
+        let (before, keys_before) = (counting(&store, &counts), model.state.keys.clone());
         let applied = grouped.apply(group).expect("a healthy store");
-        for picture in &mut pictures {
-            picture.follow(&grouped, &applied);
+        for read_cache in &mut read_caches {
+            read_cache.follow(&grouped, &applied);
         }
         for (entry, applied) in group.iter().zip(applied) {
             let wanted = model.apply(entry);
             let alone = single.apply(std::slice::from_ref(entry)).expect("a healthy store").remove(0);
             same("applied alone or in a group", &alone, &applied);
             same("applied", without_reasons(applied), wanted);
+        }
+        check_pages(&counting(&store, &counts), &model, number);
+        // This view is older than the last counts.
+        compare_pages(&before, None, &keys_before, number);
+        if number % 5 < 2 {
+            counts.refresh(&store).expect("a healthy store");
         }
         if number % 3 == 2 {
             purge_at_most(&store, 3).expect("a healthy store");
@@ -81,8 +91,8 @@ pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S)
         if number % 4 == 3 {
             check_now(&store, &model);
         }
-        for picture in &mut pictures {
-            check_picture(picture, &store, &model, number);
+        for read_cache in &mut read_caches {
+            check_read_cache(read_cache, &store, &model, number);
         }
     }
     check_now(&store, &model);
@@ -100,7 +110,7 @@ pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S)
     let reopened = open_with_window(&store, window_indexes, usize::MAX).expect("the store opens again");
     same("requests after purging", reopened.dump_requests(), grouped.dump_requests());
     check_rebased(&single_store.clone(), &model);
-    // What differs is what purging may remove, and nothing else.
+    // The stores may differ only in what a purge removes.
     let kept: BTreeMap<_, _> = dump(&store).into_iter().collect();
     for (key, value) in dump(&single_store) {
         match kept.get(&key) {
@@ -115,7 +125,7 @@ fn scrub<S: Store>(store: &S) -> u64 {
     view.scrub(|_| true).expect("a readable store").expect("it went on to the end").digest
 }
 
-/// A restored store has the same keys, far ahead, with everything before compacted.
+/// A restored store has the same keys at a much higher revision, and all history before is compacted.
 fn check_rebased(store: &MemoryStore, model: &Model) {
     let options = RebaseOptions { revision_step: 1000, membership: Bytes::from("new") };
     let Ok(rebased) = rebase(store, &options) else { panic!("a store with entries cannot be rebased") };
@@ -127,6 +137,7 @@ fn check_rebased(store: &MemoryStore, model: &Model) {
         same("revision and mark", (view.revision(), view.compact_revision()), (revision, revision));
         compare_keys(&view, None, &model.state.keys);
         compare_keys(&view, Some(revision), &model.state.keys);
+        model.state.accounts.compare(&view, model.state.stamp_ms, &[everything()]);
         same("changes", view.changes(revision, 1, |_| true).expect("changes").next, revision.next());
         let leases = view.leases(None, usize::MAX).expect("leases");
         assert!(leases.iter().all(|(_, lease)| lease.remaining_ms.is_none()), "a lease has not its full time");
@@ -138,14 +149,17 @@ fn check_rebased(store: &MemoryStore, model: &Model) {
 
 fn check_now<S: Store>(store: &S, model: &Model) {
     audit(&store.snapshot());
-    compare_views(&View::new(store.snapshot()).expect("a view"), model);
+    let view = View::new(store.snapshot()).expect("a view");
+    compare_views(&view, model);
+    let asked = [everything(), Span::Subtree(Path::new("/a").expect("a path"))];
+    model.state.accounts.compare(&view, model.state.stamp_ms, &asked);
 }
 
-/// So little that most has to be left out again.
-const PICTURE_BYTES: usize = 3_000;
+/// So small that most ranges are removed again.
+const READ_CACHE_BYTES: usize = 3_000;
 
-/// A picture that learns of some ranges, of others each time, answers as the store does.
-fn check_picture<S: Store>(picture: &mut Picture, store: &S, model: &Model, number: usize) {
+/// A read cache must answer like the store, whichever ranges it has.
+fn check_read_cache<S: Store>(read_cache: &mut ReadCache, store: &S, model: &Model, number: usize) {
     let plain = RangeQuery { limit: Some(number % 5), ..RangeQuery::all(everything()) };
     let from = [&b""[..], b"/", b"/a", b"/a/b", b"b"][number % 5];
     let starts = Span::Range {
@@ -163,24 +177,77 @@ fn check_picture<S: Store>(picture: &mut Picture, store: &S, model: &Model, numb
     view.get(&Key::new(format!("/a/{number}")).expect("a key"), None).expect("a get");
     let found = view.found();
     if number % 4 == 1 {
-        // They are of another state.
-        let mut later = picture.clone();
+        // These answers belong to another state.
+        let mut later = read_cache.clone();
         later.head.applied = None;
         let known = later.bytes();
         later.learn(found);
-        same("bytes of a picture that has moved on", later.bytes(), known);
+        same("bytes of a read_cache that has moved on", later.bytes(), known);
     } else {
-        picture.learn(found);
+        read_cache.learn(found);
     }
-    picture.audit();
-    compare_keys(&View::of_picture(picture.clone(), store.snapshot()), None, &model.state.keys);
+    read_cache.audit();
+    let view = View::of_read_cache(read_cache.clone(), store.snapshot());
+    compare_keys(&view, None, &model.state.keys);
+    let asked: Vec<_> = asked.into_iter().map(|query| query.span).collect();
+    model.state.accounts.compare(&view, model.state.stamp_ms, &asked);
+}
+
+fn counting<'s, S: Store>(store: &'s S, counts: &'s RangeCounts) -> View<Pinned<'s, S>> {
+    View::new(Pinned::now(store, counts)).expect("a view")
+}
+
+/// Checks pages of the newest revision, and of some older ones.
+fn check_pages<S: Store>(view: &View<Pinned<'_, S>>, model: &Model, number: usize) {
+    compare_pages(view, None, &model.state.keys, number);
+    for revision in model.readable().into_iter().skip(number % 3).step_by(3) {
+        compare_pages(view, Some(revision), &model.past[&revision], number);
+        check_fetch(view, revision, &model.past[&revision]);
+    }
+}
+
+/// Checks scans that find their keys in `c`.
+fn check_fetch<R: Read>(view: &View<R>, at: Revision, keys: &BTreeMap<Key, KeyValue>) {
+    let bounds = (Bytes::new(), None);
+    for (values, descending) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut found = Vec::new();
+        let is_done = scan::fetch(&view.read, &bounds, at, Wanted { values, descending }, |kv| {
+            found.push(kv);
+            Ok(true)
+        });
+        let query = RangeQuery { keys_only: !values, descending, ..RangeQuery::all(everything()) };
+        if is_done.expect("a scan") {
+            same(&format!("fetched at {at} {query:?}"), found, range(keys, &query).kvs);
+        }
+    }
+}
+
+/// Each page must report the number of keys from its start on.
+fn compare_pages<R: Read>(view: &View<R>, at: Option<Revision>, keys: &BTreeMap<Key, KeyValue>, number: usize) {
+    for descending in [false, true] {
+        let mut span =
+            [everything(), Span::Subtree(Path::new("/a").expect("a path"))][usize::from(number % 4 == 3)].clone();
+        loop {
+            let limit = Some(1 + number % 3);
+            let query =
+                RangeQuery { revision: at, limit, descending, count_all: true, ..RangeQuery::all(span.clone()) };
+            let page = view.range(&query).expect("a range");
+            same(&format!("page {query:?}"), &page, &range(keys, &query));
+            let (Span::Range { start, end }, Some(last)) = (span, page.kvs.last().filter(|_| page.more)) else { break };
+            span = if descending {
+                Span::Range { start, end: Some(last.key.to_bytes()) }
+            } else {
+                Span::Range { start: Key::after(last.key.as_bytes()).into(), end }
+            };
+        }
+    }
 }
 
 fn everything() -> Span {
     Span::Range { start: Bytes::new(), end: None }
 }
 
-/// Every kind of read, at every revision that may be read.
+/// Compares all kinds of reads at all readable revisions.
 pub fn compare_views<R: Read>(view: &View<R>, model: &Model) {
     let state = &model.state;
     same("revision", view.revision(), state.revision);

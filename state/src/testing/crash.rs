@@ -1,15 +1,11 @@
-//! A store that keeps each write apart, so that a test can fail one, or lose the last ones.
-//!
-//! Invariants:
-//! - What survives is a prefix of the writes.
+//! A store for tests that can fail at a write, or lose the last writes in a crash.
 
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use crate::store::{MemoryCursor, MemorySnapshot, MemoryStore, Read, Store, StoreError, WriteBatch};
+use crate::store::{MemoryCursor, MemoryStore, Read, Store, StoreError, WriteBatch};
 
-/// A store in memory that can fail.
 #[derive(Debug, Default)]
 pub struct CrashStore {
     store: MemoryStore,
@@ -24,12 +20,11 @@ struct Writes {
 }
 
 impl CrashStore {
-    /// An empty store that never fails.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty store whose write number `at` (from 0) fails, and all after it.
+    /// The write number `at` (from 0) and all later ones fail.
     pub fn failing_at(at: usize) -> Self {
         let store = Self::new();
         store.writes().fail_at = Some(at);
@@ -40,17 +35,16 @@ impl CrashStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many writes there were.
+    /// The number of writes.
     pub fn count(&self) -> usize {
         self.writes().written.len()
     }
 
-    /// The last write.
     pub fn last_write(&self) -> Option<WriteBatch> {
         self.writes().written.last().cloned()
     }
 
-    /// What a crash leaves that lost all but the first `kept` writes.
+    /// The store after a crash that lost all but the first `kept` writes.
     pub fn after_crash(&self, kept: usize) -> MemoryStore {
         let survivor = MemoryStore::new();
         for batch in self.writes().written.iter().take(kept) {
@@ -73,9 +67,9 @@ impl Read for CrashStore {
 }
 
 impl Store for CrashStore {
-    type Snapshot<'a> = MemorySnapshot;
+    type Snapshot<'a> = MemoryStore;
 
-    fn snapshot(&self) -> MemorySnapshot {
+    fn snapshot(&self) -> MemoryStore {
         self.store.snapshot()
     }
 

@@ -1,52 +1,49 @@
-//! Fuzzing on stable Rust: bytes that were good once, damaged in many ways, thrown at a decoder.
+//! Fuzzing on stable Rust: damages valid input in many ways, and gives it to a decoder.
 //!
-//! A decoder's target stands beside the decoder, in a file `fuzz.rs`; its corpus in `tests/corpus`, a line for each
-//! input: hexadecimal, or any text after `text:`. What a target accepts is kept and damaged further, so that damage goes
-//! deeper than one step. `QUORATE_FUZZ_SECONDS=60` goes on for so long, from a new seed; `QUORATE_SEED=7` runs one
-//! seed again.
+//! The fuzz targets of a decoder are in the file `fuzz.rs` beside it. Their corpus is in `tests/corpus`, with one input
+//! in each line: hexadecimal, or text after `text:`. Inputs that a target accepts are damaged further.
+//! `QUORATE_FUZZ_SECONDS=60` continues for this time, with a new seed. `QUORATE_SEED=7` repeats a seed.
 //!
 //! Invariants:
-//! - One seed, one sequence of inputs. A target that panics is told with its input, ready for the corpus.
-//! - Where memory is measured, an input that takes more than its room is a failure like a panic.
+//! - A seed always gives the same inputs. If a target panics, its input is printed in the format of the corpus.
+//! - An input that takes more memory than allowed is a failure too.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Inputs for each target when nothing else is asked for.
+/// The number of inputs for each target by default.
 const CASES: u64 = 20_000;
 
-/// Inputs that are kept because they were accepted.
+/// The number of accepted inputs that are kept to be damaged further.
 const KEPT_MAX: usize = 2_000;
 
-/// The longest input.
 const BYTES_MAX: usize = 8_192;
 
-/// How much memory a target may have at once.
+/// The largest amount of memory that a target may use at once.
 #[derive(Debug, Clone, Copy)]
-pub struct Room {
-    /// Whatever comes.
+pub struct MemoryLimit {
     pub base: u64,
     /// For each byte of the input.
     pub each: u64,
 }
 
-impl Room {
-    /// For what reads values out of its input: these take more bytes in memory than there. Far less than any length in
-    /// an input can ask for.
+impl MemoryLimit {
+    /// For decoders. Decoded values are larger than their encoding, but far smaller than the lengths that a bad input
+    /// can claim.
     pub const DECODER: Self = Self { base: 64 << 10, each: 256 };
 }
 
-/// Runs what it is given; the most bytes of memory that this had at once. The crate of the target brings it along.
+/// Runs a function, and returns the most memory that it used at once. The crate of the target provides it.
 pub type Measure = fn(&mut dyn FnMut()) -> u64;
 
-/// The same as [`fuzz`], and no input may take more memory than there is room for.
-pub fn fuzz_within(room: Room, measure: Measure, name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
+/// The same as [`fuzz`], with a limit on memory.
+pub fn fuzz_within(limit: MemoryLimit, measure: Measure, name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
     let most = Cell::new((0, 0));
     fuzz(name, corpus, |input| {
         let mut accepted = false;
         let taken = measure(&mut || accepted = target(input));
         let bytes = input.len() as u64;
-        let allowed = room.base + room.each * bytes;
+        let allowed = limit.base + limit.each * bytes;
         assert!(taken <= allowed, "{taken} bytes of memory for an input of {bytes}, more than {allowed}");
         most.set(most.get().max((taken, bytes)));
         accepted
@@ -55,10 +52,10 @@ pub fn fuzz_within(room: Room, measure: Measure, name: &str, corpus: &str, targe
     println!("{name}: at most {taken} bytes of memory, for an input of {bytes}");
 }
 
-/// Throws damaged inputs of the corpus at the target, which says whether it accepted them.
+/// Gives damaged inputs of the corpus to the target, which returns whether it accepted them.
 pub fn fuzz(name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
     let (seed, seconds) = (asked("QUORATE_SEED"), asked("QUORATE_FUZZ_SECONDS"));
-    // What runs with all other tests says the same each time: only who looks for news gets any.
+    // Without a setting, each run has the same seed, so that a normal test run is repeatable.
     let seed = seed.unwrap_or_else(|| if seconds.is_some() { now_ms() } else { 1 });
     let end_ms = seconds.map(|seconds| now_ms() + 1_000 * seconds);
     println!("fuzzing {name}, QUORATE_SEED={seed}");
@@ -86,9 +83,7 @@ pub fn fuzz(name: &str, corpus: &str, target: impl Fn(&[u8]) -> bool) {
     println!("{name}: {accepted} of {cases} accepted");
 }
 
-/// The inputs of a corpus.
-///
-/// Empty lines, and those that begin with `#`, say nothing.
+/// The inputs of a corpus. Empty lines and lines with `#` are ignored.
 pub fn inputs(corpus: &str) -> Vec<Vec<u8>> {
     let lines = corpus.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
     let input = |line: &str| match line.strip_prefix("text:") {
@@ -169,7 +164,7 @@ impl Damage {
             3 if !input.is_empty() => input[at] = input[at].wrapping_add(1),
             4 => drop(input.drain(at..end.min(input.len()))),
             5 => {
-                // A part of another input, in place of what stood there or between.
+                // Inserts a part of another input, or replaces bytes by it.
                 let from = self.below(other.len());
                 let to = from + self.below(other.len() - from.min(other.len()) + 1);
                 let until = if self.below(2) == 0 { at } else { end.min(input.len()) };
@@ -179,7 +174,7 @@ impl Damage {
                 let again = input[at..end.min(input.len())].to_vec();
                 drop(input.splice(at..at, again));
             }
-            // The longest number that seven bits a byte can write, and one that is too long.
+            // The longest valid integer, and one that is too long.
             7 => drop(input.splice(at..at, std::iter::repeat_n(0xff, 8 + self.below(4)).chain([1]))),
             _ => input.insert(at, ODD[self.below(ODD.len())]),
         }

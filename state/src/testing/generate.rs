@@ -1,31 +1,27 @@
-//! Random histories over few keys, leases and clients, so that they meet often.
-//!
-//! Invariants:
-//! - A history is a log: indexes without gaps, terms that never fall. Its groups say how it is cut into calls.
+//! Generates random logs. They use few keys, leases and clients, so that commands often affect each other.
 
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
-use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
+use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, MemberId, Path, Revision};
 
+use crate::accounts::{Access, AccountChange, ApiToken, Right, SecretHash};
 use crate::apply::{Entry, LogPosition, Payload};
 use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, RangeQuery, Refine,
     Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
 };
 
-/// A log, and how it is cut into calls of apply.
+/// A log, and the groups in which it is applied.
 #[derive(Debug, Clone)]
 pub struct History {
-    /// The entries.
     pub entries: Vec<Entry>,
-    /// Lengths of the groups; repeated when the log is longer.
+    /// The lengths of the groups. They are repeated if the log is longer.
     pub groups: Vec<usize>,
 }
 
 impl History {
-    /// The entries in groups.
     pub fn grouped(&self) -> Vec<&[Entry]> {
         let mut rest = &self.entries[..];
         let mut lengths = self.groups.iter().copied().chain([1]).cycle();
@@ -40,13 +36,13 @@ impl History {
     }
 }
 
-/// Keys: paths that nest, share prefixes and order awkwardly; plain keys with zero bytes; keys that are almost paths.
+/// Nested paths with common prefixes, keys with zero bytes, and keys that are almost paths.
 const KEYS: [&[u8]; 18] = [
     b"/a", b"/a/b", b"/a/b/c", b"/a/b/d", b"/a/c", b"/a-x", b"/a/b-x", b"/a/b!", b"/b", b"/b/a", b"/c/d/e", b"/a0",
     b"k", b"k\0", b"k\0\x01", b"\xff", b"/a//b", b"/a/",
 ];
 
-/// Those of them that are paths, and some that never are keys.
+/// The paths among the keys, and some more.
 const PATHS: [&str; 10] = ["/a", "/a/b", "/a/b/c", "/a/c", "/b", "/c", "/c/d", "/d", "/d/e", "/a-x"];
 
 fn key() -> impl Strategy<Value = Key> {
@@ -230,8 +226,63 @@ fn command() -> impl Strategy<Value = Command> {
         1 => vec((lease(), option::of(0u64..9000)), 0..3).prop_map(Command::LeaseCheckpoint),
         2 => (revision(), any::<bool>())
             .prop_map(|(revision, only_forward)| Command::Compact { revision, only_forward }),
-        1 => (0u32..3).prop_map(Command::SetStateVersion),
+        1 => (0u32..4).prop_map(Command::SetStateVersion),
         1 => Just(Command::Scrub),
+        6 => account_change().prop_map(Command::Accounts),
+    ]
+}
+
+/// The name of a user or a role.
+fn name() -> impl Strategy<Value = String> {
+    prop::sample::select(vec!["root", "a", "b"]).prop_map(str::to_owned)
+}
+
+fn api_token() -> impl Strategy<Value = ApiTokenId> {
+    (1u64..3).prop_map(|id| ApiTokenId::new(id).expect("an id"))
+}
+
+fn principal() -> impl Strategy<Value = Principal> {
+    let auth_revision = prop_oneof![5 => Just(u64::MAX), 1 => 0u64..20];
+    prop_oneof![
+        1 => Just(Principal::Nobody),
+        1 => Just(Principal::Cluster),
+        8 => (name(), auth_revision).prop_map(|(name, auth_revision)| Principal::User { name, auth_revision }),
+        1 => api_token().prop_map(Principal::ApiToken),
+    ]
+}
+
+fn right() -> impl Strategy<Value = Right> {
+    let access = prop_oneof![Just(Access::Read), Just(Access::Write), Just(Access::ReadWrite)];
+    prop_oneof![
+        8 => (span(), access).prop_map(|(span, access)| Right::Keys { span, access }),
+        1 => Just(Right::Cluster),
+        1 => Just(Right::Snapshot),
+    ]
+}
+
+fn account_change() -> impl Strategy<Value = AccountChange> {
+    let hash = || SecretHash(Bytes::from_static(b"hash"));
+    let token = move |(id, role, expires_ms)| AccountChange::TokenAdd {
+        id,
+        token: ApiToken { hash: hash(), role, expires_ms, note: String::new() },
+    };
+    prop_oneof![
+        2 => Just(AccountChange::Enable),
+        1 => Just(AccountChange::Disable),
+        3 => name().prop_map(move |name| AccountChange::UserAdd { name, password: Some(hash()) }),
+        1 => name().prop_map(|name| AccountChange::UserDelete { name }),
+        1 => name().prop_map(|name| AccountChange::UserPassword { name, password: None }),
+        4 => (name(), name()).prop_map(|(name, role)| AccountChange::UserGrantRole { name, role }),
+        1 => (name(), name()).prop_map(|(name, role)| AccountChange::UserRevokeRole { name, role }),
+        2 => name().prop_map(|name| AccountChange::RoleAdd { name }),
+        1 => name().prop_map(|name| AccountChange::RoleDelete { name }),
+        8 => (name(), right()).prop_map(|(name, right)| AccountChange::RoleGrant { name, right }),
+        4 => (name(), right()).prop_map(|(name, right)| AccountChange::RoleRevoke { name, right }),
+        2 => (api_token(), name(), option::of(0i64..1000)).prop_map(token),
+        1 => api_token().prop_map(|id| AccountChange::TokenDelete { id }),
+        1 => option::of(Just(Bytes::from_static(b"key"))).prop_map(|public_key| {
+            AccountChange::SessionKey { member: MemberId::new(1).expect("a member"), public_key }
+        }),
     ]
 }
 
@@ -245,11 +296,8 @@ fn request() -> impl Strategy<Value = RequestId> {
 }
 
 fn payload() -> impl Strategy<Value = Payload> {
-    let envelope = (option::weighted(0.3, request()), command()).prop_map(|(request, command)| Envelope {
-        request,
-        principal: Principal::default(),
-        command,
-    });
+    let envelope = (option::weighted(0.3, request()), principal(), command())
+        .prop_map(|(request, principal, command)| Envelope { request, principal, command });
     prop_oneof![
         1 => Just(Payload::Blank),
         1 => any::<u8>().prop_map(|byte| Payload::Membership(Bytes::from(vec![byte]))),
@@ -258,7 +306,6 @@ fn payload() -> impl Strategy<Value = Payload> {
     ]
 }
 
-/// Logs of up to `entries_max` entries.
 pub fn histories(entries_max: usize) -> impl Strategy<Value = History> {
     let entry = (prop::bool::weighted(0.1), payload());
     let first = Payload::Membership(Bytes::from_static(b"first"));
@@ -272,5 +319,31 @@ pub fn histories(entries_max: usize) -> impl Strategy<Value = History> {
             Entry { position: LogPosition { term, index: first_index + offset }, payload }
         };
         History { entries: (0u64..).zip(payloads).map(place).collect(), groups }
+    })
+}
+
+/// Histories with access control from the first entry on. The user `a` may use `/a` and the keys below it.
+pub fn guarded_histories(entries_max: usize) -> impl Strategy<Value = History> {
+    let (name, root) = (|| "a".to_owned(), || "root".to_owned());
+    let subtree = Span::Subtree(Path::new("/a").expect("a path"));
+    let changes = [
+        AccountChange::RoleAdd { name: name() },
+        AccountChange::RoleGrant { name: name(), right: Right::Keys { span: subtree, access: Access::ReadWrite } },
+        AccountChange::UserAdd { name: name(), password: None },
+        AccountChange::UserGrantRole { name: name(), role: name() },
+        AccountChange::UserAdd { name: root(), password: None },
+        AccountChange::UserGrantRole { name: root(), role: root() },
+        AccountChange::Enable,
+    ];
+    let commands = std::iter::once(Command::SetStateVersion(3)).chain(changes.map(Command::Accounts));
+    let envelope = |command| Envelope { request: None, principal: Principal::Nobody, command };
+    let first = Payload::Batch(Batch { stamp_ms: 0, commands: commands.map(envelope).collect() });
+    histories(entries_max).prop_map(move |mut history| {
+        let position = history.entries[0].position;
+        for entry in &mut history.entries {
+            entry.position.index += 1;
+        }
+        history.entries.insert(0, Entry { position, payload: first.clone() });
+        history
     })
 }

@@ -1,44 +1,36 @@
-//! The model: what a log must do, said as simply as possible. Whole maps are copied freely; directories are
-//! derived from the keys each time.
-//!
-//! Invariants:
-//! - Nothing is stored twice: history is one map of keys for each revision.
+//! The model: a simple and slow description of what a log must do. It copies all keys for each revision, and derives
+//! directories from the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
 
+use super::model_accounts::Accounts;
 use super::model_work::Work;
 use crate::apply::{Applied, Entry, Payload};
 use crate::command::{Command, Envelope, RequestId};
 use crate::outcome::{Change, Changes, Done, KeyValue, Outcome, Rejection, RevisionChanges, TxnDone, TxnResult};
 use crate::view::LeaseRecord;
 
-/// Everything that exists at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct State {
-    /// Newest versions.
     pub keys: BTreeMap<Key, KeyValue>,
-    /// Leases.
     pub leases: BTreeMap<LeaseId, LeaseRecord>,
-    /// Next sequences of directories that handed one out.
+    /// The next sequence number of each directory with sequential puts.
     pub sequences: BTreeMap<Vec<u8>, u64>,
-    /// When a child of a directory last came or went.
+    /// The revision at which a child of a directory was last created or deleted.
     pub children_revisions: BTreeMap<Vec<u8>, Revision>,
-    /// Revision.
     pub revision: Revision,
-    /// Latest stamp.
     pub stamp_ms: i64,
-    /// Compaction mark.
     pub compacted: Revision,
-    /// Version in force.
     pub version: u32,
+    pub accounts: Accounts,
 }
 
-/// Whether a child is a key, and a directory.
+/// Whether a child is a key, and whether it is a directory.
 pub type Bits = (bool, bool);
 
-/// Children of each directory, derived from keys.
+/// The children of each directory.
 pub fn directories<'k>(keys: impl Iterator<Item = &'k Key>) -> BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Bits>> {
     let mut found: BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Bits>> = BTreeMap::new();
     for key in keys {
@@ -52,14 +44,11 @@ pub fn directories<'k>(keys: impl Iterator<Item = &'k Key>) -> BTreeMap<Vec<u8>,
     found
 }
 
-/// See the module.
 #[derive(Debug, Clone)]
 pub struct Model {
-    /// Now.
     pub state: State,
-    /// The keys as they were at each revision.
+    /// The keys at each revision.
     pub past: BTreeMap<Revision, BTreeMap<Key, KeyValue>>,
-    /// What each revision changed.
     pub changes: BTreeMap<Revision, Vec<Change>>,
     requests: Vec<Remembered>,
     forgotten_index: u64,
@@ -77,26 +66,27 @@ struct Remembered {
 }
 
 impl Model {
-    /// An empty store that remembers the requests of so many log entries.
+    /// An empty store with a window of this many log entries for request ids.
     pub fn new(window_indexes: u64) -> Self {
         let state = State { revision: Revision::FIRST, version: 1, ..State::default() };
         let past = BTreeMap::from([(Revision::FIRST, BTreeMap::new())]);
         Self { state, past, changes: BTreeMap::new(), requests: Vec::new(), forgotten_index: 0, window_indexes }
     }
 
-    /// What must become of an entry. Rejections come without their reasons.
+    /// The expected result of an entry. Rejections have no reasons.
     pub fn apply(&mut self, entry: &Entry) -> Applied {
         let index = entry.position.index;
         let mut applied = Applied { changes: Changes { log_index: index, ..Changes::default() }, ..Applied::default() };
         if let Payload::Batch(batch) = &entry.payload {
             self.state.stamp_ms = self.state.stamp_ms.max(batch.stamp_ms);
-            let (mark, version) = (self.state.compacted, self.state.version);
+            let (mark, version, auth) = (self.state.compacted, self.state.version, self.state.accounts.auth);
             for envelope in &batch.commands {
                 let outcome = self.command(index, envelope, &mut applied);
                 applied.outcomes.push(outcome);
             }
             applied.compacted = Some(self.state.compacted).filter(|now| *now != mark);
             applied.state_version = Some(self.state.version).filter(|now| *now != version);
+            applied.auth = Some(self.state.accounts.auth).filter(|now| *now != auth);
         }
         while let Some(oldest) = self.requests.first() {
             if oldest.index + self.window_indexes > index {
@@ -114,7 +104,7 @@ impl Model {
             return answer;
         }
         let mut work = Work::new(&self.state, &self.past);
-        let result = work.decide(&envelope.command);
+        let result = work.decide(&envelope.principal, &envelope.command);
         let Work { state, changes, lease_changes, .. } = work;
         if result.is_ok() {
             applied.leases.extend(lease_changes);
@@ -128,7 +118,8 @@ impl Model {
             }
         }
         let outcome = Outcome { revision: self.state.revision, replayed: false, result };
-        if let Some(request) = envelope.request {
+        let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());
+        if let Some(request) = envelope.request.filter(|_| !asks_for_login) {
             let of_client = self.requests.iter().filter(|known| known.client == request.client);
             let before = of_client.map(|known| known.lowest).max().unwrap_or(0);
             self.requests.push(Remembered {
@@ -161,12 +152,11 @@ impl Model {
         None
     }
 
-    /// Revisions that may be read.
     pub fn readable(&self) -> Vec<Revision> {
         self.past.keys().copied().filter(|revision| *revision >= self.state.compacted).collect()
     }
 
-    /// Names of all directories that ever were, and the root.
+    /// All directories that ever existed, and the root.
     pub fn all_directories(&self) -> BTreeSet<Vec<u8>> {
         let mut all: BTreeSet<Vec<u8>> =
             self.past.values().flat_map(|keys| directories(keys.keys()).into_keys()).collect();
@@ -175,7 +165,7 @@ impl Model {
     }
 }
 
-/// The remembered answer: without values; a put that names no sequence answers with the key it is asked for.
+/// The remembered answer, which has no values. An ordinary put answers with the key of the request.
 fn replayed(outcome: &Outcome, command: &Command, original: &Command) -> Outcome {
     let mut outcome = Outcome { replayed: true, ..outcome.clone() };
     match &mut outcome.result {

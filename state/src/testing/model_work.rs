@@ -1,7 +1,6 @@
-//! One command in the model, on a copy of the state that is kept only if the command is not rejected.
+//! Runs one command in the model, on a copy of the state. The copy is dropped if the command is rejected.
 //!
-//! Invariants:
-//! - The reason of a rejection is left empty: the checks compare what was refused and why in kind, not in words.
+//! Rejections have no reason here, because checks compare only their kind.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,8 +9,8 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 
 use super::model::{State, directories};
 use crate::command::{
-    Command, Compare, CopyTree, Delete, Expect, LeaseEnd, Owner, Put, RangeQuery, Refine, Relation, SortBy, Span,
-    Target, Txn, TxnOp,
+    Command, Compare, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, RangeQuery, Refine, Relation, SortBy,
+    Span, Target, Txn, TxnOp,
 };
 use crate::outcome::{
     Change, ChangeKind, DeleteDone, Done, KeyValue, LeaseChange, Meta, PutDone, RangeDone, Rejection, TxnDone,
@@ -22,7 +21,7 @@ use crate::view::LeaseRecord;
 pub(super) struct Work<'p> {
     past: &'p BTreeMap<Revision, BTreeMap<Key, KeyValue>>,
     pub(super) state: State,
-    /// As it was before the command.
+    /// The state before the command.
     before: State,
     pub(super) changes: Vec<Change>,
     pub(super) lease_changes: Vec<LeaseChange>,
@@ -78,7 +77,7 @@ pub(super) fn range(keys: &BTreeMap<Key, KeyValue>, query: &RangeQuery) -> Range
     done
 }
 
-/// As the etcd wire's order of steps has it: bounds, then the order, then the limit.
+/// Like etcd: filters, then sorts, then cuts to the limit.
 fn refined(mut all: Vec<KeyValue>, query: &RangeQuery) -> RangeDone {
     let (refine, count) = (query.refine, all.len() as u64);
     let limit = query.limit.unwrap_or(usize::MAX - 1);
@@ -124,7 +123,8 @@ impl<'p> Work<'p> {
         self.before.revision.next()
     }
 
-    pub(super) fn decide(&mut self, command: &Command) -> Result<Done, Rejection> {
+    pub(super) fn decide(&mut self, who: &Principal, command: &Command) -> Result<Done, Rejection> {
+        self.before.accounts.authorise(who, &self.before, command)?;
         Ok(match command {
             Command::Put(put) => Done::Put(self.put(put)?),
             Command::Delete(delete) => Done::Delete(self.delete(delete)?),
@@ -168,6 +168,11 @@ impl<'p> Work<'p> {
             }
             Command::Scrub if self.state.version < 2 => return Err(Rejection::Invalid(String::new())),
             Command::Scrub => Done::Scrub,
+            Command::Accounts(_) if self.state.version < 3 => return Err(Rejection::Invalid(String::new())),
+            Command::Accounts(change) => {
+                self.state.accounts.change(who, self.before.stamp_ms, change)?;
+                Done::Accounts
+            }
         })
     }
 
@@ -240,7 +245,7 @@ impl<'p> Work<'p> {
         Ok(PutDone { key, lease, previous: before.filter(|_| put.return_previous) })
     }
 
-    /// The one way in which keys change. `None`: the key goes.
+    /// All changes of keys are made here. `None` deletes the key.
     fn set(&mut self, key: &Key, new: Option<(bytes::Bytes, Option<LeaseId>)>, lease_ended: bool, own_ends: bool) {
         let before = self.state.keys.get(key).cloned();
         let directories_before = directories(self.state.keys.keys());
@@ -299,7 +304,7 @@ impl<'p> Work<'p> {
         }
         let found: Vec<_> =
             self.state.keys.values().filter(|kv| covers(&delete.span, kv.key.as_bytes())).cloned().collect();
-        // A limit is for spans; a single key is one change.
+        // A single key is always one change, whatever the limit.
         if let (Some(limit), false) = (delete.limit, matches!(delete.span, Span::Key(_)))
             && found.len() as u64 > limit
         {

@@ -1,4 +1,4 @@
-//! The commands of scripts, in words.
+//! Parses the commands of scripts.
 //!
 //! ```text
 //! put KEY VALUE|~ [lease=ID] [keep] [ttl=ID:MS] [absent] [present] [mod=N] [prev] [parent] [seq]    ~ keeps the value
@@ -7,14 +7,20 @@
 //! COMPARE: version|create|mod|lease|value SPAN [or-missing] =|!=|>|< X, or exists|missing|exists> SPAN; SPAN is KEY or START..END
 //! copy FROM TO [keep] [limit=N] | move …     grant ID MS     revoke ID… | expire ID…     checkpoint ID=MS|ID=-
 //! compact N [forward]     version N     scrub
+//! auth enable|disable     session-key MEMBER [KEY]     token add ID ROLE [expires=MS] | token delete ID
+//! user add NAME [HASH] | user delete NAME | user password NAME [HASH] | user grant NAME ROLE | user revoke NAME ROLE
+//! role add NAME | role delete NAME | role grant NAME RIGHT | role revoke NAME RIGHT
+//! RIGHT: cluster, snapshot, or read|write|both and then KEY, tree PATH, prefix TEXT or range START END|-
 //! ```
 //! `client/sequence[/lowest[/seen]]@` before a command gives it a request id; `&&` joins commands to one entry.
+//! `as NAME[/AUTH-REVISION]`, `as token/ID` or `as cluster` before a command names its sender.
 
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
-use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
+use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, MemberId, Path, Revision};
+use quorate_state::accounts::{Access, AccountChange, ApiToken, Right, SecretHash};
 use quorate_state::command::*;
 
 pub type Words = Peekable<IntoIter<String>>;
@@ -71,7 +77,6 @@ fn expect(word: &str) -> Option<Expect> {
     }
 }
 
-/// Options up to the end of the operation.
 fn options(words: &mut Words) -> Vec<String> {
     let mut found = Vec::new();
     while let Some(word) = words.next_if(|word| ![";", "else", ")"].contains(&word.as_str())) {
@@ -153,7 +158,7 @@ pub fn query(span: Span, words: &mut Words) -> RangeQuery {
     query
 }
 
-/// What of the words is a span, by the name of the operation.
+/// The span in the words of an operation.
 pub fn span(name: &str, words: &mut Words) -> Span {
     let first = words.next().unwrap();
     if name.ends_with("-tree") {
@@ -241,11 +246,72 @@ fn op(words: &mut Words) -> TxnOp {
     }
 }
 
-/// `None` when the first word is no command.
+pub fn principal(word: &str) -> Principal {
+    match word.split_once('/') {
+        None if word == "cluster" => Principal::Cluster,
+        None => Principal::User { name: word.to_owned(), auth_revision: u64::MAX },
+        Some(("token", id)) => Principal::ApiToken(ApiTokenId::new(number(id)).unwrap()),
+        Some((name, revision)) => Principal::User { name: name.to_owned(), auth_revision: number(revision) },
+    }
+}
+
+pub fn right(words: &mut Words) -> Right {
+    let access = match words.next().unwrap().as_str() {
+        "cluster" => return Right::Cluster,
+        "snapshot" => return Right::Snapshot,
+        "read" => Access::Read,
+        "write" => Access::Write,
+        "both" => Access::ReadWrite,
+        other => panic!("unknown right {other}"),
+    };
+    let span = match words.next().unwrap().as_str() {
+        "tree" => span("delete-tree", words),
+        "range" => span("delete-range", words),
+        "prefix" => {
+            let start = bytes(&words.next().unwrap());
+            Span::Range { end: Key::prefix_end(&start), start }
+        }
+        name => Span::Key(key(name)),
+    };
+    Right::Keys { span, access }
+}
+
+fn account_change(object: &str, words: &mut Words) -> AccountChange {
+    let hash = |words: &mut Words| words.next().map(|word| SecretHash(bytes(&word)));
+    let (verb, name) = (words.next().unwrap(), words.next());
+    let name = name.unwrap_or_default();
+    match (object, verb.as_str()) {
+        ("auth", "enable") => AccountChange::Enable,
+        ("auth", "disable") => AccountChange::Disable,
+        ("session-key", member) => {
+            let public_key = (!name.is_empty()).then(|| bytes(&name));
+            AccountChange::SessionKey { member: MemberId::new(number(member)).unwrap(), public_key }
+        }
+        ("user", "add") => AccountChange::UserAdd { name, password: hash(words) },
+        ("user", "delete") => AccountChange::UserDelete { name },
+        ("user", "password") => AccountChange::UserPassword { name, password: hash(words) },
+        ("user", "grant") => AccountChange::UserGrantRole { name, role: words.next().unwrap() },
+        ("user", "revoke") => AccountChange::UserRevokeRole { name, role: words.next().unwrap() },
+        ("role", "add") => AccountChange::RoleAdd { name },
+        ("role", "delete") => AccountChange::RoleDelete { name },
+        ("role", "grant") => AccountChange::RoleGrant { name, right: right(words) },
+        ("role", "revoke") => AccountChange::RoleRevoke { name, right: right(words) },
+        ("token", "delete") => AccountChange::TokenDelete { id: ApiTokenId::new(number(&name)).unwrap() },
+        ("token", "add") => {
+            let role = words.next().unwrap();
+            let expires_ms = words.next().map(|word| number(word.strip_prefix("expires=").unwrap()));
+            let token = ApiToken { hash: SecretHash(Bytes::from("hash")), role, expires_ms, note: String::new() };
+            AccountChange::TokenAdd { id: ApiTokenId::new(number(&name)).unwrap(), token }
+        }
+        other => panic!("unknown change {other:?}"),
+    }
+}
+
+/// `None` if the first word is not a command.
 pub fn command(words: &mut Words) -> Option<Command> {
     let name = words.peek()?.clone();
-    let known =
-        "put delete delete-tree delete-range txn copy move grant revoke expire checkpoint compact version scrub";
+    let known = "put delete delete-tree delete-range txn copy move grant revoke expire checkpoint compact version scrub \
+                 auth user role token session-key";
     if !known.split(' ').any(|known| known == name) {
         return None;
     }
@@ -284,6 +350,7 @@ pub fn command(words: &mut Words) -> Option<Command> {
         },
         "version" => Command::SetStateVersion(number(&words.next().unwrap())),
         "scrub" => Command::Scrub,
+        "auth" | "user" | "role" | "token" | "session-key" => Command::Accounts(account_change(&name, words)),
         _ => {
             let span = span(&name, words);
             Command::Delete(delete(span, words))
@@ -304,7 +371,9 @@ pub fn envelope(text: &str) -> Option<Envelope> {
             seen_index: numbers.get(3).copied().unwrap_or(0),
         }
     });
+    let sender = words.next_if(|word| word == "as").and_then(|_| words.next());
+    let principal = sender.map_or(Principal::Nobody, |sender| self::principal(&sender));
     let command = command(&mut words)?;
     assert_eq!(words.next(), None, "words are left over in: {text}");
-    Some(Envelope { request, principal: Principal::default(), command })
+    Some(Envelope { request, principal, command })
 }

@@ -1,4 +1,4 @@
-//! Answers of scripts, in words.
+//! Prints the output of scripts.
 
 use std::fmt::Write;
 
@@ -50,10 +50,14 @@ pub fn applied(applied: &Applied) -> String {
     if let Some(mark) = applied.compacted {
         writeln!(out, "compacted to {mark}").unwrap();
     }
+    if let Some(auth) = applied.auth {
+        let state = if auth.enabled { "enabled" } else { "disabled" };
+        writeln!(out, "access control {state}, auth revision {}", auth.revision).unwrap();
+    }
     out
 }
 
-/// A transaction that was only read.
+/// The result of a transaction that only reads.
 pub fn read_txn(txn: &TxnDone) -> String {
     let mut out = format!("{}\n", if txn.succeeded { "then" } else { "else" });
     results(txn, 1, &mut out);
@@ -72,6 +76,7 @@ fn done(done: &Done) -> String {
         Done::Compact => "compacted".into(),
         Done::StateVersion(version) => format!("state version {version}"),
         Done::Scrub => "to be scrubbed".into(),
+        Done::Accounts => "changed".into(),
     }
 }
 

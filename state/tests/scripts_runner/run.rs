@@ -1,10 +1,11 @@
-//! A machine that scripts talk to. Besides commands it knows reads and a few words about itself:
+//! Runs the lines of a script. Besides commands of the machine, there are reads and a few words for the runner:
 //!
 //! ```text
 //! get KEY [at=N]   range|range-tree … (options of a query)   list DIR [after=NAME] [limit=N] [at=N] [values]   stat PATH
 //! leases   lease ID   changes N [bytes=N]   stored [TABLE]   purge   reopen   stamp MS   blank N   window INDEXES BYTES
 //! read TXN (one that only reads)   hash [N]   scrubbed
-//! members TEXT   rebase STEP   fill PREFIX N (N puts in one entry, answers not shown)   wrote COMMAND
+//! may WHO RIGHT   may-renew WHO LEASE   may-see WHO LEASE   can WHO RIGHT (with the reason)   shown ROLE
+//! refresh (the remembered counts of ranges)   members TEXT   rebase STEP   fill PREFIX N (N puts in one entry, answers not shown)   wrote COMMAND
 //! ```
 
 use std::fmt::Write;
@@ -12,12 +13,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::Revision;
+use quorate_state::accounts::Right;
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::codec::{describe, describe_key};
 use quorate_state::command::{Batch, Command, Span};
 use quorate_state::compaction::purge_step;
+use quorate_state::range_counts::RangeCounts;
 use quorate_state::restore::{RebaseOptions, rebase};
-use quorate_state::store::{MemorySnapshot, Store, Write as StoreWrite};
+use quorate_state::store::{Pinned, Read, Write as StoreWrite};
 use quorate_state::testing::{CrashStore, dump, open_with_window};
 use quorate_state::view::{ListQuery, ReadError, View};
 
@@ -29,16 +32,17 @@ pub struct Session {
     machine: Machine<Arc<CrashStore>>,
     stamp_ms: i64,
     window: (u64, usize),
+    counts: RangeCounts,
 }
 
 impl Session {
     pub fn new() -> Self {
         let store = Arc::new(CrashStore::new());
         let machine = Machine::open(store.clone()).unwrap();
-        Self { store, machine, stamp_ms: 1000, window: (100_000, usize::MAX) }
+        Self { store, machine, stamp_ms: 1000, window: (100_000, usize::MAX), counts: RangeCounts::of_any_size() }
     }
 
-    /// Runs a line and gives what it prints.
+    /// Runs a line and returns its output.
     pub fn run(&mut self, line: &str) -> String {
         if let Some(command) = line.strip_prefix("wrote ") {
             let out = self.run(command);
@@ -69,7 +73,7 @@ impl Session {
         let mut out = String::new();
         for write in self.store.last_write().unwrap().writes {
             match write {
-                // The head changes each time; its digest says nothing to a reader.
+                // The head changes with each command, and its digest would tell a reader nothing.
                 StoreWrite::Put { key, .. } if key == b"shead" => writeln!(out, "  put s head"),
                 StoreWrite::Put { key, value } => writeln!(out, "  put {}", describe(&key, &value)),
                 StoreWrite::Delete { key } => writeln!(out, "  delete {}", describe_key(&key)),
@@ -91,6 +95,7 @@ impl Session {
         match name {
             "stamp" => self.stamp_ms = number(&words.next().unwrap()),
             "reopen" => self.reopen(),
+            "refresh" => self.counts.refresh(&self.store).unwrap(),
             "window" => {
                 self.window = (number(&words.next().unwrap()), number(&words.next().unwrap()));
                 self.reopen();
@@ -136,7 +141,7 @@ impl Session {
     }
 
     fn read(&self, name: &str, mut words: Words) -> Result<String, ReadError> {
-        let view = View::new(self.store.snapshot())?;
+        let view = View::new(Pinned::now(&*self.store, &self.counts))?;
         let mut out = String::new();
         match name {
             "get" | "range" | "range-tree" => {
@@ -166,6 +171,7 @@ impl Session {
                 let mark = view.scrub(|_| true)?.unwrap();
                 writeln!(out, "{:016x} at index {}", mark.digest, mark.index).unwrap();
             }
+            "may" | "may-renew" | "may-see" | "can" | "shown" => out = rights(&view, name, words)?,
             "list" => return list(&view, words),
             "stat" => out = stat(&view, &bytes(&words.next().unwrap()))?,
             "leases" => {
@@ -174,16 +180,7 @@ impl Session {
                     writeln!(out, "{}: {record:?} {keys:?}", id.get()).unwrap();
                 }
             }
-            "changes" => {
-                let from = Revision(number(&words.next().unwrap()));
-                let bytes = words.next().map_or(usize::MAX, |word| number(word.strip_prefix("bytes=").unwrap()));
-                let chunk = view.changes(from, bytes, |_| true)?;
-                for changes in chunk.revisions {
-                    let texts: Vec<_> = changes.changes.iter().map(print::change).collect();
-                    writeln!(out, "{}: {}", changes.revision, texts.join(", ")).unwrap();
-                }
-                writeln!(out, "next {}", chunk.next).unwrap();
-            }
+            "changes" => out = changes(&view, words)?,
             "status" => {
                 let counts = view.counts();
                 let (at, mark) = (view.revision(), view.compact_revision());
@@ -199,7 +196,39 @@ impl Session {
     }
 }
 
-fn stat(view: &View<MemorySnapshot>, path: &[u8]) -> Result<String, ReadError> {
+fn rights<R: Read>(view: &View<R>, question: &str, mut words: Words) -> Result<String, ReadError> {
+    let name = words.next().unwrap();
+    if question == "shown" {
+        let rights: Vec<_> = view.role(&name)?.unwrap().shown().iter().map(Right::to_string).collect();
+        return Ok(rights.join("\n") + "\n");
+    }
+    let who = parse::principal(&name);
+    let verdict = match question {
+        "may" => view.may(&who, &parse::right(&mut words))?,
+        "may-renew" => view.may_renew(&who, parse::lease(&words.next().unwrap()))?,
+        "may-see" => view.may_see_lease(&who, parse::lease(&words.next().unwrap()))?,
+        _ => {
+            let decision = view.explain(&who, &parse::right(&mut words))?;
+            return Ok(format!("{}: {}\n", if decision.allowed { "yes" } else { "no" }, decision.reason));
+        }
+    };
+    Ok(verdict.map_or_else(|refused| format!("no: {refused}\n"), |()| "yes\n".into()))
+}
+
+fn changes<R: Read>(view: &View<R>, mut words: Words) -> Result<String, ReadError> {
+    let mut out = String::new();
+    let from = Revision(number(&words.next().unwrap()));
+    let bytes = words.next().map_or(usize::MAX, |word| number(word.strip_prefix("bytes=").unwrap()));
+    let chunk = view.changes(from, bytes, |_| true)?;
+    for changes in chunk.revisions {
+        let texts: Vec<_> = changes.changes.iter().map(print::change).collect();
+        writeln!(out, "{}: {}", changes.revision, texts.join(", ")).unwrap();
+    }
+    writeln!(out, "next {}", chunk.next).unwrap();
+    Ok(out)
+}
+
+fn stat<R: Read>(view: &View<R>, path: &[u8]) -> Result<String, ReadError> {
     let mut out = String::new();
     let stat = view.stat(path)?;
     if let Some((meta, bytes)) = stat.meta {
@@ -215,7 +244,7 @@ fn stat(view: &View<MemorySnapshot>, path: &[u8]) -> Result<String, ReadError> {
     Ok(out)
 }
 
-fn list(view: &View<MemorySnapshot>, mut words: Words) -> Result<String, ReadError> {
+fn list<R: Read>(view: &View<R>, mut words: Words) -> Result<String, ReadError> {
     let dir = bytes(&words.next().unwrap());
     let mut query = ListQuery { dir, after: None, limit: 1000, with_values: false, revision: None };
     for word in words {

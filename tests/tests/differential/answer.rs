@@ -1,8 +1,9 @@
-//! What a server answered to a step, in a form that can be compared.
+//! The response of a server to a step, in a comparable form.
 //!
 //! Invariants:
-//! - Nothing that may be compared is lost: only ids and terms (present or not), the ids of leases that the server chose,
-//!   remaining times (within what was granted), and the order of what has none (leases, keys of a lease) are evened out.
+//! - Only four things are normalised: ids and terms (present or not), ids of leases that the server chose, remaining
+//!   times (within the granted time), and the order of lists without an order (leases, keys of a lease). Everything
+//!   else is compared.
 
 use std::collections::BTreeMap;
 
@@ -17,24 +18,22 @@ use tonic::{Code, Status};
 
 use super::step::shown;
 
-/// Stands for the id of a lease that the server chose.
+/// Replaces the id of a lease that the server chose.
 pub const CHOSEN_BY_SERVER: i64 = -7_777;
 
-/// Stands for a remaining time that is within what was granted.
+/// Replaces a remaining time that is within the granted time.
 pub const SOME_TIME_LEFT: i64 = 7_777_777;
 
-/// The answer to one step and what was watched until its changes had arrived everywhere.
+/// The response to a step, and everything that the watches received until its changes had arrived everywhere.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub reply: Reply,
-    /// By stream and watch id; the order between watches is nobody's promise.
+    /// By stream and watch id. The order between watches is not guaranteed.
     pub watched: BTreeMap<(usize, i64), Vec<WatchResponse>>,
 }
 
-/// The direct answer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// The step has none.
     Done,
     Range(RangeResponse),
     Put(PutResponse),
@@ -51,14 +50,14 @@ pub enum Reply {
         code: Code,
         message: String,
     },
-    /// Nothing came, and that is an answer too.
+    /// No response, which is a result, too.
     Silence(&'static str),
-    /// Something had to come and did not; never equal to anything.
+    /// A response was due and did not come. This equals nothing.
     Lost(String),
 }
 
 impl Reply {
-    /// Whether something that had to come did not.
+    /// Whether a due response did not come.
     pub fn is_lost(&self) -> bool {
         match self {
             Self::Lost(_) => true,
@@ -74,7 +73,7 @@ impl From<Status> for Reply {
     }
 }
 
-/// Evens out what differs between any two servers; revisions are counted from `base`.
+/// Normalises what differs between any two servers. Revisions are counted from `base`.
 #[derive(Clone, Copy)]
 pub struct Lens {
     pub base: i64,
@@ -127,7 +126,7 @@ impl Lens {
         event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| self.kv(kv));
     }
 
-    /// A response of a watch.
+    /// Normalises a response of a watch.
     pub fn watched(self, mut response: WatchResponse) -> WatchResponse {
         self.header(&mut response.header);
         response.compact_revision = shown(response.compact_revision, self.base);
@@ -135,7 +134,7 @@ impl Lens {
         response
     }
 
-    /// A direct answer. `chosen` says whether the request named the lease.
+    /// Normalises a direct response. `chosen`: the request named the lease.
     pub fn reply(self, mut reply: Reply, chosen: bool) -> Reply {
         match &mut reply {
             Reply::Range(response) => self.range(response),
@@ -160,7 +159,7 @@ impl Lens {
             }
             Reply::Leases(response) => {
                 self.header(&mut response.header);
-                // Sequences name leases below 1000; what servers choose is large.
+                // Sequences use lease ids below 1000. The ids that servers choose are larger.
                 response
                     .leases
                     .iter_mut()

@@ -1,9 +1,9 @@
-//! Where Quorate's door answers otherwise than Debian's etcd, and why: the one list, which
-//! docs/etcd-compatibility.md repeats for readers.
+//! Intended differences between Quorate's etcd API and Debian's etcd, with their reasons. docs/etcd-compatibility.md
+//! repeats this list for users.
 //!
 //! Invariants:
-//! - An exception excuses exactly one kind of difference; whatever else differs in the same answer is still a mismatch.
-//! - Each has a sequence that shows it, and a test that fails when the difference is no longer there.
+//! - An exception excuses exactly one kind of difference. Any other difference in the same response is a mismatch.
+//! - Each exception has a sequence that shows it. A test fails when the difference no longer exists.
 
 use prost::Message;
 use quorate_proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget};
@@ -17,30 +17,29 @@ use quorate_proto::etcd::mvccpb::{Event, event::EventType};
 use super::answer::{Answer, Reply};
 use super::step::Step;
 
-/// One reasoned difference.
 pub struct Exception {
     pub name: &'static str,
-    /// The etcd that answers otherwise, and from which on it answers as Quorate.
+    /// The first version of etcd that behaves like Quorate.
     pub etcd: &'static str,
     pub reason: &'static str,
-    /// Makes both answers equal where only this difference is between them; false where it does not apply.
+    /// Makes both responses equal if this is their only difference. False: the exception does not apply.
     pub even_out: fn(&Step, &mut Answer, &mut Answer) -> bool,
-    /// One server did what the other refused, so the sequence ends here.
+    /// One server refused what the other did, so the sequence ends here.
     pub diverges: bool,
-    /// A short sequence that shows it.
+    /// A short sequence that shows the difference.
     pub witness: fn() -> Vec<Step>,
 }
 
-/// The longest time of a lease here, in seconds: ten years.
+/// The longest time to live of a lease in Quorate, in seconds: ten years.
 const TTL_MAX: i64 = 315_360_000;
 
 /// The largest request of etcd.
 const REQUEST_BYTES: usize = 3 << 19;
 
-/// What etcd puts into one message of a watch at most, where fragments are asked for.
+/// The most bytes that etcd puts into one message of a watch with fragments.
 const MESSAGE_BYTES: usize = 2 << 20;
 
-/// What apply says of an operation that cannot be done.
+/// The errors of etcd for operations that it cannot apply.
 const APPLY_TEXTS: [&str; 4] = [
     "etcdserver: requested lease not found",
     "etcdserver: key not found",
@@ -51,9 +50,9 @@ const APPLY_TEXTS: [&str; 4] = [
 /// Differences between Debian's etcd and Quorate.
 pub const EXCEPTIONS: &[Exception] = &[
     Exception {
-        name: "a lease lasts ten years at most",
+        name: "a lease lives for ten years at most",
         etcd: "all",
-        reason: "etcd grants up to 9 000 000 000 s; here a longer time is cut to ten years, and the answer says so",
+        reason: "etcd grants up to 9 000 000 000 s; Quorate grants ten years, and the response says so",
         even_out: |_, etcd, ours| cut_ttl(&mut etcd.reply) && cut_ttl(&mut ours.reply),
         diverges: false,
         witness: || vec![Step::Grant(LeaseGrantRequest { id: 1, ttl: 9_000_000_000 })],
@@ -61,11 +60,11 @@ pub const EXCEPTIONS: &[Exception] = &[
     Exception {
         name: "a put under an open-ended delete of the same transaction is refused",
         etcd: "all",
-        reason: "etcd takes the end \\0 literally in this check and lets a key change twice in one revision; here a key \
-                 changes once in a revision, and the request is refused as for any other range",
+        reason: "etcd takes the end \\0 literally in this check, so a key may change twice in one revision; Quorate refuses \
+                 the request as for any other range, because a key changes once in a revision",
         even_out: |step, etcd, ours| {
             let Step::Txn(txn) = step else { return false };
-            refused_here(etcd, ours, "etcdserver: duplicate key given in txn request") && deletes_open_ended(txn)
+            refused_by_quorate(etcd, ours, "etcdserver: duplicate key given in txn request") && deletes_open_ended(txn)
         },
         diverges: true,
         witness: || {
@@ -78,12 +77,12 @@ pub const EXCEPTIONS: &[Exception] = &[
     Exception {
         name: "a compare with an unknown result or target is refused",
         etcd: "all",
-        reason: "etcd takes an unknown result as true and an unknown target as equal, so a guard of a newer client would \
-                 guard nothing",
+        reason: "etcd takes an unknown result as true and an unknown target as equal, so a condition of a newer client \
+                 would always hold",
         even_out: |step, etcd, ours| {
             let Step::Txn(txn) = step else { return false };
             let texts = ["result", "target"].map(|what| format!("etcdserver: the {what} of a compare is not known"));
-            texts.iter().any(|text| refused_here(etcd, ours, text)) && has_unknown_compare(txn)
+            texts.iter().any(|text| refused_by_quorate(etcd, ours, text)) && has_unknown_compare(txn)
         },
         diverges: true,
         witness: || {
@@ -92,9 +91,9 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        name: "the first operation of a transaction that cannot be done gives the error",
-        etcd: "3.4; as here from 3.6 on, but for a put that lacks both its lease and its key",
-        reason: "etcd 3.4 looks at all puts before all ranges, and in a transaction at a put's key before its lease",
+        name: "the first invalid operation of a transaction gives the error",
+        etcd: "3.4; like Quorate from 3.6, except for a put without both its lease and its key",
+        reason: "etcd 3.4 checks all puts before all ranges, and in a transaction a put's key before its lease",
         even_out: |step, etcd, ours| {
             let known = |answer: &Answer| matches!(&answer.reply, Reply::Refused { message, .. } if APPLY_TEXTS.contains(&message.as_str()));
             let applies = matches!(step, Step::Txn(_)) && known(etcd) && known(ours) && etcd.reply != ours.reply;
@@ -111,9 +110,9 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        name: "a watch from a negative revision is refused as compacted when it is created",
-        etcd: "3.4 creates it and then ends it; as here from 3.7 on (#20707)",
-        reason: "a client that sends one made a mistake, which the created response says",
+        name: "a watch from a negative revision is refused as compacted at once",
+        etcd: "3.4 creates the watch and then ends it; like Quorate from 3.7 (#20707)",
+        reason: "the client made a mistake, so the first response reports it",
         even_out: |step, etcd, ours| {
             let Step::Watch { stream, create } = step else { return false };
             let ended = etcd.watched.iter().any(|((at, _), all)| at == stream && all.iter().any(|one| one.canceled));
@@ -121,15 +120,15 @@ pub const EXCEPTIONS: &[Exception] = &[
                 ours.watched.get(&(*stream, -1)).is_some_and(|all| all.len() == 1 && all[0].created && all[0].canceled);
             create.start_revision < 0 && ended && refused
         },
-        // The id that etcd gave away is not given away here.
+        // Etcd has assigned a watch id and Quorate has not, so later ids differ.
         diverges: true,
         witness: || vec![watch("m", "", -1)],
     },
     Exception {
-        name: "a request for progress is answered only when all watches of the stream are in step",
-        etcd: "3.4 answers always; as here from 3.4.25 on (#15220)",
-        reason: "an early mark says that events were delivered which were not; without watches, and before the first \
-                 revision of a watch, there is nothing to say",
+        name: "progress is reported only when all watches of the stream are synchronised",
+        etcd: "3.4 always reports it; like Quorate from 3.4.25 (#15220)",
+        reason: "early progress would cover events that the client has not received; without watches, and before the \
+                 first revision of a watch, there is no progress",
         even_out: |step, etcd, ours| {
             let Step::Progress { stream } = step else { return false };
             let applies = matches!(ours.reply, Reply::Silence(_)) && etcd.watched.remove(&(*stream, -1)).is_some();
@@ -144,13 +143,13 @@ pub const EXCEPTIONS: &[Exception] = &[
     Exception {
         name: "a key changed by one nested transaction and deleted by the next is refused",
         etcd: "all",
-        reason: "etcd's check does not look at deletes in a later sibling and lets the key change twice in one revision",
+        reason: "etcd does not check deletes in a later nested transaction, so the key may change twice in one revision",
         even_out: |step, etcd, ours| {
             let Step::Txn(txn) = step else { return false };
             let deletes = |request: &Request| matches!(request, Request::RequestDeleteRange(_));
             let nested =
                 any_op(txn, &|request| matches!(request, Request::RequestTxn(inner) if any_op(inner, &deletes)));
-            nested && refused_here(etcd, ours, "etcdserver: duplicate key given in txn request")
+            nested && refused_by_quorate(etcd, ours, "etcdserver: duplicate key given in txn request")
         },
         diverges: true,
         witness: || {
@@ -164,13 +163,14 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        name: "a negative revision reads the newest in transactions too",
+        name: "a negative revision reads the newest one in transactions, too",
         etcd: "all",
-        reason: "etcd reads the newest for it in a range of its own, and calls it compacted in a transaction",
+        reason: "etcd reads the newest revision in a separate range, but reports a compacted one in a transaction",
         even_out: |step, etcd, ours| {
             let Step::Txn(txn) = step else { return false };
             let negative = |request: &Request| matches!(request, Request::RequestRange(range) if range.revision < 0);
-            any_op(txn, &negative) && refused_here(ours, etcd, "etcdserver: mvcc: required revision has been compacted")
+            any_op(txn, &negative)
+                && refused_by_quorate(ours, etcd, "etcdserver: mvcc: required revision has been compacted")
         },
         diverges: true,
         witness: || {
@@ -182,13 +182,13 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        name: "a large past comes in pieces of whole revisions",
+        name: "a watch receives a large history in messages of complete revisions",
         etcd: "all",
-        reason: "etcd sends it in one message or, where asked to, in fragments; here messages end where a revision does, and \
-                 only a revision that is too large for one is cut into fragments",
+        reason: "etcd sends one message, or fragments on request; Quorate ends messages with a revision, and splits only a \
+                 revision that is too large for one message",
         even_out: |step, etcd, ours| {
             let Step::Watch { create, .. } = step else { return false };
-            let whole = ours.watched.values().all(|all| cut_between_revisions(all));
+            let whole = ours.watched.values().all(|all| end_with_revisions(all));
             let large = ours.watched.values().flatten().map(Message::encoded_len).sum::<usize>() > MESSAGE_BYTES;
             let applies = create.start_revision > 0 && large && whole && etcd != ours;
             if applies {
@@ -209,12 +209,12 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        name: "a key has 4 KiB at most",
+        name: "a key has at most 4 KiB",
         etcd: "all",
-        reason: "the tree and its indexes are bounded by it; etcd bounds only the request",
+        reason: "this limits the tree and its indexes; etcd limits only the request",
         even_out: |step, etcd, ours| {
             let Step::Put(put) = step else { return false };
-            put.key.len() > 4096 && refused_here(etcd, ours, "etcdserver: request is too large")
+            put.key.len() > 4096 && refused_by_quorate(etcd, ours, "etcdserver: request is too large")
         },
         diverges: true,
         witness: || vec![Step::Put(PutRequest { key: vec![b'k'; 4097].into(), ..PutRequest::default() })],
@@ -222,10 +222,10 @@ pub const EXCEPTIONS: &[Exception] = &[
     Exception {
         name: "a transaction may be larger than a put",
         etcd: "all",
-        reason: "etcd bounds every request by 1.5 MiB; the log here has no reason to",
+        reason: "etcd limits every request to 1.5 MiB, which Quorate's log does not need",
         even_out: |step, etcd, ours| {
             let Step::Txn(txn) = step else { return false };
-            txn.encoded_len() > REQUEST_BYTES && refused_here(ours, etcd, "etcdserver: request is too large")
+            txn.encoded_len() > REQUEST_BYTES && refused_by_quorate(ours, etcd, "etcdserver: request is too large")
         },
         diverges: true,
         witness: || {
@@ -238,12 +238,12 @@ pub const EXCEPTIONS: &[Exception] = &[
         },
     },
     Exception {
-        name: "transactions nest 32 deep at most",
+        name: "transactions are nested at most 32 deep",
         etcd: "all",
-        reason: "each level costs stack; etcd is bounded by the number of operations only",
+        reason: "each level needs stack; etcd limits only the number of operations",
         even_out: |step, etcd, ours| {
             let Step::Txn(txn) = step else { return false };
-            depth(txn) > 32 && refused_here(etcd, ours, "etcdserver: too many operations in txn request")
+            depth(txn) > 32 && refused_by_quorate(etcd, ours, "etcdserver: too many operations in txn request")
         },
         diverges: true,
         witness: || {
@@ -257,11 +257,11 @@ pub const EXCEPTIONS: &[Exception] = &[
     DELETION_AT_COMPACTION,
 ];
 
-/// Also between two etcds: how far the compaction came when the watch looks.
+/// This also differs between two etcds: it depends on the progress of the compaction when the watch looks.
 const DELETION_AT_COMPACTION: Exception = Exception {
     name: "a watch from the compacted revision sees the deletions of that revision",
-    etcd: "3.4.23 loses them; as here from 3.4.33 and 3.5.15 on (#18089, #19179)",
-    reason: "the compacted revision is the first that can be watched from, and it is delivered whole",
+    etcd: "3.4.23 loses them; like Quorate from 3.4.33 and 3.5.15 (#18089, #19179)",
+    reason: "the compacted revision is the first one that can be watched, so the watch receives all of it",
     even_out: |_, etcd, ours| {
         let mut applies = false;
         for (id, theirs) in &mut etcd.watched {
@@ -285,14 +285,13 @@ const DELETION_AT_COMPACTION: Exception = Exception {
 /// Differences between two runs of etcd itself.
 pub const OF_ETCD_ITSELF: &[Exception] = &[DELETION_AT_COMPACTION];
 
-/// What explains a difference.
 pub struct Explained {
     pub names: Vec<&'static str>,
     /// The servers are no longer in the same state.
     pub diverged: bool,
 }
 
-/// Tries to explain all of the difference between `etcd` and `ours`.
+/// Tries to explain the whole difference between the responses of etcd and Quorate.
 pub fn explain(all: &[Exception], step: &Step, etcd: &Answer, ours: &Answer) -> Option<Explained> {
     let (mut etcd, mut ours) = (etcd.clone(), ours.clone());
     let mut names = Vec::new();
@@ -316,8 +315,8 @@ fn then<const N: usize>(ops: [Request; N]) -> Step {
     Step::Txn(TxnRequest { success, ..TxnRequest::default() })
 }
 
-/// `ours` is this refusal, `etcd` is not.
-fn refused_here(etcd: &Answer, ours: &Answer, text: &str) -> bool {
+/// Whether only Quorate refused, with this error.
+fn refused_by_quorate(etcd: &Answer, ours: &Answer, text: &str) -> bool {
     let is = |answer: &Answer| matches!(&answer.reply, Reply::Refused { message, .. } if message == text);
     is(ours) && !is(etcd)
 }
@@ -335,7 +334,7 @@ fn cut_ttl(reply: &mut Reply) -> bool {
     }
 }
 
-/// Whether `test` holds for an operation of the transaction or of those in it.
+/// Whether `test` holds for an operation of the transaction, or of a transaction inside it.
 fn any_op(txn: &TxnRequest, test: &dyn Fn(&Request) -> bool) -> bool {
     txn.success
         .iter()
@@ -373,8 +372,8 @@ fn watch(key: &'static str, range_end: &'static str, start_revision: i64) -> Ste
     Step::Watch { stream: 0, create }
 }
 
-/// Whether each message ends where a revision does, or says that it is a fragment.
-fn cut_between_revisions(responses: &[WatchResponse]) -> bool {
+/// Whether each message ends with a complete revision, or is marked as a fragment.
+fn end_with_revisions(responses: &[WatchResponse]) -> bool {
     let place = |event: Option<&Event>| event.and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
     responses.windows(2).all(|pair| {
         let (before, after) = (place(pair[0].events.last()), place(pair[1].events.first()));
@@ -403,7 +402,7 @@ fn has_deletions(responses: &[WatchResponse]) -> bool {
     responses.iter().flat_map(|response| &response.events).any(|event| event.r#type() == EventType::Delete)
 }
 
-/// Responses without deletions; those that had nothing else are gone.
+/// The responses without deletions. Responses that had only deletions are removed.
 fn drop_deletions(responses: &mut Vec<WatchResponse>) {
     for response in responses.iter_mut() {
         response.events.retain(|event| event.r#type() != EventType::Delete);

@@ -1,7 +1,7 @@
-//! Random steps that collide: few keys, and revisions that mean something.
+//! Random steps that collide: they use few keys, and revisions at which something happened.
 //!
-//! The generator looks at what the first server did so far (its changes, its watches, where it stands), so that it asks
-//! for the revisions at which something happened and their neighbours. A sequence depends on the seed and on those answers only.
+//! The generator sees the changes, the watches and the revision of the first server. So it can ask for revisions at
+//! which something happened, and for their neighbours. A sequence depends only on the seed and on these responses.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::step::Step;
 use super::target::Target;
 
-/// Few, so that they collide; some are paths with places in the tree, some nearly are, some are at the ends of the order.
+/// Few keys, so that steps collide. Some are paths, some are almost paths, and some are the first or last possible
+/// keys.
 const KEYS: [&[u8]; 14] =
     [b"a", b"aa", b"b", b"b\0", b"c", b"m", b"/", b"/d", b"/d/", b"/d/x", b"/d/y", b"/e", b"\0", b"\xff\xff"];
 
@@ -28,7 +29,6 @@ const VALUES: [&[u8]; 6] = [b"", b"x", b"y", b"yy", b"\0", b"1"];
 
 const LEASES: [i64; 4] = [1, 2, 3, 4];
 
-/// Steps of one seed.
 pub struct Generator {
     random: StdRng,
     live: BTreeMap<Bytes, KeyValue>,
@@ -53,12 +53,12 @@ impl Generator {
         }
     }
 
-    /// How many steps the sequence has.
+    /// The number of steps of the sequence.
     pub fn length(&mut self) -> usize {
         self.random.random_range(6..28)
     }
 
-    /// The next step for a server that stands where `target` does.
+    /// The next step, for the current state of `target`.
     pub fn next(&mut self, target: &Target) -> Step {
         self.learn(target);
         match self.random.random_range(0..1000) {
@@ -128,7 +128,7 @@ impl Generator {
         }
     }
 
-    /// A key and the end of a range: single keys, prefixes, neighbours, everything after, everything, nothing.
+    /// A key and the end of a range: single keys, prefixes, neighbours, all following keys, all keys, no key.
     fn keys(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         let end = match self.random.random_range(0..100) {
@@ -161,7 +161,7 @@ impl Generator {
         if self.closed[stream] { 1 - stream } else { stream }
     }
 
-    /// A revision at which something happened, or beside one, or one of no sense.
+    /// A revision at which something happened, a neighbour of one, or an invalid one.
     fn revision(&mut self) -> i64 {
         let near = self.random.random_range(-1..=1);
         match self.random.random_range(0..100) {
@@ -188,7 +188,7 @@ impl Generator {
             range_end,
             limit: if self.chance(0.3) { self.one_of(&[1, 2, 3, 100, -1]) } else { 0 },
             revision: self.revision_or_none(0.35),
-            // No values beyond: etcd 3.4 ends with a nil pointer on a sort target that it does not know.
+            // No values beyond the last one: etcd 3.4 crashes on an unknown sort target.
             sort_order: if ordered { self.random.random_range(0..3) } else { 0 },
             sort_target: if ordered { self.random.random_range(0..5) } else { 0 },
             serializable: self.chance(0.2),
@@ -201,7 +201,7 @@ impl Generator {
         }
     }
 
-    /// A value of an enumeration of so many, rarely one beyond.
+    /// A value of an enumeration, and rarely the first one beyond it.
     fn enumeration(&mut self, of: i32) -> i32 {
         if self.chance(0.004) { of } else { self.random.random_range(0..of) }
     }
@@ -282,7 +282,7 @@ impl Generator {
         RequestOp { request: Some(request) }
     }
 
-    /// Mostly close to what is there, so that it holds about as often as not.
+    /// Mostly close to the stored value, so that the condition holds about half of the time.
     fn compare(&mut self) -> Compare {
         let (key, range_end) = self.keys();
         let there = self.live.range(key.clone()..).next().map(|(_, kv)| kv.clone()).unwrap_or_default();

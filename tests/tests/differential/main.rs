@@ -1,15 +1,16 @@
-//! Quorate's etcd door and Debian's etcd are given the same random requests; their answers must be equal, field for field.
+//! Quorate's etcd API and Debian's etcd receive the same random requests. Every field of their responses must be equal.
 //!
-//! `QUORATE_SEED=7` runs the sequence of one seed again, `QUORATE_SEEDS=1000` runs more of them (`make differential`).
-//! The parts: a step is one request, a target is a server that takes steps, a pair compares two of them, and the
-//! exceptions say where an answer may differ and why.
+//! `QUORATE_SEED=7` repeats the sequence of one seed, and `QUORATE_SEEDS=1000` runs more of them (`make differential`).
+//! A step is one request. A target is a server that executes steps. A pair compares two targets. The exceptions list
+//! the intended differences.
 //!
 //! Invariants:
-//! - Two etcds are equal under the same comparison, and a falsified answer is noticed: so the comparison itself is tested.
+//! - The comparison itself is tested: two etcds are equal, and falsified responses are detected.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod answer;
+mod auth;
 mod exceptions;
 mod generate;
 mod pair;
@@ -32,13 +33,13 @@ use scenarios::SCENARIOS;
 use tamper::{TAMPERINGS, Tampering};
 use target::Target;
 
-/// How many sequences run when nobody asks for more.
+/// The default number of sequences.
 const SEEDS: u64 = 240;
 
-/// So many mismatches end a run.
+/// A run ends after this many mismatches.
 const MISMATCHES_MAX: usize = 3;
 
-/// Pairs of servers at work at the same time: much of a sequence is waiting for etcd's watches.
+/// The number of pairs that run at the same time. They mostly wait for etcd's watches.
 const WORKERS: usize = 3;
 
 async fn target(name: &'static str, etcd: &Etcd) -> Target {
@@ -47,7 +48,7 @@ async fn target(name: &'static str, etcd: &Etcd) -> Target {
     target
 }
 
-/// The seeds to run: one that is asked for, or `count` of them.
+/// The seeds to run: `QUORATE_SEED`, or `count` of them.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let asked = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     if let Some(seed) = asked("QUORATE_SEED") {
@@ -62,7 +63,7 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
     }
 }
 
-/// Runs the seeds that `next` hands out until there are some mismatches; each shrunk and told.
+/// Runs the seeds from `next` until there are enough mismatches. Prints the shortest sequence of each.
 async fn run(pair: &mut Pair, next: &AtomicU64, end: u64) -> Vec<String> {
     let mut stories = Vec::new();
     while stories.len() < MISMATCHES_MAX {
@@ -73,7 +74,7 @@ async fn run(pair: &mut Pair, next: &AtomicU64, end: u64) -> Vec<String> {
         if let Err(found) = pair.generate(seed, false).await {
             let whole = found.story();
             let shrunk = pair.shrink(found, 0).await.story();
-            stories.push(format!("QUORATE_SEED={seed} runs this again; as it was found:\n{whole}shrunk:\n{shrunk}"));
+            stories.push(format!("QUORATE_SEED={seed} repeats this sequence:\n{whole}shortened:\n{shrunk}"));
         }
     }
     stories
@@ -84,7 +85,7 @@ fn assert_none(stories: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_equals_itself() {
+async fn two_etcds_have_equal_responses() {
     let (one, other) = tokio::join!(Etcd::start(), Etcd::start());
     let mut pair = Pair::new(target("etcd", &one).await, target("other", &other).await, OF_ETCD_ITSELF);
     let began = Instant::now();
@@ -105,9 +106,9 @@ async fn quorate_answers_as_etcd_does() {
     let next = AtomicU64::new(seeds.start);
     let began = Instant::now();
     let work = (0..WORKERS).map(|_| async {
-        let mut beside = beside().await;
-        let stories = run(&mut beside.pair, &next, seeds.end).await;
-        (stories, beside.pair.steps_taken, beside.pair.excused)
+        let mut servers = servers().await;
+        let stories = run(&mut servers.pair, &next, seeds.end).await;
+        (stories, servers.pair.steps_taken, servers.pair.excused)
     });
     let (mut all, mut steps, mut excused) = (Vec::new(), 0, BTreeMap::<_, usize>::new());
     for (stories, taken, used) in futures::future::join_all(work).await {
@@ -124,25 +125,25 @@ async fn quorate_answers_as_etcd_does() {
     assert_none(&all);
 }
 
-/// Debian's etcd beside a member of this process; both live as long as the value.
-struct Beside {
+/// Debian's etcd, and a Quorate member in this process. Both end with this value.
+struct Servers {
     etcd: Etcd,
     _quorate: Ephemeral,
     pair: Pair,
 }
 
-async fn beside() -> Beside {
+async fn servers() -> Servers {
     let etcd = Etcd::start().await;
     let quorate = quorate_server::ephemeral().await.expect("start a member");
     let right = Target::connect("quorate", &[quorate.endpoint()]).await;
     let pair = Pair::new(target("etcd", &etcd).await, right, EXCEPTIONS);
-    Beside { etcd, _quorate: quorate, pair }
+    Servers { etcd, _quorate: quorate, pair }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_that_nobody_wrote_to_answer_alike() {
+async fn empty_servers_have_equal_responses() {
     for seed in seeds(4) {
-        if let Err(found) = beside().await.pair.generate(seed, true).await {
+        if let Err(found) = servers().await.pair.generate(seed, true).await {
             panic!("seed {seed} on fresh servers:\n{}", found.story());
         }
     }
@@ -162,37 +163,37 @@ async fn a_cluster_answers_as_etcd_does_through_any_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn particular_sequences_answer_alike() {
-    let mut beside = beside().await;
+async fn fixed_sequences_have_equal_responses() {
+    let mut servers = servers().await;
     let mut wrong = Vec::new();
     for scenario in SCENARIOS {
-        if let Err(found) = beside.pair.replay(&(scenario.steps)()).await {
+        if let Err(found) = servers.pair.replay(&(scenario.steps)()).await {
             wrong.push(format!("{}:\n{}", scenario.name, found.story()));
         }
     }
     assert_none(&wrong);
 }
 
-/// Each exception is shown by its own sequence, so that none stays in the list when its reason is gone.
+/// The sequence of each exception must still show its difference. Otherwise the exception must go.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_exception_is_still_one() {
-    let mut beside = beside().await;
-    let version = beside.etcd.version().to_owned();
+async fn every_exception_still_exists() {
+    let mut servers = servers().await;
+    let version = servers.etcd.version().to_owned();
     for exception in EXCEPTIONS {
-        beside.pair.excused.clear();
-        if let Err(found) = beside.pair.replay(&(exception.witness)()).await {
+        servers.pair.excused.clear();
+        if let Err(found) = servers.pair.replay(&(exception.witness)()).await {
             panic!("{}:\n{}", exception.name, found.story());
         }
-        let used = beside.pair.excused.contains_key(exception.name);
+        let used = servers.pair.excused.contains_key(exception.name);
         println!("{}: {}; etcd: {}", exception.name, exception.reason, exception.etcd);
         let expected = exception.etcd == "all" || version == "3.4.23";
         assert!(used || !expected, "etcd {version} and Quorate no longer differ in this: {}", exception.name);
     }
 }
 
-/// If this test fails, the comparison is blind on the eye that it names.
+/// If this test fails, the comparison does not detect the named kind of difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn falsified_answers_are_noticed_and_shrunk() {
+async fn falsified_responses_are_detected_and_shortened() {
     let next = AtomicUsize::new(0);
     let work = (0..WORKERS).map(|_| async {
         let (one, other) = tokio::join!(Etcd::start(), Etcd::start());
@@ -213,9 +214,9 @@ async fn notice(pair: &mut Pair, tampering: &Tampering) {
             break;
         }
     }
-    let (seed, mismatch) = found.unwrap_or_else(|| panic!("nobody noticed: {}", tampering.name));
+    let (seed, mismatch) = found.unwrap_or_else(|| panic!("not detected: {}", tampering.name));
     let before = mismatch.steps.len();
     let shrunk = pair.shrink(mismatch, tampering.steps_max).await;
-    println!("{}: seed {seed}, {before} steps shrunk to\n{}", tampering.name, shrunk.story());
+    println!("{}: seed {seed}, {before} steps, shortened to\n{}", tampering.name, shrunk.story());
     assert!(shrunk.steps.len() <= tampering.steps_max, "{}: {} steps left", tampering.name, shrunk.steps.len());
 }

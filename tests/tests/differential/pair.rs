@@ -1,8 +1,8 @@
-//! Two servers that are given the same steps, and the search for the shortest sequence on which they differ.
+//! Two servers that execute the same steps, and the search for the shortest sequence on which they differ.
 //!
 //! Invariants:
-//! - A sequence ends at its first difference: what comes after has another past.
-//! - The shrunk sequence was run to its difference as it is printed.
+//! - A sequence ends at its first difference, because after that the servers have different states.
+//! - The shortened sequence was run as it is printed, and showed the difference.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,17 +16,16 @@ use super::show;
 use super::step::Step;
 use super::target::Target;
 
-/// How long a sequence is made shorter.
+/// The time limit for shortening a sequence.
 const SHRINKING_MAX: Duration = Duration::from_secs(100);
 
-/// Two servers.
 pub struct Pair {
     pub left: Target,
     pub right: Target,
     pub exceptions: &'static [Exception],
-    /// Falsifies the answers of the right one, to see that this is noticed.
+    /// Falsifies the responses of the second server, to test the comparison.
     pub tamper: Option<fn(&Step, &mut Answer)>,
-    /// How often each exception was needed.
+    /// How often each exception applied.
     pub excused: BTreeMap<&'static str, usize>,
     pub steps_taken: usize,
 }
@@ -39,7 +38,7 @@ pub struct Mismatch {
 }
 
 impl Mismatch {
-    /// The sequence and the two answers to its last step.
+    /// The sequence, and the two responses to its last step.
     pub fn story(&self) -> String {
         let mut out = String::new();
         for (number, step) in self.steps.iter().enumerate() {
@@ -54,7 +53,7 @@ impl Pair {
         Self { left, right, exceptions, tamper: None, excused: BTreeMap::new(), steps_taken: 0 }
     }
 
-    /// Generates and runs the sequence of `seed`. `fresh` says that nobody wrote to these servers.
+    /// Generates and runs the sequence of `seed`. `fresh`: both servers are new and empty.
     pub async fn generate(&mut self, seed: u64, fresh: bool) -> Result<(), Box<Mismatch>> {
         let mut generator = Generator::new(seed);
         self.begin(fresh).await;
@@ -86,7 +85,7 @@ impl Pair {
         right.expect("the right server begins");
     }
 
-    /// Breaks when the servers are no longer in the same state, for a reason that is known.
+    /// Ends the sequence if a known exception has left the servers in different states.
     async fn take(&mut self, steps: &mut Vec<Step>, step: Step) -> Result<ControlFlow<()>, Box<Mismatch>> {
         let (left, mut right) = tokio::join!(self.left.take(&step), self.right.take(&step));
         if let Some(tamper) = self.tamper {
@@ -110,7 +109,8 @@ impl Pair {
         Err(Box::new(Mismatch { steps, left: (self.left.name, left), right: (self.right.name, right) }))
     }
 
-    /// Makes the sequence of a mismatch as short and plain as it still shows one, or of `enough` steps.
+    /// Shortens and simplifies the sequence of a mismatch until it has `enough` steps, or until it would no longer show
+    /// the mismatch.
     pub async fn shrink(&mut self, found: Box<Mismatch>, enough: usize) -> Box<Mismatch> {
         let deadline = Instant::now() + SHRINKING_MAX;
         let mut best = found;
@@ -136,8 +136,8 @@ impl Pair {
     }
 }
 
-/// Sequences with less in them: large pieces cut out first, then single steps, then single steps with what follows asking
-/// for one revision less, then simpler steps.
+/// Simpler sequences, in this order: without a large part, without a single step, without a single step and with lower
+/// revisions after it, and with simpler steps.
 fn candidates(steps: &[Step]) -> Vec<Vec<Step>> {
     let mut found = Vec::new();
     let mut piece = steps.len() / 2;

@@ -1,4 +1,4 @@
-//! Sequences written by hand: what random ones never reach, such as limits of size and number.
+//! Fixed sequences for what random ones never reach, such as limits of sizes and numbers.
 
 use bytes::Bytes;
 use quorate_proto::etcd::etcdserverpb::request_op::Request;
@@ -9,7 +9,6 @@ use quorate_proto::etcd::etcdserverpb::{
 
 use super::step::Step;
 
-/// One sequence.
 pub struct Scenario {
     pub name: &'static str,
     pub steps: fn() -> Vec<Step>,
@@ -101,7 +100,7 @@ fn revoked_keys() -> Vec<Step> {
     for key in ["z", "a", "k", "/d/x"] {
         steps.push(Step::Put(PutRequest { lease: 1, ..put(key, "v") }));
     }
-    // Detached, and so spared.
+    // The key has no lease any more, so it is not deleted.
     steps.extend([Step::Put(put("k", "w")), Step::Revoke(LeaseRevokeRequest { id: 1 }), Step::Leases]);
     steps
 }

@@ -1,7 +1,7 @@
-//! Steps and answers as people read them: fields that say something, revisions as of the sequence.
+//! Prints steps and responses: only fields with a value, and revisions as the sequence counts them.
 //!
 //! Invariants:
-//! - Two answers print alike only if they are equal: every field that is not at its default is printed.
+//! - Two responses print alike only if they are equal, because every field without its default value is printed.
 
 use std::fmt::Write as _;
 
@@ -18,7 +18,7 @@ use quorate_proto::etcd::mvccpb::{Event, KeyValue};
 use super::answer::{Answer, Reply};
 use super::step::Step;
 
-/// A line that is built of words, each of which says something.
+/// A line of words.
 #[derive(Default)]
 struct Line(String);
 
@@ -50,7 +50,7 @@ impl Line {
     }
 }
 
-/// Bytes as a quoted text; long ones by their length and beginning.
+/// Bytes as a quoted text. Long ones are shown by their length and start.
 pub fn text(bytes: &[u8]) -> String {
     if bytes.len() > 64 {
         return format!("\"{}…\"({} bytes)", bytes[..16].escape_ascii(), bytes.len());
@@ -167,7 +167,6 @@ fn watch(w: &WatchCreateRequest) -> String {
         .0
 }
 
-/// An answer in lines.
 pub fn answer(answer: &Answer) -> Vec<String> {
     let mut lines = reply(&answer.reply);
     for ((stream, id), responses) in &answer.watched {
@@ -274,7 +273,7 @@ fn watched(w: &WatchResponse) -> String {
         .0
 }
 
-/// Two answers beside each other: what is equal once, what differs with the name of whose it is.
+/// Two responses side by side. Equal lines occur once, and different ones have the name of their server.
 pub fn both(left: (&str, &Answer), right: (&str, &Answer)) -> String {
     let (ours, theirs) = (answer(left.1), answer(right.1));
     let mut out = String::new();

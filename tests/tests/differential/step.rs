@@ -1,9 +1,9 @@
-//! What a sequence is made of: requests of etcd's wire, with revisions that do not depend on where a server stands.
+//! The steps of a sequence: requests of etcd's API, with revisions that do not depend on the state of a server.
 //!
 //! Invariants:
-//! - A step is data: the same step can be sent to several servers, printed, and made simpler.
-//! - Revisions in steps and in recorded answers are *virtual*: the sequence begins at [`START`]. Those outside
-//!   [`VIRTUAL`] are sent as they are (0, −1, 1, far future).
+//! - A step is plain data, so it can be sent to several servers, printed and simplified.
+//! - Revisions in steps and recorded responses are *virtual*: each sequence starts at [`START`]. Revisions outside of
+//!   [`VIRTUAL`] are sent unchanged (0, −1, 1, far future).
 
 use std::ops::RangeInclusive;
 
@@ -13,13 +13,12 @@ use quorate_proto::etcd::etcdserverpb::{
     request_op::Request,
 };
 
-/// The revision at which each sequence begins, as steps and answers show it.
+/// The virtual revision at which each sequence starts.
 pub const START: i64 = 1000;
 
-/// Revisions that are counted from the start of the sequence.
+/// The range of virtual revisions.
 pub const VIRTUAL: RangeInclusive<i64> = 900..=9999;
 
-/// One step of a sequence.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     Range(RangeRequest),
@@ -27,10 +26,10 @@ pub enum Step {
     Delete(DeleteRangeRequest),
     Txn(TxnRequest),
     Compact(CompactionRequest),
-    /// Puts one after the other, without waiting for their events in between.
+    /// Several puts without waiting for their events in between.
     Burst(Vec<PutRequest>),
     Grant(LeaseGrantRequest),
-    /// A lease that would soon end by itself: granted and revoked at once.
+    /// A lease that would end soon. It is granted and revoked at once.
     GrantAndRevoke(LeaseGrantRequest),
     Revoke(LeaseRevokeRequest),
     TimeToLive(LeaseTimeToLiveRequest),
@@ -47,16 +46,16 @@ pub enum Step {
     Progress {
         stream: usize,
     },
-    /// The client says that it will send no more on this stream.
+    /// The client closes its side of the stream.
     HalfClose {
         stream: usize,
     },
-    /// All watches are cancelled one by one, which shows what they still delivered.
+    /// Cancels all watches one by one, which shows what they had still delivered.
     End,
 }
 
 impl Step {
-    /// The step as it is sent to a server where the sequence began at `base`.
+    /// The step for a server on which the sequence started at revision `base`.
     pub fn at(&self, base: i64) -> Self {
         let mut step = self.clone();
         match &mut step {
@@ -71,7 +70,7 @@ impl Step {
 }
 
 impl Step {
-    /// The step with the revision that it asks for one lower, as if a change before it had not been.
+    /// The step with its revision lowered by one, as if an earlier change were missing.
     pub fn earlier(&self) -> Self {
         let mut step = self.clone();
         let revision = match &mut step {
@@ -87,12 +86,11 @@ impl Step {
     }
 }
 
-/// Virtual to real.
 pub fn real(revision: i64, base: i64) -> i64 {
     if VIRTUAL.contains(&revision) { revision - START + base } else { revision }
 }
 
-/// Real to virtual. Small ones are no revisions of this sequence: 0, −1.
+/// Converts a real revision into a virtual one. 0 and −1 stay as they are.
 pub fn shown(revision: i64, base: i64) -> i64 {
     if revision <= 0 { revision } else { revision - base + START }
 }
@@ -152,7 +150,7 @@ impl Step {
     }
 }
 
-/// An operation of a transaction as a step of its own.
+/// An operation of a transaction as a separate step.
 fn alone(op: &RequestOp) -> Option<Step> {
     Some(match op.request.as_ref()? {
         Request::RequestRange(range) => Step::Range(range.clone()),
@@ -162,14 +160,14 @@ fn alone(op: &RequestOp) -> Option<Step> {
     })
 }
 
-/// Every list that lacks one element of this one.
+/// All lists that lack one element of this one.
 fn without_one<T: Clone>(all: &[T]) -> Vec<Vec<T>> {
     let without =
         |left: usize| all.iter().enumerate().filter(|(i, _)| *i != left).map(|(_, one)| one.clone()).collect();
     (0..all.len()).map(without).collect()
 }
 
-/// What `changes` make of `from`, where they change it.
+/// The results of `changes` that differ from `from`.
 fn changed<T: Clone + PartialEq>(from: &T, changes: &[fn(&mut T)]) -> Vec<T> {
     let made = changes.iter().map(|change| {
         let mut to = from.clone();

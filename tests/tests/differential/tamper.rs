@@ -1,4 +1,4 @@
-//! Wrong answers on purpose: each is what a door with one defect would say.
+//! Falsified responses, each as from a server with one defect.
 
 use quorate_proto::etcd::etcdserverpb::WatchResponse;
 use quorate_proto::etcd::etcdserverpb::response_op::Response;
@@ -8,31 +8,30 @@ use tonic::Code;
 use super::answer::{Answer, Reply};
 use super::step::Step;
 
-/// One defect.
 pub struct Tampering {
     pub name: &'static str,
     pub change: fn(&Step, &mut Answer),
-    /// So many steps are enough to show it.
+    /// Enough steps to show every defect.
     pub steps_max: usize,
 }
 
 pub const TAMPERINGS: &[Tampering] = &[
     Tampering {
-        name: "the count of a limited range is what was returned",
-        change: counts_what_it_returns,
+        name: "the count of a limited range is the number of returned keys",
+        change: counts_returned_keys,
         steps_max: 3,
     },
     Tampering { name: "a put forgets the previous value", change: forgets_previous, steps_max: 3 },
-    Tampering { name: "the version of a key made anew goes on", change: version_goes_on, steps_max: 5 },
-    Tampering { name: "compacted has the wrong code", change: wrong_code, steps_max: 2 },
-    Tampering { name: "nested answers lack the revision", change: nested_without_revision, steps_max: 2 },
+    Tampering { name: "the version of a recreated key continues", change: version_continues, steps_max: 5 },
+    Tampering { name: "a compacted revision has the wrong code", change: wrong_code, steps_max: 2 },
+    Tampering { name: "nested responses lack the revision", change: nested_without_revision, steps_max: 2 },
     Tampering { name: "a watch splits a transaction", change: splits_transactions, steps_max: 4 },
     Tampering { name: "a watch delivers deletions in the wrong order", change: wrong_order, steps_max: 4 },
     Tampering { name: "a watch loses the previous value of a deletion", change: loses_previous, steps_max: 4 },
-    Tampering { name: "a lease's time is not raised to the floor", change: no_floor, steps_max: 2 },
+    Tampering { name: "a lease's time is not raised to the minimum", change: no_minimum, steps_max: 2 },
 ];
 
-fn counts_what_it_returns(_: &Step, answer: &mut Answer) {
+fn counts_returned_keys(_: &Step, answer: &mut Answer) {
     if let Reply::Range(range) = &mut answer.reply
         && range.more
     {
@@ -46,10 +45,10 @@ fn forgets_previous(_: &Step, answer: &mut Answer) {
     }
 }
 
-fn version_goes_on(_: &Step, answer: &mut Answer) {
+fn version_continues(_: &Step, answer: &mut Answer) {
     if let Reply::Range(range) = &mut answer.reply {
-        let anew = range.kvs.iter_mut().filter(|kv| kv.key == "m" && kv.create_revision > 1000);
-        anew.for_each(|kv| kv.version += 1);
+        let recreated = range.kvs.iter_mut().filter(|kv| kv.key == "m" && kv.create_revision > 1000);
+        recreated.for_each(|kv| kv.version += 1);
     }
 }
 
@@ -72,7 +71,7 @@ fn nested_without_revision(_: &Step, answer: &mut Answer) {
 }
 
 fn by_watch(answer: &mut Answer, change: impl Fn(Vec<WatchResponse>) -> Vec<WatchResponse>) {
-    // The witness is the harness' own.
+    // The harness itself uses the witness, so its events stay correct.
     for (_, responses) in answer.watched.iter_mut().filter(|((stream, _), _)| *stream < 2) {
         *responses = change(std::mem::take(responses));
     }
@@ -113,7 +112,7 @@ fn loses_previous(_: &Step, answer: &mut Answer) {
     });
 }
 
-fn no_floor(step: &Step, answer: &mut Answer) {
+fn no_minimum(step: &Step, answer: &mut Answer) {
     if let (Step::GrantAndRevoke(asked), Reply::Grant(granted)) = (step, &mut answer.reply) {
         granted.ttl = asked.ttl;
     }

@@ -1,12 +1,13 @@
-//! A server under comparison: takes steps, waits until their changes have arrived at every watch, and gives the answer.
+//! A server under comparison: it executes steps, waits until their changes have arrived at every watch, and returns the
+//! response.
 //!
-//! One more watch than the sequence asks for, the *witness*, follows all keys. It says which changes there are; so it is
-//! known how many events each other watch is due, and nothing waits for time to pass.
+//! One additional watch, the *witness*, follows all keys. It shows all changes, so the number of events that each other
+//! watch must receive is known. So no wait depends on time.
 //!
 //! Invariants:
-//! - A step ends when the witness has seen the revision of its answer and every watch has what it is due by what the
-//!   witness saw; what is missing after [`PATIENCE`] is an answer that equals nothing.
-//! - Each sequence begins with one key and everything older compacted, or on a server that nobody wrote to.
+//! - A step ends when the witness has the revision of its response, and every watch has all events that it must
+//!   receive. If an event is missing after [`PATIENCE`], the response equals nothing.
+//! - A sequence starts with one key and a compacted history, or on a new and empty server.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,17 +33,16 @@ use tonic::{Response, Status, Streaming};
 use super::answer::{Answer, Lens, Reply};
 use super::step::{START, Step, shown};
 
-/// How long an answer or an event may take.
+/// The time limit for a response or an event.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a stream is listened to before a question for progress is asked again, and how often it is asked.
+/// The time between two requests for progress on a stream, and the number of such requests.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(150);
 const PROGRESS_ASKED_MAX: usize = 4;
 
 /// The stream of the witness.
 const WITNESS: usize = 99;
 
-/// Clients of one member.
 struct Member {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
@@ -52,14 +52,14 @@ struct Member {
 /// A server or a cluster.
 pub struct Target {
     pub name: &'static str,
-    /// What this server is known to lose: the deletions at the very revision of a compaction.
+    /// A known defect of this server: watches lose the deletions at the revision of a compaction.
     pub loses_compacted_tombstones: bool,
     members: Vec<Member>,
     taken: usize,
     lens: Lens,
     compacted: i64,
     streams: BTreeMap<usize, Stream>,
-    /// All changes since the sequence began, in order.
+    /// All changes since the sequence started, in order.
     changes: Vec<Event>,
     revision: i64,
 }
@@ -68,18 +68,18 @@ struct Stream {
     requests: Option<mpsc::Sender<WatchRequest>>,
     responses: Streaming<WatchResponse>,
     watchers: BTreeMap<i64, Watcher>,
-    /// What came since it was last asked for.
+    /// Everything that was received since the last call.
     received: Vec<WatchResponse>,
     ended: Option<String>,
 }
 
 struct Watcher {
     create: WatchCreateRequest,
-    /// The first revision that it delivers.
+    /// The first revision that the watch delivers.
     start: i64,
-    /// It was created for what had been already.
+    /// The watch asked for revisions that existed before it.
     from_past: bool,
-    /// Deletions at this revision may be lost.
+    /// The watch may lose the deletions at this revision.
     lossy_at: i64,
     due: usize,
     seen: usize,
@@ -98,7 +98,7 @@ impl Watcher {
 
 fn within(key: &Bytes, create: &WatchCreateRequest) -> bool {
     let from: &[u8] = if create.key.is_empty() { b"\0" } else { &create.key };
-    // An empty key stands for the first key; with no end it is that key alone.
+    // An empty key is the first key. Without an end it is only that key.
     match create.range_end.as_ref() {
         b"" => key.as_ref() == from,
         b"\0" => key.as_ref() >= from,
@@ -113,7 +113,7 @@ impl Stream {
         sent.map_err(|_| Reply::Lost("the watch stream takes no requests".to_owned()))
     }
 
-    /// Takes one response in; false when the stream has ended.
+    /// Adds a response. False: the stream has ended.
     async fn receive(&mut self) -> bool {
         match self.responses.message().await {
             Ok(Some(response)) => {
@@ -141,7 +141,7 @@ impl Stream {
         self.received.push(response);
     }
 
-    /// Receives until `done`; what is missing, if it does not come.
+    /// Receives until `done`. Returns what is missing if it does not come.
     async fn until(&mut self, patience: Duration, mut done: impl FnMut(&Self) -> bool) -> Result<(), String> {
         let deadline = Instant::now() + patience;
         while !done(self) {
@@ -155,14 +155,14 @@ impl Stream {
         Ok(())
     }
 
-    /// Takes in what is there already.
+    /// Adds all responses that have already arrived.
     fn drain(&mut self) {
         while self.ended.is_none() && self.receive().now_or_never() == Some(true) {}
     }
 }
 
 impl Target {
-    /// A target of one or several members.
+    /// A server with one or several members.
     pub async fn connect(name: &'static str, endpoints: &[String]) -> Self {
         let mut members = Vec::new();
         for endpoint in endpoints {
@@ -186,17 +186,17 @@ impl Target {
         }
     }
 
-    /// The current revision, as the sequence counts.
+    /// The current virtual revision.
     pub fn revision(&self) -> i64 {
         shown(self.revision, self.lens.base)
     }
 
-    /// The compacted revision, as the sequence counts.
+    /// The virtual revision of the last compaction.
     pub fn compacted(&self) -> i64 {
         shown(self.compacted, self.lens.base)
     }
 
-    /// All changes since the sequence began, revisions as the sequence counts.
+    /// All changes since the sequence started, with virtual revisions.
     pub fn changes(&self) -> impl Iterator<Item = Event> {
         let base = self.lens.base;
         self.changes.iter().cloned().map(move |mut event| {
@@ -208,13 +208,13 @@ impl Target {
         })
     }
 
-    /// Ids of the watches that live, with their streams.
+    /// The ids of all active watches, with their streams.
     pub fn watches(&self) -> Vec<(usize, i64)> {
         let own = self.streams.iter().filter(|(stream, _)| **stream != WITNESS);
         own.flat_map(|(stream, state)| state.watchers.keys().map(|id| (*stream, *id))).collect()
     }
 
-    /// Begins a sequence. On a fresh server nothing is written; else all is removed and compacted.
+    /// Starts a sequence. An existing server is cleared and compacted first.
     pub async fn begin(&mut self, fresh: bool) -> Result<(), Status> {
         self.streams.clear();
         self.changes.clear();
@@ -262,7 +262,6 @@ impl Target {
         Err(Status::internal(format!("the witness of {}: {created:?}, {first:?}", self.name)))
     }
 
-    /// Takes one step.
     pub async fn take(&mut self, step: &Step) -> Answer {
         let step = step.at(self.lens.base);
         self.taken += 1;
@@ -276,7 +275,7 @@ impl Target {
         Answer { reply, watched: if merge { watched.into_iter().map(merged).collect() } else { watched } }
     }
 
-    /// The member for this step. What a member answers from what it has itself is asked after a barrier there.
+    /// The member for this step. If a member answers from its own store, a barrier there comes first.
     async fn member(&mut self, local: bool) -> Result<&mut Member, Status> {
         let several = self.members.len() > 1;
         let at = self.taken % self.members.len();
@@ -301,7 +300,7 @@ impl Target {
             }
             Step::End => return self.end(|_| true).await,
             Step::Compact(_) => {
-                // A server may look at such a watch only later, and then find it compacted or not: a matter of time.
+                // A server may start such a watch later, and then find its revision compacted or not.
                 if let reply @ Reply::Lost(_) = self.end(|watcher| watcher.from_past && watcher.seen == 0).await {
                     return reply;
                 }
@@ -317,7 +316,7 @@ impl Target {
             Step::GrantAndRevoke(grant) => {
                 let granted = self.call(&Step::Grant(*grant)).await;
                 if let Reply::Grant(response) = &granted {
-                    // On a slow machine it may have ended by itself.
+                    // On a slow machine the lease may have ended already.
                     self.call(&Step::Revoke(LeaseRevokeRequest { id: response.id })).await;
                 }
                 return granted;
@@ -353,7 +352,7 @@ impl Target {
         }
     }
 
-    /// Sends a request to create a watch on a stream, which is opened with it: a server may answer nothing before that.
+    /// Opens a stream with a request to create a watch, because a server may send nothing before that.
     async fn send_create(&mut self, at: usize, create: WatchCreateRequest) -> Result<(), Reply> {
         let request = RequestUnion::CreateRequest(create);
         if let Some(stream) = self.streams.get(&at) {
@@ -375,15 +374,15 @@ impl Target {
     }
 
     async fn watch(&mut self, at: usize, create: WatchCreateRequest) -> Reply {
-        // A watch from now on begins where its member stands.
+        // A watch without a revision starts at the current revision of its member.
         if let Err(reply) = self.barrier(at).await {
             return reply;
         }
         let (revision, compacted, lossy) = (self.revision, self.compacted, self.loses_compacted_tombstones);
         let mut create = create;
         if create.start_revision != 0 && create.start_revision < compacted {
-            // etcd keeps the id of a watch that ended as compacted until the client cancels it, here it is free again; so
-            // these never have an id that another asks for.
+            // Etcd keeps the id of a watch that ended by a compaction until the client cancels it. Quorate frees the id
+            // at once. So another watch never gets such an id here.
             create.watch_id = 0;
         }
         let before = self.streams.get(&at).map_or(0, |stream| stream.received.len());
@@ -407,7 +406,7 @@ impl Target {
         }
         let start = if create.start_revision == 0 { revision + 1 } else { create.start_revision };
         let lossy_at = if lossy && create.start_revision == compacted { compacted } else { 0 };
-        // Events may have come with the created response.
+        // The first events may arrive together with the created response.
         let seen = stream.received[before..].iter().filter(|one| one.watch_id == id).map(|one| one.events.len()).sum();
         let from_past = start <= revision;
         let mut watcher = Watcher { create, start, from_past, lossy_at, due: 0, seen };
@@ -418,7 +417,7 @@ impl Target {
         Reply::Done
     }
 
-    /// Waits until the member of this stream stands where the cluster does: its watches answer with what it has.
+    /// Waits until the member of this stream has the cluster's revision, because its watches answer from its own store.
     async fn barrier(&mut self, stream: usize) -> Result<(), Reply> {
         let several = self.members.len();
         if several > 1 {
@@ -444,7 +443,8 @@ impl Target {
         gone.map_or_else(|why| Reply::Lost(format!("the cancelled response: {why}")), |()| Reply::Done)
     }
 
-    /// A server answers only when all watches of the stream are in step, which it may not yet know; so it is asked again.
+    /// A server reports progress only when all watches of the stream are synchronised. It may notice that later, so the
+    /// request is repeated.
     async fn progress(&mut self, stream: usize) -> Reply {
         if let Err(reply) = self.barrier(stream).await {
             return reply;
@@ -465,7 +465,7 @@ impl Target {
         Reply::Silence("no progress")
     }
 
-    /// Cancels the watches that `which` names.
+    /// Cancels the selected watches.
     async fn end(&mut self, which: fn(&Watcher) -> bool) -> Reply {
         for (stream, id) in self.watches() {
             let named = |stream: &Stream| stream.watchers.get(&id).is_some_and(which);
@@ -480,7 +480,7 @@ impl Target {
         Reply::Done
     }
 
-    /// Waits until the witness has seen what `reply` speaks of, and every watch what it is due.
+    /// Waits until the witness has the revision of `reply`, and every watch has all events that it must receive.
     async fn settle(&mut self, reply: &Reply) -> Result<(), String> {
         if let Reply::Lost(missing) = reply {
             return Err(missing.clone());
@@ -507,7 +507,7 @@ impl Target {
         Ok(())
     }
 
-    /// Notes what the witness saw, and what the others are therefore due.
+    /// Adds the changes that the witness received, and the events that the other watches must receive for them.
     fn hear_witness(&mut self) {
         let Some(witness) = self.streams.get(&WITNESS) else { return };
         let known = self.revision;
@@ -525,8 +525,8 @@ impl Target {
         }
     }
 
-    /// What was received. Marks of progress count only where they were asked for: who asks again may get two answers,
-    /// of which the second comes at any time.
+    /// Returns what was received. Progress counts only if the sequence requested it, because a repeated request may
+    /// have a second response at any time.
     fn take_watched(&mut self, marks: bool) -> BTreeMap<(usize, i64), Vec<WatchResponse>> {
         let lens = self.lens;
         let mut taken: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -538,7 +538,7 @@ impl Target {
                 taken.entry((*at, response.watch_id)).or_default().push(lens.watched(response));
             }
         }
-        // However often it was asked, one mark of one revision says all.
+        // Progress at a revision counts once, however often it was requested.
         for ((_, id), responses) in &mut taken {
             if *id == -1 {
                 responses.dedup();
@@ -561,8 +561,8 @@ fn last_revision(stream: &Stream) -> i64 {
     events.filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max().unwrap_or(0)
 }
 
-/// All events of a watch in one response with the revision of the last: how many revisions share one, and how far the
-/// server was when it sent it, is a matter of time when writes follow each other.
+/// Combines all events of a watch into one response with the last revision. The number of revisions in a message, and
+/// the revision in its header, depend on timing.
 fn merged((at, responses): ((usize, i64), Vec<WatchResponse>)) -> ((usize, i64), Vec<WatchResponse>) {
     let mut all: Vec<WatchResponse> = Vec::new();
     for response in responses {
@@ -585,7 +585,7 @@ fn merged((at, responses): ((usize, i64), Vec<WatchResponse>)) -> ((usize, i64),
     (at, all)
 }
 
-/// The revision that an answer speaks of, as the sequence counts.
+/// The virtual revision of a response.
 fn spoken_of(reply: &Reply) -> i64 {
     let of = |header: &Option<ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
     match reply {

@@ -1,4 +1,4 @@
-//! Disks that fill under all members, and one that fails under one member.
+//! Full disks under all members, and a failing disk under one member.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use quorate_tests::load::{Load, progress};
 use quorate_tests::tmpfs::Tmpfs;
 use quorate_tests::wait::until;
 
-/// Bytes that no compression makes smaller, different for each key.
+/// Incompressible bytes, different for each seed.
 fn noise(seed: u64, bytes: usize) -> Bytes {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut next = || {
@@ -28,11 +28,11 @@ fn noise(seed: u64, bytes: usize) -> Bytes {
 
 const DISK_MIB: u64 = 512;
 const WRITERS: u64 = 4;
-/// Of 32 puts of [`VALUE_BYTES`] each: more than there is space for above the reserve.
+/// The number of rounds of 32 puts of [`VALUE_BYTES`]. They need more space than the disk has above the reserve.
 const ROUNDS: u32 = 2_000;
 const VALUE_BYTES: usize = 16 << 10;
 
-/// Puts until space is short; what was acknowledged, by key, with the seed of its value.
+/// Puts until a member refuses for lack of space. Returns the acknowledged keys with the seeds of their values.
 async fn fill(client: &Client, prefix: &'static str) -> BTreeMap<String, u64> {
     let full = Arc::new(AtomicBool::new(false));
     let writers = (0..WRITERS).map(|writer| {
@@ -63,12 +63,12 @@ async fn fill(client: &Client, prefix: &'static str) -> BTreeMap<String, u64> {
     sum
 }
 
-async fn assert_all_there(client: &Client, prefix: &str, acknowledged: &BTreeMap<String, u64>) {
+async fn assert_complete(client: &Client, prefix: &str, acknowledged: &BTreeMap<String, u64>) {
     let mut found = 0;
     let mut kvs = client.prefix(prefix).page_size(200).stream();
     while let Some(kv) = kvs.next().await {
         let kv = kv.unwrap();
-        let seed = acknowledged.get(kv.key_text().as_ref()).expect("only what was acknowledged is there");
+        let seed = acknowledged.get(kv.key_text().as_ref()).expect("a key was not acknowledged");
         assert!(kv.value == noise(*seed, VALUE_BYTES), "{} has another value", kv.key_text());
         found += 1;
     }
@@ -83,7 +83,7 @@ async fn free_mib(cluster: &Cluster) -> Vec<u64> {
     free
 }
 
-/// The least that any of them had free since, in MiB, looked at all the time. Members must live on them already.
+/// The lowest free space of the disks so far, in MiB. Members must already use the disks.
 fn least_free_mib(disks: &[Tmpfs]) -> Arc<AtomicU64> {
     let least = Arc::new(AtomicU64::new(u64::MAX));
     let seen = least.clone();
@@ -108,7 +108,7 @@ async fn puts_succeed(client: &Client) {
     .await;
 }
 
-/// Three members, each on a disk of so many MiB, of which 256 MiB are kept free.
+/// Starts members on these disks, with a reserve of 256 MiB.
 async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
     let flags = ["--disk-reserve-bytes", "268435456", "--snapshot-log-bytes", "4194304"];
     let mut cluster = Cluster::prepare(disks.len(), &flags).await;
@@ -120,16 +120,16 @@ async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_that_fill_refuse_growth_in_time_and_recover_when_they_are_enlarged() {
+async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_disks() {
     let Some(disks) = Tmpfs::mount_many(3, 512) else { return };
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
     let mut acknowledged = fill(&client, "/fill").await;
     println!("{} puts of {VALUE_BYTES} bytes, free {:?} MiB", acknowledged.len(), free_mib(&cluster).await);
 
-    // What the databases free in the background may let growth in again for a while; so that it stays refused, all but
-    // half of the reserve is taken away of what is free now. Less would not do: what was let in before space was known
-    // to be short, and the compaction below, want space too.
+    // The databases may free space in the background, after which the members accept puts again. To prevent that, all
+    // free space except half of the reserve is removed. Less would not be enough, because the compaction below and puts
+    // that are already accepted need space, too.
     for (disk, free) in disks.iter().zip(free_mib(&cluster).await) {
         disk.resize(u32::try_from(DISK_MIB - free + 128).unwrap());
     }
@@ -139,15 +139,15 @@ async fn disks_that_fill_refuse_growth_in_time_and_recover_when_they_are_enlarge
             other => Err(format!("{other:?}")),
         }
     };
-    until("growth to be refused", refused).await;
-    // It is refused again and again; all else goes on.
+    until("puts to be refused", refused).await;
+    // Puts are refused repeatedly, but everything else works.
     for _ in 0..20 {
-        let error = refused().await.expect("growth is refused");
+        let error = refused().await.expect("puts are refused");
         assert_eq!(error.happened(), Happened::No, "{error}");
     }
     let more = client.delete("/more").await.unwrap().deleted;
     assert!(more <= 1);
-    assert_all_there(&client, "/fill/", &acknowledged).await;
+    assert_complete(&client, "/fill/", &acknowledged).await;
     for n in 1..=50 {
         let key = format!("/fill/0/{n}");
         assert_eq!(client.delete(key.clone()).await.unwrap().deleted, 1);
@@ -156,7 +156,7 @@ async fn disks_that_fill_refuse_growth_in_time_and_recover_when_they_are_enlarge
     let revision = client.get("/fill").await.unwrap().header.revision;
     client.compact(revision).await.unwrap();
     for i in 0..3 {
-        assert!(cluster.process(i).ended().is_none(), "a member died of a full disk");
+        assert!(cluster.process(i).ended().is_none(), "a full disk ended a member");
     }
     assert!(free_mib(&cluster).await.iter().all(|free| *free > 0), "the reserve was used up");
 
@@ -164,15 +164,14 @@ async fn disks_that_fill_refuse_growth_in_time_and_recover_when_they_are_enlarge
         disk.resize(1024);
     }
     puts_succeed(&client).await;
-    assert_all_there(&client, "/fill/", &acknowledged).await;
+    assert_complete(&client, "/fill/", &acknowledged).await;
     cluster.assert_same_digests().await;
 }
 
-/// It used to depend on luck: the log kept what it keeps, snapshots held on to tables long replaced, and what was
-/// deleted and compacted stayed on disk until the databases came round to it. And where tables were rewritten for that, they
-/// could take the last byte of disk.
+/// Recovery used to depend on luck. The log kept its entries, snapshots kept replaced tables, and deleted keys stayed
+/// on disk until the databases merged their tables. That merge could take the last byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_that_fill_recover_by_deletes_and_compaction_alone_again_and_again() {
+async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
     let Some(disks) = Tmpfs::mount_many(3, 512) else { return };
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
@@ -185,46 +184,47 @@ async fn disks_that_fill_recover_by_deletes_and_compaction_alone_again_and_again
         let deletes = rest.into_values().map(|(key, _)| client.delete(key).into_future());
         let mut deletes = futures::stream::iter(deletes).buffer_unordered(32);
         while let Some(deleted) = deletes.next().await {
-            assert_eq!(deleted.unwrap().deleted, 1, "deletes go on");
+            assert_eq!(deleted.unwrap().deleted, 1, "a delete failed");
         }
         let revision = client.get(prefix).await.unwrap().header.revision;
         client.compact(revision).await.unwrap();
         let started = Instant::now();
         puts_succeed(&client).await;
-        // Not only for a moment: a member helps itself until a quarter above the reserve of 256 MiB is free.
-        until("space a quarter above the reserve", || async {
+        // This must last: a member frees space on its own until 1.25 times the reserve of 256 MiB is free.
+        until("free space of 1.25 times the reserve", || async {
             let free = free_mib(&cluster).await;
             if free.iter().all(|free| *free >= 320) { Ok(free) } else { Err(free) }
         })
         .await;
         println!("recovered {:?} after the compaction, free {:?} MiB", started.elapsed(), free_mib(&cluster).await);
         let kept: BTreeMap<String, u64> = kept.into_values().collect();
-        assert_all_there(&client, &format!("{prefix}/"), &kept).await;
+        assert_complete(&client, &format!("{prefix}/"), &kept).await;
         for i in 0..3 {
-            assert!(cluster.process(i).ended().is_none(), "a member died of a full disk");
+            assert!(cluster.process(i).ended().is_none(), "a full disk ended a member");
         }
     }
-    // A quarter of the reserve is for others than those who rewrite tables.
+    // A quarter of the reserve is not available to merges.
     let least = least.load(Ordering::Relaxed);
     println!("least free {least} MiB");
-    assert!(least < DISK_MIB, "nobody looked at the disks");
-    assert!(least >= 32, "what was to be left to others was used up: {least} MiB");
+    assert!(least < DISK_MIB, "the free space was never measured");
+    assert!(least >= 32, "merges used the last quarter of the reserve: {least} MiB");
     cluster.assert_same_digests().await;
 }
 
-/// Merging tables takes as much disk as they have before it gives any back: a store that is large beside what is free took
-/// the last byte, merged nothing after that, and held back all writes for ever once too many tables lay unmerged.
+/// A merge of tables needs as much space as they have before it frees any. A store that was large compared with the
+/// free space took the last byte, merged nothing after that, and blocked all writes for ever because of too many
+/// unmerged tables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn merging_a_large_store_neither_takes_the_reserve_nor_holds_writes_back() {
+async fn merges_of_a_large_store_leave_free_space_and_do_not_block_writes() {
     let Some(disks) = Tmpfs::mount_many(1, 1100) else { return };
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
     let (mut refused, mut least, mut n) = (0, u64::MAX, 0_u64);
-    // It fills in the first half or so; what follows is mostly refused, with some that gets through now and then.
+    // The disk is full after about half of the rounds. After that most puts are refused.
     for round in 0..ROUNDS {
         let puts = (0..32).map(|_| {
             n += 1;
-            // In no order, so that each table has keys from everywhere.
+            // The order of the keys is random, so each table has keys of the whole range.
             let key = format!("/large/{:x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15_u64));
             client.put(key, noise(n, VALUE_BYTES)).into_future()
         });
@@ -236,34 +236,33 @@ async fn merging_a_large_store_neither_takes_the_reserve_nor_holds_writes_back()
         }
         let free = free_mib(&cluster).await[0];
         least = least.min(free);
-        assert!(cluster.process(0).ended().is_none(), "a member died of a full disk");
+        assert!(cluster.process(0).ended().is_none(), "a full disk ended a member");
     }
     println!("{n} puts of {VALUE_BYTES} bytes, {refused} refused, least free {least} MiB");
-    assert!(refused > 0, "the disk never was short");
+    assert!(refused > 0, "the disk was never full");
     assert!(least >= 128, "more than half of the reserve was used up: {least} MiB");
-    let piled_up = tables(&cluster.places[0].data);
+    let unmerged = tables(&cluster.places[0].data);
     disks[0].resize(4096);
     puts_succeed(&client).await;
     until("tables to be merged again", || async {
         let now = tables(&cluster.places[0].data);
-        if now <= piled_up / 2 { Ok(now) } else { Err(now) }
+        if now <= unmerged / 2 { Ok(now) } else { Err(now) }
     })
     .await;
-    println!("{piled_up} tables, then {}", tables(&cluster.places[0].data));
+    println!("{unmerged} tables, then {}", tables(&cluster.places[0].data));
 }
 
-/// Tables of the state.
 fn tables(data: &Path) -> usize {
     let state = std::fs::read_dir(data.join("state")).unwrap().map(|item| item.unwrap().path());
     let files = state.filter(|path| path.is_dir()).flat_map(|epoch| std::fs::read_dir(epoch).unwrap());
     files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|is| is == "sst")).count()
 }
 
-/// Waits until the member has what its leader has now; `false` when it does not answer any more. One that falls far behind
-/// is sent a snapshot, which it goes on refusing for lack of space, and lives.
+/// Waits until the member has the leader's log. False: the member has ended. A member that is far behind receives
+/// snapshots, which it refuses for lack of space, and continues to run.
 async fn keeps_up(cluster: &Cluster, member: usize, leader: usize) -> bool {
     let wanted = cluster.status(leader).await.expect("the leader answers").last_log_index;
-    let status = until("the member to keep up, or to end", || async {
+    let status = until("the member to receive the log, or to end", || async {
         match cluster.status(member).await {
             Ok(status) if status.last_log_index < wanted => Err(status.last_log_index),
             status => Ok(status),
@@ -273,9 +272,9 @@ async fn keeps_up(cluster: &Cluster, member: usize, leader: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_fails_under_one_member_ends_it_and_the_cluster_goes_on() {
+async fn a_full_disk_stops_only_its_own_member() {
     let Some(disks) = Tmpfs::mount_many(3, 2048) else { return };
-    // The reserve is small, so that the disk fails before growth is refused.
+    // The reserve is small, so the disk is full before the members refuse puts.
     let mut cluster = Cluster::prepare(3, &["--disk-reserve-bytes", "1048576"]).await;
     for (place, disk) in cluster.places.iter_mut().zip(&disks) {
         place.data = disk.data();
@@ -293,27 +292,25 @@ async fn a_disk_that_fails_under_one_member_ends_it_and_the_cluster_goes_on() {
     while keeps_up(&cluster, follower, leader).await {
         client.put("/large", large.clone()).await.unwrap();
         n += 1;
-        assert!(n < 2_000, "{n} large values were taken by a disk without space");
+        assert!(n < 2_000, "a disk without space accepted {n} large values");
     }
-    let said = cluster.ended(follower).await;
-    println!("{}", said.lines().last().unwrap_or_default());
-    assert!(said.contains("No space left on device") && said.contains("give the member more disk"), "{said}");
+    let output = cluster.ended(follower).await;
+    println!("{}", output.lines().last().unwrap_or_default());
+    assert!(output.contains("No space left on device") && output.contains("give the member more disk"), "{output}");
 
     progress(&client, 100).await;
     let started = Instant::now();
     client.get("/large").await.unwrap();
     assert!(started.elapsed() < Duration::from_secs(10));
-    // It does not start without space, and says what to do.
+    // Without space the member does not start, and its message says what to do.
     cluster.run(follower);
-    let said = cluster.ended(follower).await;
-    println!("{}", said.lines().last().unwrap_or_default());
-    let last = said.lines().last().unwrap_or_default();
-    assert!(last.contains("No space left on device") && last.contains("disk"), "{said}");
+    let output = cluster.ended(follower).await;
+    println!("{}", output.lines().last().unwrap_or_default());
+    let last = output.lines().last().unwrap_or_default();
+    assert!(last.contains("No space left on device") && last.contains("disk"), "{output}");
     disks[follower].unfill();
     cluster.run(follower);
     cluster.wait_for_leader().await;
-    let report = load.finish().await;
+    let report = load.verify(&cluster, &client).await;
     assert!(report.refused.is_empty(), "{:?}", report.refused);
-    report.assert_all_there_once(&client).await;
-    cluster.assert_same_digests().await;
 }

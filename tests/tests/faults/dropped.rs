@@ -1,18 +1,18 @@
-//! Whoever is done with a client drops it: nothing of it stays at the members, whatever it was used for.
+//! A dropped client leaves no connection at the members, whatever it was used for.
 //!
-//! Found by the soak, whose members had some more connections after each minute.
+//! The soak test found this: its members had more connections after each minute.
 
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use quorate::{Client, Revision};
+use quorate::{Client, ErrorKind, Revision};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 
-/// Uses of a client, by name.
+/// The ways to use a client.
 const USES: [&str; 7] = ["reads", "writes", "status", "watch", "lease", "lock", "lock given up"];
 
-async fn used(client: Client, what: &str) {
+async fn use_for(client: Client, what: &str) {
     match what {
         "reads" => drop(client.get("/a").await.unwrap()),
         "writes" => drop(client.put("/a", "1").await.unwrap()),
@@ -32,26 +32,26 @@ async fn used(client: Client, what: &str) {
         _ => {
             let guard = client.lock("two").acquire().await.unwrap();
             let other = client.lock("two").wait(Duration::from_millis(50)).acquire().await;
-            assert!(other.is_err());
+            assert_eq!(other.unwrap_err().kind(), ErrorKind::Retry, "the lock is taken");
             drop(guard);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_dropped_leaves_no_connection() {
+async fn a_dropped_client_leaves_no_connection() {
     let mut cluster = Cluster::start(1).await;
     cluster.client().await.put("/a", "0").await.unwrap();
     for what in USES {
         let before = cluster.process(0).open_files();
         for _ in 0..20 {
-            used(cluster.client().await, what).await;
+            use_for(cluster.client().await, what).await;
         }
         until(&format!("the connections to end of clients that were used for {what}"), || {
             let open = cluster.process(0).open_files();
             async move { if open < before + 10 { Ok(()) } else { Err(format!("{before} open before, {open} after")) } }
         })
         .await;
-        println!("{what}: {before} files were open before, {} are after", cluster.process(0).open_files());
+        println!("{what}: {before} open files before, {} after", cluster.process(0).open_files());
     }
 }

@@ -1,12 +1,13 @@
-//! What goes wrong with members: directories that are not theirs or damaged, disks that fill or fail, logs that are
-//! torn, members that are removed; restarts with many keys; and whole histories of clients, checked, of clusters whose
-//! members are killed, paused, cut off or restarted one by one (`QUORATE_SEED=7` repeats a schedule of these).
+//! Faults of members: foreign or damaged directories, full and broken disks, torn logs, removed members, and restarts
+//! with many keys. Some tests check whole histories of clients while members are killed, paused, cut off or restarted.
+//! `QUORATE_SEED=7` repeats a schedule of these.
 //!
 //! Invariants:
-//! - What was acknowledged is counted and compared after every fault.
+//! - After every fault, all acknowledged writes must exist.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod clients;
 mod cut;
 mod disks;
 mod dropped;
@@ -16,6 +17,7 @@ mod many;
 mod members;
 mod paused;
 mod refused;
+mod repeated;
 mod rolling;
 mod tampered;
 mod torn;

@@ -1,5 +1,5 @@
-//! Restarts with many keys: how long until a member answers, and what memory it takes. Numbers are printed, only
-//! correctness is asserted. `QUORATE_TEST_KEYS` sets how many keys.
+//! Restarts with many keys: the time until a member answers, and its memory. Numbers are printed, and only correctness
+//! is asserted. `QUORATE_TEST_KEYS` sets the number of keys.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ fn keys() -> u64 {
     std::env::var("QUORATE_TEST_KEYS").map_or(50_000, |keys| keys.parse().expect("QUORATE_TEST_KEYS is a number"))
 }
 
-async fn story(size: usize) {
+async fn restarts(size: usize) {
     let keys = keys();
     let mut cluster = Cluster::start(size).await;
     fill(&cluster.client().await, keys, VALUE_BYTES).await;
@@ -37,10 +37,10 @@ async fn story(size: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_restarts_with_many_keys() {
-    story(1).await;
+    restarts(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_three_restarts_with_many_keys() {
-    story(3).await;
+    restarts(3).await;
 }

@@ -1,4 +1,4 @@
-//! Members stop in their tracks for longer than an election takes and a lease lives, and go on as if nothing had been.
+//! Members are paused for longer than an election takes and a lease lives, and then continue.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use quorate_tests::cluster::Cluster;
 use crate::histories::{pass, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_paused_under_load_every_promise_is_kept() {
+async fn paused_members_break_no_guarantee() {
     let mut cluster = Cluster::start(3).await;
-    let mut run = start(&cluster, Duration::from_secs(3)).await;
-    while run.is_in_trouble() {
+    let run = start(&cluster, Duration::from_secs(3)).await;
+    while run.has_time() {
         let leader = cluster.wait_for_leader().await;
-        let victims = match run.dice.below(10) {
+        let victims = match run.rng.below(10) {
             0..6 => vec![leader],
             6..8 => vec![(leader + 1) % 3],
-            // Nothing can be decided without them, and the leader that is left must say so.
+            // Without them there is no majority, and the remaining leader must report that.
             _ => vec![(leader + 1) % 3, (leader + 2) % 3],
         };
-        let fault = run.load.recorder().fault(format!("pause of {victims:?}; {leader} leads"));
+        let fault = run.load.recorder().fault(format!("pause of {victims:?}, leader {leader}"));
         for victim in &victims {
             cluster.process(*victim).pause();
         }
-        pass(run.dice.between_ms(2_500, 4_000)).await;
+        pass(run.rng.between_ms(2_500, 4_000)).await;
         for victim in &victims {
             cluster.process(*victim).resume();
         }

@@ -1,14 +1,14 @@
-//! What a member refuses to start from, with a message that says what to do; and that it leaves everything as it was.
+//! Directories and settings that a member refuses, with a message that parts what to do. The directory stays unchanged.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::Process;
+use quorate_tests::process::{Process, binary};
 use quorate_tests::wait::until;
 
-/// Every file with what is in it, but the lock and what the databases tell about themselves in plain text.
+/// The content of every file, except for locks and the text logs of the databases.
 fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];
@@ -26,10 +26,10 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Starts a member that must end by itself; its message has all of `says`.
-async fn refuses(arguments: &[String], says: &[&str]) {
+/// Starts a member that must end with an error. Its output must have all of `parts`.
+async fn refuses(arguments: &[String], parts: &[&str]) {
     let output = tempfile::NamedTempFile::new().unwrap();
-    let mut process = Process::start(arguments, output.path());
+    let mut process = Process::start(&binary(), arguments, output.path());
     let status = until("the member to refuse", || {
         let ended = process.ended().ok_or_else(|| process.output());
         async move { ended }
@@ -37,24 +37,24 @@ async fn refuses(arguments: &[String], says: &[&str]) {
     .await;
     let output = process.output();
     println!("{}", output.lines().last().unwrap_or_default());
-    assert!(!status.success(), "it ended as if all were well:\n{output}");
-    for part in says {
-        assert!(output.contains(part), "{part:?} is not said in:\n{output}");
+    assert!(!status.success(), "the member ended without an error:\n{output}");
+    for part in parts {
+        assert!(output.contains(part), "{part:?} is missing in:\n{output}");
     }
 }
 
-/// The same from a directory that must be the same afterwards.
-async fn refuses_unchanged(arguments: &[String], dir: &Path, says: &[&str]) {
+/// The same with a directory that must stay unchanged.
+async fn refuses_unchanged(arguments: &[String], dir: &Path, parts: &[&str]) {
     let before = content(dir);
-    refuses(arguments, says).await;
+    refuses(arguments, parts).await;
     let after = content(dir);
     for (path, bytes) in &before {
         assert!(after.get(path) == Some(bytes), "{} was changed or removed", path.display());
     }
 }
 
-/// A single member that had some keys and was stopped.
-async fn used() -> Cluster {
+/// A stopped single member with some keys.
+async fn stopped_member() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for i in 0..100 {
@@ -64,24 +64,24 @@ async fn used() -> Cluster {
     cluster
 }
 
-/// It comes back with everything once the damage is undone.
-async fn comes_back(cluster: &mut Cluster) {
+/// Starts the member after the damage was repaired. All keys must exist.
+async fn repaired(cluster: &mut Cluster) {
     cluster.run(0);
     cluster.wait_for_leader().await;
     assert_eq!(cluster.client().await.prefix("/a/").count().await.unwrap(), 100);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_in_use_of_another_name_or_of_a_stranger_is_refused() {
-    let mut cluster = used().await;
+async fn a_directory_that_is_in_use_or_belongs_to_another_member_or_program_is_refused() {
+    let mut cluster = stopped_member().await;
     let (arguments, data) = (cluster.arguments(0), cluster.places[0].data.clone());
     let named = [arguments.clone(), vec!["--name".to_owned(), "other".to_owned()]].concat();
     let named: Vec<String> = named[2..].to_vec();
     refuses_unchanged(&named, &data, &["belongs to member \"n1\"", "check --data-dir and --name"]).await;
 
-    comes_back(&mut cluster).await;
+    repaired(&mut cluster).await;
     refuses(&arguments, &["is in use by another process", "give this member a directory of its own"]).await;
-    assert!(cluster.client().await.get("/a/1").await.is_ok(), "the first one goes on");
+    assert!(cluster.client().await.get("/a/1").await.is_ok(), "the first process has a problem");
     cluster.stop(0);
 
     let foreign = cluster.dir().join("foreign");
@@ -89,12 +89,12 @@ async fn a_directory_in_use_of_another_name_or_of_a_stranger_is_refused() {
     fs::write(foreign.join("thesis.txt"), "years of work").unwrap();
     let arguments = ["--data-dir".to_owned(), foreign.display().to_string()];
     refuses_unchanged(&arguments, &foreign, &["thesis.txt", "choose an empty or new directory"]).await;
-    assert_eq!(fs::read_dir(&foreign).unwrap().count(), 1, "nothing was put beside it");
+    assert_eq!(fs::read_dir(&foreign).unwrap().count(), 1, "the member wrote a file");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_format_and_a_damaged_identity_are_refused() {
-    let mut cluster = used().await;
+    let mut cluster = stopped_member().await;
     let (arguments, data) = (cluster.arguments(0), cluster.places[0].data.clone());
     let cases: [(&str, &[u8], &[&str]); 4] = [
         ("FORMAT", b"quorate data directory, format 2\n", &["has format 2", "start it with a newer program"]),
@@ -102,19 +102,19 @@ async fn a_newer_format_and_a_damaged_identity_are_refused() {
         ("identity", b"quorate identity 1\nmember 00\n", &["its checksum is wrong", "--join", "restore a snapshot"]),
         ("identity", b"", &["its checksum is wrong", "--join"]),
     ];
-    for (file, bytes, says) in cases {
+    for (file, bytes, parts) in cases {
         let path = data.join(file);
         let good = fs::read(&path).unwrap();
         fs::write(&path, bytes).unwrap();
-        refuses_unchanged(&arguments, &data, says).await;
+        refuses_unchanged(&arguments, &data, parts).await;
         fs::write(&path, good).unwrap();
     }
-    comes_back(&mut cluster).await;
+    repaired(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn missing_parts_are_refused_and_never_begun_anew() {
-    let mut cluster = used().await;
+async fn missing_files_are_refused_and_never_created_again() {
+    let mut cluster = stopped_member().await;
     let (arguments, data) = (cluster.arguments(0), cluster.places[0].data.clone());
     let (state, epoch) = (data.join("state"), data.join("state/epoch-000001"));
     let parts = [
@@ -123,19 +123,19 @@ async fn missing_parts_are_refused_and_never_begun_anew() {
         (data.join("log"), &data, "log: it is missing"),
         (data.join("log/CURRENT"), &data, "CURRENT: it is missing, but this member belongs to a cluster"),
         (data.join("state"), &data, "state: it is missing"),
-        // From here on the log is in order: opening it may put its files in order, too.
+        // A valid log may reorganise its files when it is opened, so only the state must stay unchanged from here on.
         (data.join("state/CURRENT"), &state, "CURRENT is missing"),
         (epoch.clone(), &state, "epoch-000001 is damaged"),
         (epoch.join("CURRENT"), &state, "epoch-000001 is damaged"),
     ];
-    for (path, unchanged, says) in parts {
+    for (path, unchanged, parts) in parts {
         let aside = cluster.dir().join("aside");
         fs::rename(&path, &aside).unwrap();
-        refuses_unchanged(&arguments, unchanged, &[says, "--join"]).await;
-        assert!(!path.exists(), "{} was made anew", path.display());
+        refuses_unchanged(&arguments, unchanged, &[parts, "--join"]).await;
+        assert!(!path.exists(), "{} was created again", path.display());
         fs::rename(&aside, &path).unwrap();
     }
-    comes_back(&mut cluster).await;
+    repaired(&mut cluster).await;
 }
 
 /// The largest table of the state.
@@ -147,7 +147,7 @@ fn table(epoch: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_files_of_the_state_are_refused() {
-    let mut cluster = used().await;
+    let mut cluster = stopped_member().await;
     let (arguments, data) = (cluster.arguments(0), cluster.places[0].data.clone());
     let (state, epoch) = (data.join("state"), data.join("state/epoch-000001"));
     let table = table(&epoch);
@@ -158,7 +158,7 @@ async fn damaged_files_of_the_state_are_refused() {
         bytes
     };
     let cases: [(PathBuf, Vec<u8>); 4] = [
-        // In the last bytes, by which a table is known as one.
+        // The last bytes identify the file as a table.
         (table.clone(), flipped(good.len() - 3)),
         (table.clone(), good[..good.len() - 100].to_vec()),
         (epoch.join("CURRENT"), b"MANIFEST-999999\n".to_vec()),
@@ -170,12 +170,12 @@ async fn damaged_files_of_the_state_are_refused() {
         refuses_unchanged(&arguments, &state, &["is damaged", "remove this member from the cluster", "--join"]).await;
         fs::write(&path, good).unwrap();
     }
-    comes_back(&mut cluster).await;
+    repaired(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_byte_among_the_values_is_an_error_and_never_another_value() {
-    let mut cluster = used().await;
+async fn a_read_of_a_damaged_value_fails() {
+    let mut cluster = stopped_member().await;
     let table = table(&cluster.places[0].data.join("state/epoch-000001"));
     let good = fs::read(&table).unwrap();
     let mut bytes = good.clone();
@@ -187,7 +187,9 @@ async fn a_flipped_byte_among_the_values_is_an_error_and_never_another_value() {
     let mut errors = 0;
     for i in 0..100 {
         match client.get(format!("/a/{i}")).deadline(std::time::Duration::from_secs(2)).await {
-            Ok(answer) => assert_eq!(answer.into_value().unwrap(), vec![b'x'; 1_000], "a damaged value was served"),
+            Ok(answer) => {
+                assert_eq!(answer.into_value().unwrap(), vec![b'x'; 1_000], "the member returned a damaged value");
+            }
             Err(error) => {
                 errors += 1;
                 println!("{error}");
@@ -197,38 +199,35 @@ async fn a_flipped_byte_among_the_values_is_an_error_and_never_another_value() {
     assert!(errors > 0, "the damage was not noticed");
     cluster.kill(0);
     fs::write(&table, good).unwrap();
-    comes_back(&mut cluster).await;
+    repaired(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_member_that_meets_a_running_cluster_is_told_to_join() {
+async fn an_empty_member_of_a_running_cluster_must_join() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     client.put("/a", "1").await.unwrap();
     cluster.kill(2);
     fs::remove_dir_all(&cluster.places[2].data).unwrap();
-    let says = ["belongs to a running cluster that does not know it", "remove the old one", "--join"];
-    refuses(&cluster.arguments(2), &says).await;
-    // The way that the message names works.
+    let parts = ["belongs to a running cluster that does not know it", "remove the old one", "--join"];
+    refuses(&cluster.arguments(2), &parts).await;
+    // The instructions in the message work.
     let members = client.members().await.unwrap();
     let old = members.members.iter().find(|member| member.name == "n3").unwrap();
     client.member_remove(old.id.unwrap()).await.unwrap();
-    fs::remove_dir_all(&cluster.places[2].data).unwrap();
-    let mut arguments = cluster.places[2].arguments();
-    arguments.extend(["--join".to_owned(), cluster.places[0].client.clone()]);
-    cluster.run_with(2, &arguments);
+    cluster.rejoin(2, 0).await;
     cluster.wait_for_leader().await;
     cluster.assert_same_digests().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_directory_of_another_cluster_is_refused_and_disturbs_nobody() {
+async fn a_member_with_a_directory_of_another_cluster_is_refused() {
     let mut cluster = Cluster::start(3).await;
     cluster.client().await.put("/of", "the first").await.unwrap();
     for i in 0..3 {
         cluster.kill(i);
     }
-    // The first cluster's directories go aside; a second cluster begins at the same addresses.
+    // Moves the directories of the first cluster away, and starts a second cluster at the same addresses.
     let first = cluster.dir().join("first");
     fs::rename(&cluster.places[0].data, &first).unwrap();
     for i in 1..3 {
@@ -247,7 +246,11 @@ async fn a_member_with_a_directory_of_another_cluster_is_refused_and_disturbs_no
     let identity = fs::read(data.join("identity")).unwrap();
     refuses(&cluster.arguments(0), &["belongs to cluster", "--data-dir", "choose an empty directory"]).await;
     assert_eq!(fs::read(data.join("identity")).unwrap(), identity);
-    assert_eq!(cluster.status(leader).await.unwrap().header.unwrap().raft_term, term, "it disturbed the second");
+    assert_eq!(
+        cluster.status(leader).await.unwrap().header.unwrap().raft_term,
+        term,
+        "it caused an election in the second cluster"
+    );
     fs::rename(&data, &first).unwrap();
     fs::rename(&second, &data).unwrap();
     cluster.run(0);
@@ -273,9 +276,9 @@ async fn unknown_and_contradictory_settings_are_refused() {
         (&["--election-max-ms", "260"], &["less than 1.2 times election-min-ms"]),
         (&["--value-bytes-max", "12"], &["--value-bytes-max", "12"]),
     ];
-    for (flags, says) in cases {
+    for (flags, parts) in cases {
         let arguments = [place.arguments(), flags.iter().map(|flag| (*flag).to_owned()).collect()].concat();
-        refuses(&arguments, says).await;
-        assert!(!place.data.exists(), "nothing is made before the settings are known to be good");
+        refuses(&arguments, parts).await;
+        assert!(!place.data.exists(), "the member created its directory before it checked the settings");
     }
 }

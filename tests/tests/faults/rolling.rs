@@ -1,34 +1,152 @@
-//! A rolling restart, as an upgrade does it: one member after the other is asked to stop and started again, twice around,
-//! and no request fails that its client may repeat.
+//! Rolling restarts, upgrades and changes to TLS: one member after the other is stopped and started again. No request
+//! fails that its client may repeat. The clients use keys, leases, watches, locks and elections.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_tests::chaos::Finished;
+use quorate::{Client, MemberId, Reason, Tls};
+use quorate_tests::certificates::Authority;
+use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::process::{binary, released};
+use quorate_tests::wait::until;
 
-use crate::histories::start;
+use crate::histories::{Run, start};
+
+/// The library repeats a call until this deadline.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_loses_no_request_that_may_be_repeated() {
+async fn a_rolling_restart_fails_no_retryable_request() {
     let mut cluster = Cluster::start(3).await;
-    // Each call is repeated by the library until this has passed.
-    let run = start(&cluster, Duration::from_secs(30)).await;
+    let run = start(&cluster, PATIENCE).await;
     for member in (0..3).chain(0..3) {
-        let fault = run.load.recorder().fault(format!("{member} is stopped and started again"));
-        tokio::task::block_in_place(|| cluster.stop(member));
-        cluster.run(member);
-        run.healed(fault, &cluster).await;
-        run.go_on(200).await;
+        restart(&run, &mut cluster, member).await;
     }
-    let Finished { history, given_up, .. } = run.end(&cluster).await;
-    assert!(given_up.is_empty(), "calls that may be repeated failed: {given_up:#?}");
-    // Native clients of keys and leases; those of etcd's wire do not repeat by themselves.
+    end(run, &cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_upgrade_fails_no_retryable_request() {
+    let programs = tempfile::tempdir().unwrap();
+    let released = released(programs.path());
+    if released.is_empty() {
+        println!("SKIPPED: ../shared/released has no program");
+    }
+    for program in released {
+        let mut cluster = Cluster::prepare(3, &[]).await;
+        for place in &mut cluster.places {
+            place.program.clone_from(&program);
+        }
+        cluster.run_all().await;
+        let run = start(&cluster, PATIENCE).await;
+        let old_leader = cluster.wait_for_leader().await;
+        let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
+        // The old leader has one new follower, which then leads two old followers.
+        upgrade(&run, &mut cluster, first).await;
+        lead(&run, &cluster, first).await;
+        // An old leader has two new followers.
+        lead(&run, &cluster, old_leader).await;
+        upgrade(&run, &mut cluster, second).await;
+        accounts_need_all_members(&cluster.places[second].client).await;
+        upgrade(&run, &mut cluster, old_leader).await;
+        end(run, &cluster).await;
+    }
+}
+
+/// First the members accept TLS too, while programs write without it. Then they need TLS, while a program writes with it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_change_to_tls_fails_no_retryable_request() {
+    let mut cluster = Cluster::start(3).await;
+    let members: Vec<String> = cluster.places.iter().map(|place| place.client.clone()).collect();
+    let hosts: Vec<&str> = members.iter().filter_map(|address| Some(address.split_once(':')?.0)).collect();
+    let certificates = cluster.dir().join("tls");
+    Authority::new("CA").write_member(&certificates, &hosts);
+    let with_tls = |cluster: &Cluster, member: usize, mode: &str| {
+        let flags = ["--tls-dir", certificates.to_str().unwrap(), "--tls", mode].map(str::to_owned);
+        [cluster.arguments(member), flags.to_vec()].concat()
+    };
+
+    let run = start(&cluster, PATIENCE).await;
+    for member in 0..3 {
+        let arguments = with_tls(&cluster, member, "optional");
+        restart_with(&run, &mut cluster, member, &arguments).await;
+    }
+    end(run, &cluster).await;
+
+    let client = |members: &[String]| {
+        let tls = Tls::new().ca_file(certificates.join("ca.crt"));
+        Client::builder().endpoints(members).tls(tls).deadline(PATIENCE).build().unwrap()
+    };
+    let (writer, over) = (client(&members), Arc::new(AtomicBool::new(false)));
+    let ended = Arc::clone(&over);
+    let task = tokio::spawn(async move {
+        let mut written = 0;
+        while !ended.load(Ordering::Relaxed) {
+            written += 1;
+            writer.put("/written", written.to_string()).await.unwrap();
+        }
+        written
+    });
+    for member in 0..3 {
+        let arguments = with_tls(&cluster, member, "required");
+        tokio::task::block_in_place(|| cluster.stop(member));
+        cluster.run_with(member, &arguments);
+        let restarted = client(&members[member..=member]);
+        until("an answer of the restarted member", || async { restarted.get("/written").await }).await;
+    }
+    over.store(true, Ordering::Relaxed);
+    let written: u64 = task.await.unwrap();
+    assert_eq!(client(&members).get("/written").await.unwrap().into_value().unwrap(), written.to_string().as_bytes());
+    let plain = Client::builder().endpoints(&members).deadline(Duration::from_secs(5)).build().unwrap();
+    assert!(plain.get("/written").await.is_err(), "a member still answers without TLS");
+}
+
+/// The old leader cannot read a change of accounts, so the new member must refuse it, and say why.
+async fn accounts_need_all_members(new_member: &str) {
+    let client = Client::builder().endpoints([new_member]).build().unwrap();
+    let refused = client.auth().role_add("ops").await.unwrap_err();
+    assert_eq!(refused.reason(), Some(Reason::StateVersion), "{refused}");
+}
+
+async fn restart(run: &Run, cluster: &mut Cluster, member: usize) {
+    let arguments = cluster.arguments(member);
+    restart_with(run, cluster, member, &arguments).await;
+}
+
+async fn restart_with(run: &Run, cluster: &mut Cluster, member: usize, arguments: &[String]) {
+    let fault = run.load.recorder().fault(format!("{member} is stopped and started again"));
+    tokio::task::block_in_place(|| cluster.stop(member));
+    cluster.run_with(member, arguments);
+    run.healed(fault, cluster).await;
+    run.go_on(200).await;
+}
+
+async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize) {
+    cluster.places[member].program = binary();
+    restart(run, cluster, member).await;
+}
+
+/// Transfers leadership to this member. Then the mixed cluster works for a while.
+async fn lead(run: &Run, cluster: &Cluster, member: usize) {
+    let id = cluster.status(member).await.unwrap().member.unwrap().id;
+    let fault = run.load.recorder().fault(format!("leadership is transferred to {member}"));
+    cluster.client().await.transfer_leader(MemberId::new(id)).await.unwrap();
+    assert_eq!(cluster.wait_for_leader().await, member);
+    run.load.recorder().over(fault);
+    run.go_on(400).await;
+}
+
+/// Ends the run. No call may have failed that its client could repeat.
+async fn end(run: Run, cluster: &Cluster) {
+    let RunResult { history, timed_out, .. } = run.end(cluster).await;
+    assert!(timed_out.is_empty(), "retryable calls failed: {timed_out:#?}");
+    // Native clients of keys and leases. Clients of etcd's API do not repeat calls.
     let native = history.operations.iter().filter(|operation| (1001..1300).contains(&operation.client));
     let native = native.filter(|operation| !(1101..1200).contains(&operation.client));
     let unknown: Vec<_> = native.filter(|operation| matches!(operation.outcome, Outcome::Unknown(_))).collect();
-    // A transaction that was repeated, and read, is answered without what it read.
-    let lost =
-        unknown.iter().filter(|operation| operation.outcome != Outcome::Unknown("it is a repetition".to_owned()));
+    let lost = unknown.iter().filter(|operation| operation.outcome != Outcome::Unknown(REPLAYED.to_owned()));
     assert_eq!(lost.count(), 0, "{unknown:#?}");
 }

@@ -1,8 +1,8 @@
-//! Clients of a simulated cluster, of both wires: each does one thing after the other on a few keys that all share.
+//! Clients of a simulated cluster, through both APIs: each sends one request after the other on a few shared keys.
 //!
 //! Invariants:
-//! - Every value is written by one request only, so that what is read says who wrote it.
-//! - A write that was not answered is asked for again at another member under the same id, or left unknown.
+//! - Each value is written by one request only, so a value identifies its write.
+//! - A write without a response is repeated at another member under the same id, or its outcome stays unknown.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,65 +11,74 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
+use quorate_state::command::Principal;
+use quorate_tests::chaos::Rng;
 use quorate_tests::checkers::history::{
-    Action, Answer, Compare, Done, Input, Kv, Outcome, Relation, RequestId, Span, Target, Txn,
+    Action, ActionResult, Compare, Input, Kv, Outcome, Relation, RequestId, Response, Span, Target, Txn,
 };
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::dice::Dice;
+use crate::channel::{Channel, ask, ask_as_go_client};
 use crate::net::Net;
 use crate::recorder::{Begun, Recorder, etcd_kv, kv, outcome};
-use crate::way::{Way, ask};
 use crate::world::Bug;
 
-/// How long clients wait for an answer, each of them always as long.
+/// Deadlines of requests. Each client has one of them.
 const PATIENCE: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(6)];
-/// Attempts of one write.
+/// The same for etcd's API, whose clients often have short deadlines.
+const ETCD_PATIENCE: [Duration; 4] =
+    [Duration::from_millis(200), Duration::from_millis(300), Duration::from_secs(1), Duration::from_secs(5)];
+/// The most attempts of one write.
 const ATTEMPTS: u32 = 3;
-/// Keys that all clients share.
+/// The number of keys that all clients share.
 pub const KEYS: usize = 6;
-/// Their directory.
+/// The directory of the shared keys.
 pub const DIRECTORY: &str = "/sim";
 
-/// What all clients share. Cheap to clone.
+/// What all clients share. Clones share it, too.
 #[derive(Clone)]
-pub struct Town {
+pub struct ClientContext {
     pub net: Arc<Net>,
     pub recorder: Recorder,
-    /// Members that clients know of, those that are gone among them.
+    /// Members that clients know, including removed ones.
     pub known: Arc<Mutex<Vec<u64>>>,
-    /// Time to go home.
     pub over: Arc<AtomicBool>,
-    /// Longest pause between two requests.
+    /// The longest pause between two requests.
     pub think_ms: u64,
-    /// Told of each lock that is let go of.
+    /// Notified when a client releases a lock or resigns.
     pub released: Arc<Notify>,
-    /// Put in on purpose.
     pub bug: Option<Bug>,
+    /// The user of all clients but guests.
+    pub who: Principal,
 }
 
-impl Town {
+impl ClientContext {
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 }
 
-/// One client.
 pub struct Client {
     pub id: u64,
-    pub town: Town,
-    pub dice: Dice,
+    pub context: ClientContext,
+    pub rng: Rng,
     member: u64,
     written: u64,
     sequence: u64,
     seen_index: u64,
     patience: Duration,
-    /// A version that was seen of a key, for conditions.
+    /// The key that a read returned last, for conditions.
     seen: Option<Kv>,
-    /// It knows one member only.
+    /// The client never moves to another member.
     stays: bool,
+    who: Principal,
+}
+
+/// A user whose session is always valid.
+pub fn user(name: &str) -> Principal {
+    Principal::User { name: name.to_owned(), auth_revision: u64::MAX }
 }
 
 pub fn key(number: usize) -> String {
@@ -81,35 +90,53 @@ fn read(span: Span) -> Action {
 }
 
 impl Client {
-    pub fn new(id: u64, town: Town, dice: Dice) -> Self {
-        let member = *dice.of(&town.known.lock());
-        let patience = *dice.of(&PATIENCE);
-        Self { id, town, dice, member, written: 0, sequence: 0, seen_index: 0, patience, seen: None, stays: false }
+    pub fn new(id: u64, context: ClientContext, rng: Rng) -> Self {
+        let member = *rng.choose(&context.known.lock());
+        let (patience, who) = (*rng.choose(&PATIENCE), context.who.clone());
+        Self {
+            id,
+            context,
+            rng,
+            member,
+            written: 0,
+            sequence: 0,
+            seen_index: 0,
+            patience,
+            seen: None,
+            stays: false,
+            who,
+        }
     }
 
-    /// One that asks this member only, and waits for so long.
+    /// The same client as another user.
+    pub fn of_user(self, name: &str) -> Self {
+        Self { who: user(name), ..self }
+    }
+
+    /// A client that uses only this member, with this deadline.
     pub fn at(self, member: u64, patience: Duration) -> Self {
         Self { member, patience, stays: true, ..self }
     }
 
-    pub fn way(&self) -> Way {
-        Way { net: Arc::clone(&self.town.net), client: self.id, member: self.member, breaks: false }
+    pub fn channel(&self) -> Channel {
+        let (net, who) = (Arc::clone(&self.context.net), self.who.clone());
+        Channel { net, client: self.id, member: self.member, breaks: false, who }
     }
 
-    /// The way to another member.
+    /// Moves to any member.
     pub fn move_on(&mut self) {
         if !self.stays {
-            self.member = *self.dice.of(&self.town.known.lock());
+            self.member = *self.rng.choose(&self.context.known.lock());
         }
     }
 
     pub async fn think(&self) {
-        sleep(self.dice.between_ms(0, self.town.think_ms)).await;
+        sleep(self.rng.between_ms(0, self.context.think_ms)).await;
     }
 
-    /// Whether this bug was put in on purpose.
+    /// Whether this bug is planted.
     pub fn has(&self, bug: Bug) -> bool {
-        self.town.bug == Some(bug)
+        self.context.bug == Some(bug)
     }
 
     fn value(&mut self) -> String {
@@ -118,26 +145,26 @@ impl Client {
     }
 
     fn any_key(&self) -> String {
-        key(self.dice.below(KEYS))
+        key(self.rng.below(KEYS))
     }
 
-    fn kvs(&self) -> v1::kv_client::KvClient<Way> {
-        v1::kv_client::KvClient::new(self.way())
+    fn kvs(&self) -> v1::kv_client::KvClient<Channel> {
+        v1::kv_client::KvClient::new(self.channel())
     }
 
-    fn etcd(&self) -> pb::kv_client::KvClient<Way> {
-        pb::kv_client::KvClient::new(self.way())
+    fn etcd(&self) -> pb::kv_client::KvClient<Channel> {
+        pb::kv_client::KvClient::new(self.channel())
     }
 
-    /// Speaks the native wire until it is over.
-    pub async fn live(mut self) {
-        while !self.town.is_over() {
+    /// Sends requests through the native API until the run is over.
+    pub async fn run(mut self) {
+        while !self.context.is_over() {
             self.think().await;
-            if self.dice.happens(50) {
+            if self.rng.happens(50) {
                 self.move_on();
             }
             let key = self.any_key();
-            match self.dice.below(100) {
+            match self.rng.below(100) {
                 0..30 => self.get(&key, false).await,
                 30..36 => self.get(&key, true).await,
                 36..44 => self.range().await,
@@ -149,15 +176,16 @@ impl Client {
         }
     }
 
-    /// Speaks etcd's wire until it is over.
-    pub async fn live_etcd(mut self) {
-        while !self.town.is_over() {
+    /// Sends requests through etcd's API until the run is over.
+    pub async fn run_etcd(mut self) {
+        self.patience = *self.rng.choose(&ETCD_PATIENCE);
+        while !self.context.is_over() {
             self.think().await;
-            if self.dice.happens(50) {
+            if self.rng.happens(50) {
                 self.move_on();
             }
             let key = self.any_key();
-            match self.dice.below(100) {
+            match self.rng.below(100) {
                 0..40 => self.etcd_get(&key).await,
                 40..65 => self.etcd_put(&key).await,
                 65..75 => self.etcd_delete(&key).await,
@@ -166,29 +194,29 @@ impl Client {
         }
     }
 
-    /// Notes the end; whoever had no answer tries another member next.
-    fn finish(&mut self, begun: Begun, answer: Result<(i64, Answer), Status>) {
-        let outcome = outcome(&self.town.recorder, answer);
+    /// Records the outcome. Without a successful response, the next request goes to another member.
+    fn finish(&mut self, begun: Begun, answer: Result<(i64, Response), Status>) {
+        let outcome = outcome(&self.context.recorder, answer);
         if !matches!(outcome, Outcome::Done { .. }) {
             self.move_on();
         }
-        self.town.recorder.end(begun, outcome);
+        self.context.recorder.end(begun, outcome);
     }
 
-    /// The next attempt is at another member, at once or a good while later.
+    /// Moves to another member for the next attempt, which may start much later.
     async fn turn(&mut self, attempts: &Attempts) {
         if matches!(attempts.last, Some(Outcome::Done { .. })) {
             return;
         }
         self.move_on();
-        if attempts.go_on() && self.dice.happens(300) {
-            sleep(self.dice.between_ms(500, 5_000)).await;
+        if attempts.go_on() && self.rng.happens(300) {
+            sleep(self.rng.between_ms(500, 5_000)).await;
         }
     }
 
     pub async fn get(&mut self, key: &str, serializable: bool) {
         let txn = Txn { serializable, ..Txn::of(read(Span::Key(key.into()))) };
-        let begun = self.town.recorder.begin(self.id, None, Input::Txn(txn));
+        let begun = self.context.recorder.begin(self.id, None, Input::Txn(txn));
         let request = v1::GetRequest {
             key: key.to_owned().into(),
             revision: 0,
@@ -199,7 +227,7 @@ impl Client {
         let answer = answer.map(|answer| {
             let found: Vec<Kv> = answer.kv.into_iter().map(kv).collect();
             self.seen = found.first().cloned().or(self.seen.take());
-            (answer.header.unwrap().revision, Answer::of(vec![Done::Read(found)]))
+            (answer.header.unwrap().revision, Response::of(vec![ActionResult::Read(found)]))
         });
         self.finish(begun, answer);
     }
@@ -207,18 +235,18 @@ impl Client {
     async fn range(&mut self) {
         let (start, end) = (format!("{DIRECTORY}/"), format!("{DIRECTORY}0"));
         let input = Input::range(&start, Some(end.clone().into()));
-        let begun = self.town.recorder.begin(self.id, None, input);
+        let begun = self.context.recorder.begin(self.id, None, input);
         let request = v1::RangeRequest { start: start.into(), end: end.into(), ..Default::default() };
         let mut kvs = self.kvs();
         let answer = ask(self.patience, request, |request| async move { kvs.range(request).await }).await;
         let answer = answer.map(|answer| {
             let found = answer.kvs.into_iter().map(kv).collect();
-            (answer.header.unwrap().revision, Answer::of(vec![Done::Read(found)]))
+            (answer.header.unwrap().revision, Response::of(vec![ActionResult::Read(found)]))
         });
         self.finish(begun, answer);
     }
 
-    /// A new request's id, as the wire and the history have it.
+    /// A new request id, for the API and for the history.
     fn request(&mut self) -> (v1::WriteId, RequestId) {
         self.sequence += 1;
         let id = v1::WriteId {
@@ -233,7 +261,7 @@ impl Client {
     pub async fn put(&mut self, key: &str) {
         let (id, request) = self.request();
         let value = self.value();
-        let begun = self.town.recorder.begin(self.id, Some(request), Input::put(key, &value));
+        let begun = self.context.recorder.begin(self.id, Some(request), Input::put(key, &value));
         let mut attempts = Attempts::default();
         while attempts.go_on() {
             let put = v1::PutRequest {
@@ -246,23 +274,24 @@ impl Client {
             let answer = ask(self.patience, put, |request| async move { kvs.put(request).await }).await;
             let answer = answer.map(|answer| {
                 self.seen_index = self.seen_index.max(answer.log_index);
-                let done = Done::Put { key: answer.key.to_vec().into(), previous: None };
-                (answer.header.unwrap().revision, Answer::of(vec![done]))
+                let done = ActionResult::Put { key: answer.key.to_vec().into(), previous: None };
+                (answer.header.unwrap().revision, Response::of(vec![done]))
             });
-            attempts.note(outcome(&self.town.recorder, answer));
+            attempts.note(outcome(&self.context.recorder, answer));
             self.turn(&attempts).await;
         }
-        let told = attempts.outcome();
-        self.town.recorder.end(begun, told.clone());
-        if self.dice.happens(80) {
-            self.put_once_more(id, key, value, &told).await;
+        let outcome = attempts.outcome();
+        self.context.recorder.end(begun, outcome.clone());
+        if self.rng.happens(80) {
+            self.repeat_put(id, key, value, &outcome).await;
         }
     }
 
-    /// Asks for the same again much later, as somebody does who has lost the answer: it is the same, or none.
-    async fn put_once_more(&mut self, id: v1::WriteId, key: &str, value: String, told: &Outcome) {
-        let Outcome::Done { revision: before, .. } = told else { return };
-        sleep(self.dice.between_ms(200, 4_000)).await;
+    /// Repeats a put much later, as a client does that has lost the response. The response must be the same, or an
+    /// error.
+    async fn repeat_put(&mut self, id: v1::WriteId, key: &str, value: String, first: &Outcome) {
+        let Outcome::Done { revision: before, .. } = first else { return };
+        sleep(self.rng.between_ms(200, 4_000)).await;
         self.move_on();
         let put = v1::PutRequest {
             id: Some(id).filter(|_| !self.has(Bug::NoRequestId)),
@@ -274,14 +303,14 @@ impl Client {
         let answer = ask(self.patience, put, |request| async move { kvs.put(request).await }).await;
         let revision = answer.ok().and_then(|answer| answer.header).map(|header| header.revision);
         if let Some(revision) = revision.filter(|revision| revision != before) {
-            let text = format!("a write of {id:?} was answered with revision {before}, and once more with {revision}");
-            self.town.recorder.fault(text);
+            let text = format!("the write {id:?} had two responses, with revisions {before} and {revision}");
+            self.context.recorder.faulty(text);
         }
     }
 
     async fn delete(&mut self, key: &str) {
         let (id, request) = self.request();
-        let begun = self.town.recorder.begin(self.id, Some(request), Input::delete(key));
+        let begun = self.context.recorder.begin(self.id, Some(request), Input::delete(key));
         let mut attempts = Attempts::default();
         while attempts.go_on() {
             let delete = v1::DeleteRequest { id: Some(id), key: key.to_owned().into(), ..Default::default() };
@@ -289,16 +318,16 @@ impl Client {
             let answer = ask(self.patience, delete, |request| async move { kvs.delete(request).await }).await;
             let answer = answer.map(|answer| {
                 self.seen_index = self.seen_index.max(answer.log_index);
-                let done = Done::Deleted(u64::try_from(answer.deleted).unwrap());
-                (answer.header.unwrap().revision, Answer::of(vec![done]))
+                let done = ActionResult::Deleted(u64::try_from(answer.deleted).unwrap());
+                (answer.header.unwrap().revision, Response::of(vec![done]))
             });
-            attempts.note(outcome(&self.town.recorder, answer));
+            attempts.note(outcome(&self.context.recorder, answer));
             self.turn(&attempts).await;
         }
-        self.town.recorder.end(begun, attempts.outcome());
+        self.context.recorder.end(begun, attempts.outcome());
     }
 
-    /// A put that expects what was seen; a refused one is a transaction whose compare did not hold.
+    /// A conditional put. It is recorded as a transaction, whose conditions fail if the put is refused.
     pub async fn put_if_unchanged(&mut self, key: &str) {
         let mod_revision = self.seen.as_ref().filter(|kv| kv.key == key.into()).map_or(0, |kv| kv.mod_revision);
         let value = self.value();
@@ -306,7 +335,7 @@ impl Client {
         let compare = Compare { key: key.into(), relation: Relation::Equal, target };
         let put = Action::Put { key: key.into(), value: value.as_str().into(), lease: 0 };
         let txn = Txn { compares: vec![compare], ..Txn::of(put) };
-        let begun = self.town.recorder.begin(self.id, None, Input::Txn(txn));
+        let begun = self.context.recorder.begin(self.id, None, Input::Txn(txn));
         let what = if mod_revision == 0 {
             v1::expect::What::Absent(true)
         } else {
@@ -321,13 +350,13 @@ impl Client {
         let mut kvs = self.kvs();
         let answer = ask(self.patience, request, |request| async move { kvs.put(request).await }).await;
         let answer = answer.map(|answer| {
-            let done = Done::Put { key: answer.key.to_vec().into(), previous: None };
-            (answer.header.unwrap().revision, Answer::of(vec![done]))
+            let done = ActionResult::Put { key: answer.key.to_vec().into(), previous: None };
+            (answer.header.unwrap().revision, Response::of(vec![done]))
         });
         self.finish(begun, answer);
     }
 
-    /// Writes two keys if one is as seen; else reads both.
+    /// Writes two keys if one has the value that this client saw, else reads both.
     async fn swap(&mut self, key: &str) {
         let other = self.any_key();
         let seen = self.seen.as_ref().filter(|kv| kv.key == key.into()).map(|kv| kv.value.clone());
@@ -341,17 +370,17 @@ impl Client {
         let both = vec![read(Span::Key(key.into())), read(Span::Key(other.as_str().into()))];
         let compare = Compare { key: key.into(), relation: Relation::Equal, target };
         let txn = Txn { compares: vec![compare], then, otherwise: both, ..Txn::default() };
-        let begun = self.town.recorder.begin(self.id, None, Input::Txn(txn.clone()));
+        let begun = self.context.recorder.begin(self.id, None, Input::Txn(txn.clone()));
         let mut kvs = self.kvs();
         let answer = ask(self.patience, txn_request(&txn), |request| async move { kvs.txn(request).await }).await;
         let answer = answer.and_then(|answer| {
             if answer.replayed && !answer.succeeded {
-                // What was read is not remembered.
+                // The response to a repeated transaction has no reads.
                 return Err(Status::unknown("replayed"));
             }
             let results = answer.responses.into_iter().map(txn_done).collect();
-            let done = Answer { succeeded: answer.succeeded, results };
-            if let Some(Done::Read(found)) = done.results.first() {
+            let done = Response { succeeded: answer.succeeded, results };
+            if let Some(ActionResult::Read(found)) = done.results.first() {
                 self.seen = found.first().cloned();
             }
             Ok((answer.header.unwrap().revision, done))
@@ -360,45 +389,54 @@ impl Client {
     }
 
     async fn etcd_get(&mut self, key: &str) {
-        let begun = self.town.recorder.begin(self.id, None, Input::get(key));
+        let begun = self.context.recorder.begin(self.id, None, Input::get(key));
         let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
-        let mut kvs = self.etcd();
-        let answer = ask(self.patience, request, |request| async move { kvs.range(request).await }).await;
+        let send = |request| {
+            let mut kvs = self.etcd();
+            async move { kvs.range(request).await }
+        };
+        let answer = ask_as_go_client(self.patience, request, send).await;
         let answer = answer.map(|answer| {
             let found: Vec<Kv> = answer.kvs.into_iter().map(etcd_kv).collect();
             self.seen = found.first().cloned().or(self.seen.take());
-            (answer.header.unwrap().revision, Answer::of(vec![Done::Read(found)]))
+            (answer.header.unwrap().revision, Response::of(vec![ActionResult::Read(found)]))
         });
         self.finish(begun, answer);
     }
 
-    async fn etcd_put(&mut self, key: &str) {
+    pub async fn etcd_put(&mut self, key: &str) {
         let value = self.value();
-        let begun = self.town.recorder.begin(self.id, None, Input::put(key, &value));
+        let begun = self.context.recorder.begin(self.id, None, Input::put(key, &value));
         let request =
             pb::PutRequest { key: key.to_owned().into(), value: value.into(), prev_kv: true, ..Default::default() };
-        let mut kvs = self.etcd();
-        let answer = ask(self.patience, request, |request| async move { kvs.put(request).await }).await;
+        let send = |request| {
+            let mut kvs = self.etcd();
+            async move { kvs.put(request).await }
+        };
+        let answer = ask_as_go_client(self.patience, request, send).await;
         let answer = answer.map(|answer| {
-            let done = Done::Put { key: key.into(), previous: Some(answer.prev_kv.map(etcd_kv)) };
-            (answer.header.unwrap().revision, Answer::of(vec![done]))
+            let done = ActionResult::Put { key: key.into(), previous: Some(answer.prev_kv.map(etcd_kv)) };
+            (answer.header.unwrap().revision, Response::of(vec![done]))
         });
         self.finish(begun, answer);
     }
 
     async fn etcd_delete(&mut self, key: &str) {
-        let begun = self.town.recorder.begin(self.id, None, Input::delete(key));
+        let begun = self.context.recorder.begin(self.id, None, Input::delete(key));
         let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
-        let mut kvs = self.etcd();
-        let answer = ask(self.patience, request, |request| async move { kvs.delete_range(request).await }).await;
+        let send = |request| {
+            let mut kvs = self.etcd();
+            async move { kvs.delete_range(request).await }
+        };
+        let answer = ask_as_go_client(self.patience, request, send).await;
         let answer = answer.map(|answer| {
-            let done = Done::Deleted(u64::try_from(answer.deleted).unwrap());
-            (answer.header.unwrap().revision, Answer::of(vec![done]))
+            let done = ActionResult::Deleted(u64::try_from(answer.deleted).unwrap());
+            (answer.header.unwrap().revision, Response::of(vec![done]))
         });
         self.finish(begun, answer);
     }
 
-    /// Writes a key if it is at the version seen, else reads it.
+    /// Writes a key if it has not changed since this client saw it, else reads it.
     async fn etcd_txn(&mut self, key: &str) {
         let mod_revision = self.seen.as_ref().filter(|kv| kv.key == key.into()).map_or(0, |kv| kv.mod_revision);
         let value = self.value();
@@ -412,7 +450,7 @@ impl Client {
             otherwise: vec![read(Span::Key(key.into()))],
             ..Txn::default()
         };
-        let begun = self.town.recorder.begin(self.id, None, Input::Txn(txn));
+        let begun = self.context.recorder.begin(self.id, None, Input::Txn(txn));
         let bytes = || key.to_owned().into();
         let request = pb::TxnRequest {
             compare: vec![pb::Compare {
@@ -436,18 +474,21 @@ impl Client {
                 })),
             }],
         };
-        let mut kvs = self.etcd();
-        let answer = ask(self.patience, request, |request| async move { kvs.txn(request).await }).await;
+        let send = |request| {
+            let mut kvs = self.etcd();
+            async move { kvs.txn(request).await }
+        };
+        let answer = ask_as_go_client(self.patience, request, send).await;
         let answer = answer.map(|answer| {
             let results = answer.responses.into_iter().map(|one| match one.response.unwrap() {
                 pb::response_op::Response::ResponseRange(found) => {
-                    Done::Read(found.kvs.into_iter().map(etcd_kv).collect())
+                    ActionResult::Read(found.kvs.into_iter().map(etcd_kv).collect())
                 }
-                pb::response_op::Response::ResponsePut(_) => Done::Put { key: key.into(), previous: None },
-                other => panic!("not asked for: {other:?}"),
+                pb::response_op::Response::ResponsePut(_) => ActionResult::Put { key: key.into(), previous: None },
+                other => panic!("unexpected result: {other:?}"),
             });
-            let done = Answer { succeeded: answer.succeeded, results: results.collect() };
-            if let Some(Done::Read(found)) = done.results.first() {
+            let done = Response { succeeded: answer.succeeded, results: results.collect() };
+            if let Some(ActionResult::Read(found)) = done.results.first() {
                 self.seen = found.first().cloned();
             }
             (answer.header.unwrap().revision, done)
@@ -456,7 +497,7 @@ impl Client {
     }
 }
 
-/// Attempts of one write under one id: for whoever asked they are one operation.
+/// The attempts of one write under one id. They are one operation of the history.
 #[derive(Default)]
 struct Attempts {
     count: u32,
@@ -465,7 +506,7 @@ struct Attempts {
 }
 
 impl Attempts {
-    /// Whether to try, or to try again.
+    /// Whether another attempt is needed.
     fn go_on(&self) -> bool {
         self.count == 0 || (self.count < ATTEMPTS && matches!(self.last, Some(Outcome::Unknown(_))))
     }
@@ -478,7 +519,7 @@ impl Attempts {
         self.last = Some(outcome);
     }
 
-    /// A refusal says nothing of the attempts before it.
+    /// A refusal says nothing about earlier attempts.
     fn outcome(self) -> Outcome {
         match self.last {
             Some(Outcome::Refused(_)) if self.unknown.is_some() => self.unknown.unwrap(),
@@ -487,7 +528,6 @@ impl Attempts {
     }
 }
 
-/// A transaction as the wire has it.
 fn txn_request(txn: &Txn) -> v1::TxnRequest {
     let compares = txn.compares.iter().map(|compare| v1::Compare {
         key: compare.key.as_slice().to_vec().into(),
@@ -495,7 +535,7 @@ fn txn_request(txn: &Txn) -> v1::TxnRequest {
         target: Some(match &compare.target {
             Target::Value(value) => v1::compare::Target::Value(value.as_slice().to_vec().into()),
             Target::Exists(exists) => v1::compare::Target::Exists(*exists),
-            other => panic!("not asked for here: {other:?}"),
+            other => panic!("unexpected: {other:?}"),
         }),
         ..Default::default()
     });
@@ -509,7 +549,7 @@ fn txn_request(txn: &Txn) -> v1::TxnRequest {
             Action::Read { span: Span::Key(key), .. } => {
                 v1::txn_op::Op::Get(v1::GetRequest { key: key.as_slice().to_vec().into(), ..Default::default() })
             }
-            other => panic!("not asked for here: {other:?}"),
+            other => panic!("unexpected: {other:?}"),
         }),
     };
     v1::TxnRequest {
@@ -520,10 +560,10 @@ fn txn_request(txn: &Txn) -> v1::TxnRequest {
     }
 }
 
-fn txn_done(response: v1::TxnOpResponse) -> Done {
+fn txn_done(response: v1::TxnOpResponse) -> ActionResult {
     match response.response.unwrap() {
-        v1::txn_op_response::Response::Get(found) => Done::Read(found.kv.into_iter().map(kv).collect()),
-        v1::txn_op_response::Response::Put(put) => Done::Put { key: put.key.to_vec().into(), previous: None },
-        other => panic!("not asked for: {other:?}"),
+        v1::txn_op_response::Response::Get(found) => ActionResult::Read(found.kv.into_iter().map(kv).collect()),
+        v1::txn_op_response::Response::Put(put) => ActionResult::Put { key: put.key.to_vec().into(), previous: None },
+        other => panic!("unexpected result: {other:?}"),
     }
 }

@@ -1,9 +1,9 @@
-//! The disk of a member's log: knows what was synced, and loses what was not.
+//! The disk of a member's log: it knows what was synced, and loses the rest in a crash.
 //!
 //! Invariants:
-//! - What was synced outlives a crash; of what was not, a crash keeps some beginning.
-//! - A process that has crashed writes nothing any more, though its tasks may still run for a moment.
-//! - After an error nothing more is taken, as with the real disk.
+//! - Synced writes survive a crash. Of the others a crash keeps the first ones, at random how many.
+//! - A crashed process writes nothing, although its tasks may still run for a moment.
+//! - After an error every write fails, as on a real disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,25 +11,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_server::consensus::codec;
-use quorate_server::consensus::log_disk::{LogDisk, LogLoad, LogOp};
+use quorate_server::consensus::log::codec;
+use quorate_server::consensus::log::disk::{LogDisk, LogLoad, LogOp};
 use quorate_server::consensus::types::{Entry, LogId, Vote};
+use quorate_tests::chaos::Rng;
 
-use crate::dice::Dice;
-
-/// What stays when a process ends. Cheap to clone.
+/// The stored log, which survives its process. Clones share it.
 #[derive(Clone)]
-pub struct Platter(Arc<Mutex<Platters>>);
+pub struct StoredLog(Arc<Mutex<LogState>>);
 
-struct Platters {
-    /// What readers see.
+struct LogState {
     seen: Content,
     synced: Content,
     unsynced: Vec<LogOp>,
-    /// Counts the processes that had it open.
+    /// The number of processes that have opened the log. Only the last one has access.
     process: u64,
     fails: bool,
-    /// A bug that is put in on purpose: syncs do nothing.
+    /// A planted bug: syncs do nothing.
     forgets: bool,
 }
 
@@ -41,15 +39,15 @@ struct Content {
     entries: BTreeMap<u64, Bytes>,
 }
 
-/// The disk as one process has it open.
+/// The log as one process has opened it.
 pub struct SimDisk {
-    platter: Platter,
+    stored_log: StoredLog,
     process: u64,
 }
 
-impl Platter {
+impl StoredLog {
     pub fn new(forgets: bool) -> Self {
-        let platters = Platters {
+        let log = LogState {
             seen: Content::default(),
             synced: Content::default(),
             unsynced: Vec::new(),
@@ -57,54 +55,54 @@ impl Platter {
             fails: false,
             forgets,
         };
-        Self(Arc::new(Mutex::new(platters)))
+        Self(Arc::new(Mutex::new(log)))
     }
 
-    /// Opens it for a new process; the one before it has no access any more.
+    /// Opens the log for a new process. The process before it loses access.
     pub fn open(&self) -> SimDisk {
-        let mut platters = self.0.lock();
-        platters.process += 1;
-        platters.fails = false;
-        SimDisk { platter: self.clone(), process: platters.process }
+        let mut log = self.0.lock();
+        log.process += 1;
+        log.fails = false;
+        SimDisk { stored_log: self.clone(), process: log.process }
     }
 
-    /// The process, or its machine, ends: of what was not synced only some beginning stays.
-    pub fn crash(&self, dice: &Dice) -> (usize, usize) {
-        let mut platters = self.0.lock();
-        platters.process += 1;
-        let lost = std::mem::take(&mut platters.unsynced);
-        let kept = dice.below(lost.len() + 1);
-        lost[..kept].iter().for_each(|op| platters.synced.apply(op));
-        platters.seen = platters.synced.clone();
+    /// Loses unsynced writes, as a power failure does. Returns how many were kept, and how many there were.
+    pub fn crash(&self, rng: &Rng) -> (usize, usize) {
+        let mut log = self.0.lock();
+        log.process += 1;
+        let lost = std::mem::take(&mut log.unsynced);
+        let kept = rng.below(lost.len() + 1);
+        lost[..kept].iter().for_each(|op| log.synced.apply(op));
+        log.seen = log.synced.clone();
         (kept, lost.len())
     }
 
-    /// The process ends in good order, and the system writes what it had.
+    /// Closes the log in good order: the operating system writes everything.
     pub fn close(&self) {
-        let mut platters = self.0.lock();
-        platters.process += 1;
-        platters.sync();
+        let mut log = self.0.lock();
+        log.process += 1;
+        log.sync();
     }
 
-    /// The last entry that is safe there.
+    /// The last synced entry.
     pub fn last(&self) -> Option<LogId> {
-        let platters = self.0.lock();
-        let last = platters.synced.entries.last_key_value();
+        let log = self.0.lock();
+        let last = log.synced.entries.last_key_value();
         last.map(|(_, entry)| codec::decode_entry(entry.clone()).expect("it was written whole").log_id)
     }
 
-    /// Up to where its entries are gone for whoever reads; that need not be safe.
+    /// The last purged entry. The purge need not be synced.
     pub fn purged(&self) -> Option<LogId> {
         self.0.lock().seen.purged
     }
 
-    /// From now on every write fails, until it is opened again.
+    /// Lets every write fail until the log is opened again.
     pub fn fail(&self) {
         self.0.lock().fails = true;
     }
 }
 
-impl Platters {
+impl LogState {
     fn sync(&mut self) {
         for op in std::mem::take(&mut self.unsynced) {
             self.synced.apply(&op);
@@ -130,46 +128,46 @@ impl Content {
 }
 
 impl SimDisk {
-    fn open<'a>(&self, platters: &'a mut Platters) -> io::Result<&'a mut Platters> {
-        if platters.process == self.process { Ok(platters) } else { Err(io::Error::other("the process has ended")) }
+    fn open<'a>(&self, log: &'a mut LogState) -> io::Result<&'a mut LogState> {
+        if log.process == self.process { Ok(log) } else { Err(io::Error::other("the process has ended")) }
     }
 }
 
 impl LogDisk for SimDisk {
     fn load(&self) -> io::Result<LogLoad> {
-        let mut platters = self.platter.0.lock();
-        let seen = &self.open(&mut platters)?.seen;
+        let mut log = self.stored_log.0.lock();
+        let seen = &self.open(&mut log)?.seen;
         let last = seen.entries.last_key_value().map(|(_, entry)| codec::decode_entry(entry.clone())).transpose()?;
         let first = seen.purged.map_or(0, |id| id.index + 1);
-        let holes = seen.entries.keys().zip(first..).find(|(found, wanted)| *found != wanted);
-        assert_eq!(holes, None, "a log has no holes");
+        let missing = seen.entries.keys().zip(first..).find(|(found, wanted)| *found != wanted);
+        assert_eq!(missing, None, "an entry is missing");
         let last = last.map(|entry| entry.log_id);
         Ok(LogLoad { vote: seen.vote, committed: seen.committed, purged: seen.purged, last })
     }
 
     fn write(&self, ops: &[LogOp], sync: bool) -> io::Result<()> {
-        let mut platters = self.platter.0.lock();
-        let platters = self.open(&mut platters)?;
-        if platters.fails {
+        let mut log = self.stored_log.0.lock();
+        let log = self.open(&mut log)?;
+        if log.fails {
             return Err(io::Error::other("the disk is broken"));
         }
         for op in ops {
-            platters.seen.apply(op);
-            platters.unsynced.push(op.clone());
+            log.seen.apply(op);
+            log.unsynced.push(op.clone());
         }
-        if sync && !platters.forgets {
-            platters.sync();
+        if sync && !log.forgets {
+            log.sync();
         }
         Ok(())
     }
 
     fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let mut platters = self.platter.0.lock();
-        let seen = &self.open(&mut platters)?.seen;
+        let mut log = self.stored_log.0.lock();
+        let seen = &self.open(&mut log)?.seen;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (found, wanted) in seen.entries.range(start..end).zip(start..) {
             if *found.0 != wanted {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a hole"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry is missing"));
             }
             bytes += found.1.len() as u64;
             entries.push(codec::decode_entry(found.1.clone())?);
@@ -181,6 +179,6 @@ impl LogDisk for SimDisk {
     }
 
     fn bytes(&self) -> u64 {
-        self.platter.0.lock().seen.entries.values().map(|entry| entry.len() as u64).sum()
+        self.stored_log.0.lock().seen.entries.values().map(|entry| entry.len() as u64).sum()
     }
 }

@@ -1,50 +1,47 @@
-//! Clients of both wires that want locks: each has a session, asks for a lock until it has it or has had enough, holds it
-//! for a while and lets go of it. A lock is one whatever wire it is asked for by.
+//! Clients of a lock through both APIs: each has a session, acquires the lock, holds it for a while and releases it.
 //!
 //! Invariants:
-//! - A hold is claimed only while the session is known to be alive.
-//! - Attempts at one hold share their id, or on etcd's wire their lease, and go to another member each.
+//! - A client relies on its hold only while its session is known to be alive.
+//! - All attempts of one acquire share their id, or in etcd's API their lease. Each goes to another member.
 
 use std::time::Duration;
 
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::v3lockpb;
 use quorate_proto::v1;
-use quorate_tests::checkers::history::{Hold, Mode};
+use quorate_tests::checkers::history::{Hold, HoldMode};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
+use crate::channel::{Channel, ask};
 use crate::clients::Client;
 use crate::sessions::{Session, Timed};
-use crate::way::{Way, ask};
 
-/// Locks that all want, so few that many wait.
+/// One lock, so that many clients wait for it.
 const LOCKS: usize = 1;
-/// Directory of the locks.
 pub const DIRECTORY: &str = "/locks";
-/// For one request that is not to wait.
+/// The deadline of a request that does not wait for its turn.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What a client speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wire {
+pub enum Api {
     Native,
     Etcd,
 }
 
-/// Wants locks, one after the other, until it is over.
+/// Acquires locks again and again until the run is over.
 pub struct Locker {
     client: Client,
-    wire: Wire,
+    api: Api,
     count: u64,
 }
 
-/// What somebody was told who holds.
+/// The response to a granted lock or a won election.
 #[derive(Debug)]
 pub struct Grant {
     pub key: Vec<u8>,
     pub token: i64,
-    /// The store's in the answer.
+    /// The revision of the store in the response.
     pub revision: i64,
 }
 
@@ -55,9 +52,9 @@ impl From<v1::AcquireResponse> for Grant {
     }
 }
 
-/// What an attempt came to; without a grant, nothing.
+/// The record of an attempt. Without a grant it has no token.
 pub fn hold_of(lock: &str, client: u64, grant: Option<&Grant>, invoked: u64, completed: u64) -> Hold {
-    let mut hold = Hold::wanted(lock, client, Mode::Exclusive, invoked, completed);
+    let mut hold = Hold::attempt(lock, client, HoldMode::Exclusive, invoked, completed);
     if let Some(grant) = grant {
         (hold.key, hold.token) = (grant.key.clone().into(), Some(grant.token));
         hold.revision = Some(grant.revision);
@@ -66,12 +63,12 @@ pub fn hold_of(lock: &str, client: u64, grant: Option<&Grant>, invoked: u64, com
 }
 
 impl Locker {
-    pub fn new(client: Client, wire: Wire) -> Self {
-        Self { client, wire, count: 0 }
+    pub fn new(client: Client, api: Api) -> Self {
+        Self { client, api, count: 0 }
     }
 
-    pub async fn live(mut self) {
-        while !self.client.town.is_over() {
+    pub async fn run(mut self) {
+        while !self.client.context.is_over() {
             self.client.think().await;
             self.count += 1;
             if let Some(session) = Session::begin(&mut self.client, self.count).await {
@@ -80,36 +77,36 @@ impl Locker {
         }
     }
 
-    /// Asks for a lock, and holds it for a while.
+    /// Acquires a lock and holds it for a while.
     async fn hold(&mut self, session: &Session) {
-        let lock = format!("{DIRECTORY}/{}", self.client.dice.below(LOCKS));
+        let lock = format!("{DIRECTORY}/{}", self.client.rng.below(LOCKS));
         let acquire_id = self.client.id * 1_000 + self.count;
-        let recorder = self.client.town.recorder.clone();
+        let recorder = self.client.context.recorder.clone();
         let invoked = recorder.trace.moment();
-        let (wire, lease) = (self.wire, session.lease);
-        let attempt = |way, timed| ask_for(wire, way, timed, lock.clone(), lease, acquire_id);
+        let (api, lease) = (self.api, session.lease);
+        let attempt = |channel, timed| ask_for(api, channel, timed, lock.clone(), lease, acquire_id);
         let acquired = session.attempts(&mut self.client, &lock, attempt).await;
         let grant = acquired.map(|(grant, _)| grant);
-        session.live_on();
+        session.cancel_early_end();
         let completed = recorder.trace.moment();
         let mut hold = hold_of(&lock, self.client.id, grant.as_ref(), invoked, completed);
         let Some(grant) = grant else { return recorder.hold(hold) };
         if !session.is_alive(&self.client) {
-            // Whoever knows that its session is over claims nothing.
+            // The client knows that its session is over, so it does not rely on the lock.
             hold.ended = Some(invoked);
             return recorder.hold(hold);
         }
-        let until = Instant::now() + self.client.dice.between_ms(20, 1_500);
-        while session.is_alive(&self.client) && Instant::now() < until && !self.client.town.is_over() {
+        let until = Instant::now() + self.client.rng.between_ms(20, 1_500);
+        while session.is_alive(&self.client) && Instant::now() < until && !self.client.context.is_over() {
             sleep(Duration::from_millis(20)).await;
         }
-        // Nothing was awaited since it was last known to be alive, but for less than the margin.
+        // Since the last check of the session less time has passed than its margin.
         hold.ended = Some(recorder.trace.moment());
         recorder.hold(hold);
-        self.client.town.released.notify_waiters();
-        let released = match self.wire {
-            Wire::Native => self.release(&lock, acquire_id, lease, grant.token).await,
-            Wire::Etcd => self.unlock(grant.key).await,
+        self.client.context.released.notify_waiters();
+        let released = match self.api {
+            Api::Native => self.release(&lock, acquire_id, lease, grant.token).await,
+            Api::Etcd => self.unlock(grant.key).await,
         };
         if released.is_err() {
             self.client.move_on();
@@ -118,41 +115,41 @@ impl Locker {
 
     async fn release(&self, lock: &str, acquire_id: u64, lease_id: i64, token: i64) -> Result<(), Status> {
         let request = v1::ReleaseRequest { name: lock.to_owned().into(), lease_id, acquire_id, token };
-        let mut locks = v1::lock_client::LockClient::new(self.client.way());
+        let mut locks = v1::lock_client::LockClient::new(self.client.channel());
         ask(PATIENCE, request, |request| async move { locks.release(request).await }).await.map(drop)
     }
 
     async fn unlock(&self, key: Vec<u8>) -> Result<(), Status> {
         let request = v3lockpb::UnlockRequest { key: key.into() };
-        let mut locks = v3lockpb::lock_client::LockClient::new(self.client.way());
+        let mut locks = v3lockpb::lock_client::LockClient::new(self.client.channel());
         ask(PATIENCE, request, |request| async move { locks.unlock(request).await }).await.map(drop)
     }
 }
 
 async fn ask_for(
-    wire: Wire,
-    way: Way,
+    api: Api,
+    channel: Channel,
     timed: Timed,
     lock: String,
     lease: i64,
     acquire_id: u64,
 ) -> Result<Grant, Status> {
-    match wire {
-        Wire::Native => {
+    match api {
+        Api::Native => {
             let (name, lease_id) = (lock.into(), lease);
             let message = v1::AcquireRequest { name, lease_id, acquire_id, ..Default::default() };
-            let mut locks = v1::lock_client::LockClient::new(way);
+            let mut locks = v1::lock_client::LockClient::new(channel);
             Ok(locks.acquire(timed.request(message)).await?.into_inner().into())
         }
-        Wire::Etcd => {
+        Api::Etcd => {
             let message = v3lockpb::LockRequest { name: lock.into(), lease };
-            let mut locks = v3lockpb::lock_client::LockClient::new(way.clone());
+            let mut locks = v3lockpb::lock_client::LockClient::new(channel.clone());
             let locked = locks.lock(timed.request(message)).await?.into_inner();
             let revision = locked.header.map_or(0, |header| header.revision);
-            // The token is not told: it is read as of when the lock was held. If nobody was there by then, the hold is
-            // recorded all the same, with a token that nobody has.
+            // The response has no token, so it is read at the revision of the response. If the contender key did not
+            // exist at that revision, the recorded token matches no key, and the checkers reject the hold.
             let read = pb::RangeRequest { key: locked.key.clone(), revision, ..Default::default() };
-            let found = pb::kv_client::KvClient::new(way).range(timed.request(read)).await?.into_inner();
+            let found = pb::kv_client::KvClient::new(channel).range(timed.request(read)).await?.into_inner();
             let token = found.kvs.first().map_or(revision, |contender| contender.create_revision);
             Ok(Grant { key: locked.key.into(), token, revision })
         }

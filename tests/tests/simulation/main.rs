@@ -1,8 +1,8 @@
-//! Deterministic simulation: whole clusters in one thread, with clients of both wires, under simulated time, over a
-//! network and disks that go wrong; a seed says all of it. docs/simulation.md tells how to read and replay a run.
+//! Deterministic simulation: whole clusters and their clients run in one thread, under simulated time, with faults of
+//! the network and the disks. A seed determines the run. See docs/simulation.md.
 //!
-//! Set `QUORATE_SEED` to replay one run with its whole trace, with `QUORATE_SCENARIO` one of a scenario; `make simulate
-//! SEEDS=1000` runs more of them.
+//! `QUORATE_SEED` replays one run and prints its trace; with `QUORATE_SCENARIO` it replays one of a scenario. `make
+//! simulate SEEDS=1000` runs more seeds.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 #![allow(
@@ -16,23 +16,24 @@
 
 mod candidates;
 mod clients;
-mod dice;
+
+mod applied;
+mod channel;
 mod disk;
+mod election_watchers;
 mod faults;
-mod historians;
+mod guests;
+mod history;
 mod holders;
 mod lockers;
 mod member;
 mod net;
-mod onlookers;
+mod readers;
 mod recorder;
 mod scenarios;
 mod sessions;
-mod surveyors;
 mod trace;
-mod truth;
 mod watchers;
-mod way;
 mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,28 +42,29 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 #[cfg(debug_assertions)]
 use quorate_state::flaw::Flaw;
-use scenarios::{ASTRAY, Scenario};
+use scenarios::{STUCK, Scenario};
 use trace::Keep;
 #[cfg(debug_assertions)]
 use world::Bug;
 use world::{Plan, Report, run};
 
-/// A tenth of the time of a run goes into memory with the system's allocator.
+/// The system's allocator would take a tenth of the time of a run.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Seeds that every test run has.
+/// Seeds of every test run.
 const FIXED: [u64; 7] = [1, 2, 3, 4, 5, 6, 7];
 
-/// Seeds besides, which nobody has tried before.
+/// The number of further seeds, which are random.
 const NEW: u64 = 4;
 
-/// Seeds that each scenario is run with.
+/// The number of seeds for each scenario.
 const SCENARIO_SEEDS: u64 = 3;
 
 fn plan(seed: u64) -> Plan {
     let members = if seed % 3 == 2 { 5 } else { 3 };
-    Plan { seed, members, time: Duration::from_secs(30), faults: true, keep: Keep::Tail, bug: None }
+    let secured = seed.is_multiple_of(2);
+    Plan { seed, members, time: Duration::from_secs(30), faults: true, secured, keep: Keep::Tail, bug: None }
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -75,12 +77,11 @@ fn complain(replay: &str, report: &Report) -> String {
     format!("the end of the trace:\n{trace}\n\n{wrong}\n\nreplay it with {replay}")
 }
 
-/// Seeds that follow from nothing.
 fn new_seeds(count: u64) -> Vec<u64> {
     (0..count).map(|_| rand::random_range(0..u64::from(u32::MAX))).collect()
 }
 
-/// Runs the seeds on as many threads as there are cores, and tells how far it is. What went wrong, by seed.
+/// Runs the seeds on all cores and prints the progress. Returns the complaint about each seed that failed.
 fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
     let wrong = Mutex::new(Vec::new());
     let (next, done, simulated_ms) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
@@ -103,7 +104,7 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
                 simulated_ms.fetch_add(ms, Ordering::Relaxed);
             }
             if let Some(complaint) = complaint {
-                println!("seed {seed} went wrong: {complaint}");
+                println!("seed {seed} failed: {complaint}");
                 wrong.lock().push((*seed, complaint));
             }
             let done = done.fetch_add(1, Ordering::Relaxed) + 1;
@@ -113,7 +114,7 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
                 let failed = wrong.lock().len();
                 let of = seeds.len();
                 println!(
-                    "{done} of {of} runs, {failed} went wrong; {simulated} s in {took:.1} s: {speed:.0} a second a core"
+                    "{done} of {of} runs, {failed} failed; {simulated} s in {took:.1} s: {speed:.0} s per second and core"
                 );
             }
         }
@@ -123,7 +124,7 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_event_for_event() {
+fn a_seed_always_gives_the_same_trace() {
     for seed in [1, 2] {
         let plan = Plan { keep: Keep::All, ..plan(seed) };
         let (one, two) = (run(plan).trace.kept(), run(plan).trace.kept());
@@ -136,7 +137,7 @@ fn the_same_seed_gives_the_same_run_event_for_event() {
 }
 
 #[test]
-fn whatever_goes_wrong_every_promise_is_kept() {
+fn random_faults_break_no_guarantee() {
     if let Some(seed) = number("QUORATE_SEED") {
         let report = run(Plan { keep: Keep::Print, ..plan(seed) });
         assert!(report.wrong.is_empty(), "{}", report.wrong.join("\n"));
@@ -148,12 +149,12 @@ fn whatever_goes_wrong_every_promise_is_kept() {
     };
     let wrong = run_all(&seeds);
     let failed: Vec<u64> = wrong.iter().map(|(seed, _)| *seed).collect();
-    assert!(wrong.is_empty(), "seeds {failed:?} went wrong, see above; the first:\n{}", wrong[0].1);
+    assert!(wrong.is_empty(), "seeds {failed:?} failed, see above; the first:\n{}", wrong[0].1);
 }
 
-/// With `QUORATE_SCENARIO` that one alone; `QUORATE_SEEDS` says how many seeds, `QUORATE_SEED` replays one.
+/// `QUORATE_SCENARIO` selects one scenario, `QUORATE_SEEDS` the number of seeds, and `QUORATE_SEED` replays one.
 #[test]
-fn what_is_written_down_goes_wrong_and_every_promise_is_kept() {
+fn scenarios_break_no_guarantee() {
     let named = |name: String| Scenario::named(&name).unwrap_or_else(|| panic!("there is no scenario {name}"));
     let only = std::env::var("QUORATE_SCENARIO").ok().map(named);
     let replayed = number("QUORATE_SEED").filter(|_| only.is_some());
@@ -167,16 +168,15 @@ fn what_is_written_down_goes_wrong_and_every_promise_is_kept() {
             let report = scenarios::run(scenario, *seed, keep, None);
             let replay = format!("make simulate SCENARIO={scenario:?} SEED={seed}");
             if !report.wrong.is_empty() {
-                println!("{scenario:?} with seed {seed} went wrong: {}", complain(&replay, &report));
+                println!("{scenario:?} with seed {seed} failed: {}", complain(&replay, &report));
                 wrong.push((scenario, *seed));
             }
         }
         println!("{scenario:?}: {} seeds", seeds.len());
     }
-    assert!(wrong.is_empty(), "these went wrong, see above: {wrong:?}");
+    assert!(wrong.is_empty(), "these failed, see above: {wrong:?}");
 }
 
-/// What finds a bug.
 #[cfg(debug_assertions)]
 #[derive(Debug, Clone, Copy)]
 enum By {
@@ -184,9 +184,9 @@ enum By {
     Scenario(Scenario),
 }
 
-/// Bugs, and what found each when all were looked for; docs/simulation.md tells of them. One is found in two ways.
+/// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 39] = [
+const FOUND: [(Bug, By); 42] = [
     (Bug::ForgottenSync, By::Seed(3)),
     (Bug::LostEvent, By::Seed(1)),
     (Bug::NoRequestId, By::Seed(1)),
@@ -199,9 +199,11 @@ const FOUND: [(Bug, By); 39] = [
     (Bug::Inside(Flaw::DiscardedIsNo), By::Scenario(Scenario::Discarded)),
     (Bug::Inside(Flaw::DiscardedIsNo), By::Scenario(Scenario::Overtaken)),
     (Bug::Inside(Flaw::UnknownIsNo), By::Scenario(Scenario::Unheard)),
+    (Bug::Inside(Flaw::InvitesRepeats), By::Scenario(Scenario::Repeated)),
     (Bug::Inside(Flaw::NoBarrier), By::Seed(1)),
     (Bug::Inside(Flaw::TrustsStaleLeader), By::Seed(1)),
     (Bug::Inside(Flaw::JoinsRound), By::Scenario(Scenario::Joined)),
+    (Bug::Inside(Flaw::CreditsOldAnswers), By::Scenario(Scenario::Credited)),
     (Bug::Inside(Flaw::JointGap), By::Seed(1)),
     (Bug::Inside(Flaw::JointRepeat), By::Seed(1)),
     (Bug::Inside(Flaw::WindowEdge), By::Scenario(Scenario::Edge)),
@@ -211,24 +213,25 @@ const FOUND: [(Bug, By); 39] = [
     (Bug::Inside(Flaw::KeyOutlivesLease), By::Seed(1)),
     (Bug::Inside(Flaw::TwoHolders), By::Seed(1)),
     (Bug::Inside(Flaw::ReusesRevision), By::Seed(1)),
+    (Bug::Inside(Flaw::ChecksRightsEarly), By::Scenario(Scenario::Revoked)),
     (Bug::Inside(Flaw::IgnoresCompares), By::Seed(1)),
     (Bug::Inside(Flaw::MembersDiffer), By::Seed(1)),
     (Bug::Inside(Flaw::CompactsTooMuch), By::Seed(1)),
     (Bug::Inside(Flaw::StaleDirectory), By::Seed(1)),
-    (Bug::Inside(Flaw::StalePicture), By::Seed(1)),
+    (Bug::Inside(Flaw::StaleReadCache), By::Seed(1)),
     (Bug::Inside(Flaw::AcksBeforeWrite), By::Seed(1)),
     (Bug::Inside(Flaw::ForgetsRequestIds), By::Seed(1)),
     (Bug::Inside(Flaw::EarlyMark), By::Seed(1)),
     (Bug::Inside(Flaw::ServesCompacted), By::Seed(1)),
-    (Bug::Inside(Flaw::RenewsEnded), By::Seed(17)),
+    (Bug::Inside(Flaw::RenewsEnded), By::Seed(4)),
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::HastyLeader), By::Seed(1)),
-    (Bug::Inside(Flaw::GrantsToDead), By::Seed(4)),
+    (Bug::Inside(Flaw::GrantsToDead), By::Seed(8)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
 ];
 
-/// What was wrong in a run with this bug. How often it came by the bug is printed where nothing was.
+/// The first violation in a run with this bug. If there is none, it prints how often the run reached the bug.
 #[cfg(debug_assertions)]
 fn finds(bug: Bug, by: By) -> Option<String> {
     let go = || match by {
@@ -237,26 +240,26 @@ fn finds(bug: Bug, by: By) -> Option<String> {
     };
     match std::panic::catch_unwind(go) {
         Ok(report) => {
-            let found = report.wrong.into_iter().find(|wrong| !wrong.starts_with(ASTRAY));
+            let found = report.wrong.into_iter().find(|wrong| !wrong.starts_with(STUCK));
             if found.is_none() {
-                println!("{bug:?}: {by:?} came by it {} times and passed", report.reached);
+                println!("{bug:?}: {by:?} reached it {} times and passed", report.reached);
             }
             found
         }
-        // Whoever loses what it voted for may well panic. A scenario is not to.
+        // A member that loses its votes may panic, but not in a scenario.
         Err(_) => matches!(by, By::Seed(_)).then(|| "it panicked".to_owned()),
     }
 }
 
-/// Each bug that is put in on purpose is seen, first of all by what found it before. With `QUORATE_BUGS`, which says how
-/// many seeds to try, all are looked for from the first seed on, and then in the scenarios; for the table.
+/// The run in the table is tried first, then other seeds. `QUORATE_BUGS` sets a number of seeds and searches for every
+/// bug from the first seed, which gives the numbers for the table.
 #[cfg(debug_assertions)]
 #[test]
-fn a_bug_that_is_put_in_on_purpose_is_found() {
+fn every_planted_bug_is_found() {
     let seeds_max = number("QUORATE_BUGS");
     let only = std::env::var("QUORATE_BUG").ok();
     let is_wanted = |(bug, _): &(Bug, By)| only.as_ref().is_none_or(|only| format!("{bug:?}").contains(only));
-    assert!(Bug::all().iter().all(|bug| FOUND.iter().any(|(found, _)| found == bug)), "the table has them all");
+    assert!(Bug::all().iter().all(|bug| FOUND.iter().any(|(found, _)| found == bug)), "a bug is missing in the table");
     let bugs: Vec<(Bug, By)> = FOUND.into_iter().filter(is_wanted).collect();
     let (next, missed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let work = || {
@@ -264,11 +267,11 @@ fn a_bug_that_is_put_in_on_purpose_is_found() {
             let seeds = (1..=seeds_max.unwrap_or(40)).map(By::Seed);
             let scenarios = Scenario::ALL.map(By::Scenario);
             let before = Some(*by).filter(|_| seeds_max.is_none());
-            let mut ways = before.into_iter().chain(seeds).chain(scenarios);
-            // What only a scenario finds is not looked for by chance.
+            let mut runs = before.into_iter().chain(seeds).chain(scenarios);
+            // Random runs do not find bugs that need a scenario.
             let found = match by {
                 By::Scenario(_) if seeds_max.is_none() => finds(*bug, *by).map(|wrong| (*by, wrong)),
-                _ => ways.find_map(|by| Some((by, finds(*bug, by)?))),
+                _ => runs.find_map(|by| Some((by, finds(*bug, by)?))),
             };
             if let Some((by, wrong)) = found {
                 println!("{bug:?}: found by {by:?}: {}", wrong.lines().next().unwrap_or_default());

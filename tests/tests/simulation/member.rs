@@ -1,98 +1,99 @@
-//! A member of a simulated cluster: the real rooms and doors on the one runtime, over a simulated disk and network.
+//! A member of a simulated cluster: the real member and its services on one runtime, over a simulated log disk and
+//! network.
 //!
 //! Invariants:
-//! - The graph of a member is the real one: `Consensus::start`, the leader's jobs, the hub, the doors. Only what is
-//!   passed in differs: the log's disk, the network, the time that blocking work takes, the wall clock.
-//! - A crash leaves the log as its disk has it, and the state as of its last flush.
+//! - The member is assembled as in a real process: `Consensus::start`, the leader's jobs, the watch hub, the services.
+//!   Only the log's disk, the network, the duration of blocking work and the wall clock are simulated.
+//! - A crash keeps the log as its disk has it, and the state as of its last flush.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorate_proto::{MemberId, Revision};
-use quorate_server::api::{self, Identity, Rooms};
+use quorate_server::api;
 use quorate_server::config::{AutoCompaction, Limits, Timing};
-use quorate_server::consensus::backlog::Backlog;
-use quorate_server::consensus::disk_watch::DiskSpace;
-use quorate_server::consensus::hot::Caches;
-use quorate_server::consensus::report::Wanted;
-use quorate_server::consensus::snapshotter::SnapshotRules;
+use quorate_server::consensus::cluster::disk_space::DiskSpace;
+use quorate_server::consensus::peers::contact::Contacts;
+use quorate_server::consensus::store::read_cache::Caches;
+use quorate_server::consensus::store::snapshotter::SnapshotRules;
 use quorate_server::consensus::types::Node;
 use quorate_server::consensus::{ApplySink, Consensus, Params};
-use quorate_server::leader::{LeaderJobs, Lessor};
-use quorate_server::recipes::Cost;
-use quorate_server::recipes::discovery::{Discovery, Networks};
+use quorate_server::discovery::{Discovery, Networks};
+use quorate_server::leader::{LeaderJobs, Lessor, Listeners};
+use quorate_server::locks::{Cost, Locks};
+use quorate_server::member::{Identity, Member};
+use quorate_server::security::tls::MemberTls;
 use quorate_server::tasks::{Simulated, Tasks, Work};
-use quorate_server::watch::{Hub, Listeners};
+use quorate_server::watch::Hub;
+use quorate_state::accounts::AuthStatus;
 use quorate_state::outcome::{Changes, LeaseChange};
+use quorate_tests::chaos::Rng;
+use quorate_tests::copy::copy_if_unchanged;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
-use crate::dice::Dice;
-use crate::disk::Platter;
-use crate::net::{End, Links, Net, Origin, SimPeers};
+use crate::applied::AppliedChanges;
+use crate::disk::StoredLog;
+use crate::net::{Endpoint, Links, Net, ProcessId, SimPeers};
 use crate::trace::Trace;
-use crate::truth::Truth;
 
-/// Where all clocks begin: some day in 2026.
+/// The wall clocks start on a day in 2026.
 const EPOCH_MS: i64 = 1_780_000_000_000;
 
-/// Remaining times are noted of leases that live so long, and longer.
+/// The leader stores the remaining time of leases with at least this time to live.
 const NOTE_TTL_MIN: Duration = Duration::from_secs(5);
 
-/// What stays of a member when its process ends, and what its surroundings are like.
+/// What survives the process of a member, and the conditions under which its process runs.
 pub struct Machine {
     pub id: u64,
-    pub platter: Platter,
+    pub stored_log: StoredLog,
     pub conditions: Arc<Conditions>,
     path: PathBuf,
     processes: u64,
 }
 
-/// How fast a machine is, and what its clock says. Changes while its process runs.
+/// The speed and the wall clock of a machine. They change while its process runs.
 pub struct Conditions {
-    dice: Dice,
+    rng: Rng,
     began: Instant,
-    /// What reading a page takes on a good day, at least and at most, before it is read and once more after.
+    /// The minimum and the maximum time to read a page. It passes once before and once after the read.
     pub read_ms: (AtomicU64, AtomicU64),
-    /// How often that was asked for.
+    /// The number of reads.
     pub reads: AtomicU64,
-    /// Work takes so many times as long as on a good day.
+    /// Work takes this many times as long as normal.
     pub slowness: AtomicU64,
-    /// The wall clock is so much ahead.
+    /// The wall clock is ahead by this.
     pub skew_ms: AtomicI64,
 }
 
-/// A process of a member.
 #[derive(Clone)]
 pub struct Process {
-    pub origin: Origin,
+    pub id: ProcessId,
     pub consensus: Arc<Consensus>,
     pub tasks: Tasks,
-    rooms: Arc<Rooms>,
+    locks: Locks,
 }
 
 impl Process {
-    /// What was done here for those who wait in lines.
-    pub fn line(&self) -> Cost {
-        self.rooms.lines.cost()
+    /// The work that this member has done for waiters in lock queues.
+    pub fn queue_cost(&self) -> Cost {
+        self.locks.queues.cost()
     }
 }
 
-/// What all members share.
-pub struct Surroundings {
+pub struct Environment {
     pub net: Arc<Net>,
     pub trace: Trace,
-    pub truth: Arc<Truth>,
+    pub applied: Arc<AppliedChanges>,
     pub dir: PathBuf,
     pub caches: Caches,
     pub rules: SnapshotRules,
     pub retention: AutoCompaction,
-    /// What watches find in memory: so little that they often fall behind.
+    /// The size of the watch window in memory. A small one makes watches fall behind.
     pub window_bytes: usize,
-    /// A page of the store takes so long on a good day.
+    /// The longest time to read a page of the store.
     pub read_ms_max: u64,
 }
 
@@ -106,11 +107,12 @@ impl Simulated for Conditions {
         let (low, high) = match work {
             Work::LogWrite | Work::LogWritten => (0, 1),
             Work::Read if read_ms.1 > 0 => read_ms,
-            Work::Apply | Work::Read | Work::LogRead => (0, u64::from(self.dice.happens(100))),
+            Work::Apply | Work::Read | Work::LogRead => (0, u64::from(self.rng.happens(100))),
             Work::Snapshot | Work::Purge => (0, 20),
+            Work::Password => (0, 100),
             Work::Look => (0, 0),
         };
-        self.dice.between_ms(low * slowness, high * slowness)
+        self.rng.between_ms(low * slowness, high * slowness)
     }
 
     fn wall_ms(&self) -> i64 {
@@ -119,25 +121,25 @@ impl Simulated for Conditions {
     }
 }
 
-/// Notes what is applied before it is passed on.
-struct Tap {
+/// Records changes before it passes them on.
+struct RecordingSink {
     id: u64,
-    truth: Arc<Truth>,
+    applied: Arc<AppliedChanges>,
     then: Listeners,
 }
 
-impl ApplySink for Tap {
+impl ApplySink for RecordingSink {
+    fn accounts_changed(&self, auth: AuthStatus) {
+        self.then.accounts_changed(auth);
+    }
+
     fn applied(&self, changes: Changes, leases: &[LeaseChange]) {
-        self.truth.applied(self.id, &changes);
+        self.applied.add(self.id, &changes);
         self.then.applied(changes, leases);
     }
 
     fn installed(&self, revision: Revision, compact_revision: Revision) {
         self.then.installed(revision, compact_revision);
-    }
-
-    fn is_heard(&self) -> bool {
-        self.then.is_heard()
     }
 }
 
@@ -150,91 +152,95 @@ pub fn node(id: u64) -> Node {
 }
 
 impl Machine {
-    pub fn new(id: u64, surroundings: &Surroundings, dice: &Dice, forgets: bool) -> Self {
+    pub fn new(id: u64, environment: &Environment, rng: &Rng, forgets: bool) -> Self {
         let conditions = Conditions {
-            dice: dice.named(("machine", id)),
+            rng: rng.named(("machine", id)),
             began: Instant::now(),
-            read_ms: (AtomicU64::new(0), AtomicU64::new(surroundings.read_ms_max)),
+            read_ms: (AtomicU64::new(0), AtomicU64::new(environment.read_ms_max)),
             reads: AtomicU64::new(0),
             slowness: AtomicU64::new(1),
             skew_ms: AtomicI64::new(0),
         };
-        let path = surroundings.dir.join(format!("{id}-0"));
-        Self { id, platter: Platter::new(forgets), conditions: Arc::new(conditions), path, processes: 0 }
+        let path = environment.dir.join(format!("{id}-0"));
+        Self { id, stored_log: StoredLog::new(forgets), conditions: Arc::new(conditions), path, processes: 0 }
     }
 
-    /// Starts a process on what the machine's disk has.
-    pub async fn start(&mut self, surroundings: &Surroundings) -> Process {
+    /// Starts a process on the stored log and state.
+    pub async fn start(&mut self, environment: &Environment) -> Process {
         self.processes += 1;
-        let origin = Origin { id: self.id, process: self.processes };
+        let process_id = ProcessId { member: self.id, number: self.processes };
         let tasks = Tasks::simulated(Arc::clone(&self.conditions) as _);
-        let hub = Arc::new(Hub::new(surroundings.window_bytes));
-        let lessor = Arc::new(Lessor::noting_from(NOTE_TTL_MIN));
-        let then = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor) as _);
-        let sink = Tap { id: self.id, truth: Arc::clone(&surroundings.truth), then };
+        let hub = Arc::new(Hub::new(environment.window_bytes));
+        let lessor = Arc::new(Lessor::checkpointing_from(NOTE_TTL_MIN));
+        let then = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor));
+        let sink = RecordingSink { id: self.id, applied: Arc::clone(&environment.applied), then };
         std::fs::create_dir_all(&self.path).unwrap();
-        let net = &surroundings.net;
+        let net = &environment.net;
         let timing = Timing::default();
+        let contacts = Arc::<Contacts>::default();
         let consensus = Consensus::start(Params {
             id: member_id(self.id),
             state: self.path.join("state"),
             snapshots: self.path.join("snapshots"),
-            log: Arc::new(self.platter.open()),
-            caches: surroundings.caches.clone(),
+            log: Arc::new(self.stored_log.open()),
+            caches: environment.caches.clone(),
             tasks: tasks.clone(),
             runtime: Handle::current(),
             sink: Arc::new(sink),
-            backlog: Backlog::default(),
-            wanted: Wanted::default(),
-            network: Links { net: Arc::clone(net), from: origin },
-            peers: Arc::new(SimPeers { net: Arc::clone(net), from: origin }),
+            network: Links { net: Arc::clone(net), contacts: Arc::clone(&contacts), from: process_id },
+            contacts,
+            peers: Arc::new(SimPeers { net: Arc::clone(net), from: process_id }),
             disk: Arc::new(DiskSpace::pretended(1 << 20)),
             timing,
-            snapshot_rules: surroundings.rules,
+            snapshot_rules: environment.rules,
         })
         .await
         .unwrap();
-        net.listen(self.id, End { process: origin.process, consensus: consensus.clone(), routes: None });
+        net.listen(self.id, Endpoint { process: process_id.number, consensus: consensus.clone(), routes: None });
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied().borrow().revision));
-        let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: surroundings.retention };
+        let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: environment.retention };
         jobs.start(&tasks, &Handle::current());
         api::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), timing.election_max, &tasks, &Handle::current());
         let identity = Identity { cluster_id: 0xc1, member_id: member_id(self.id) };
-        let rooms =
-            Rooms::new(Arc::clone(&consensus), hub, identity, Limits::default(), timing.election_max, tasks.clone());
+        let (limits, tls) = (Limits::default(), MemberTls::default());
+        let member =
+            Member::new(Arc::clone(&consensus), hub, identity, limits, timing.election_max, tls, tasks.clone());
         consensus.run();
-        surroundings.trace.note(format!("{} started, process {}", self.id, origin.process));
-        Self::open_doors(origin, &consensus, &rooms, surroundings);
-        Process { origin, consensus, tasks, rooms }
+        environment.trace.note(format!("{} started, process {}", self.id, process_id.number));
+        let locks = Locks::new(&member);
+        Self::open_api(process_id, &consensus, &locks, environment);
+        Process { id: process_id, consensus, tasks, locks }
     }
 
-    /// Lets clients in once what was committed before is applied again, as the real start does.
-    fn open_doors(origin: Origin, consensus: &Arc<Consensus>, rooms: &Arc<Rooms>, surroundings: &Surroundings) {
-        let (consensus, rooms) = (Arc::clone(consensus), Arc::clone(rooms));
-        let (net, trace) = (Arc::clone(&surroundings.net), surroundings.trace.clone());
+    /// Opens the API once all committed entries are applied again, as a real start does.
+    fn open_api(process_id: ProcessId, consensus: &Arc<Consensus>, locks: &Locks, environment: &Environment) {
+        let (consensus, locks) = (Arc::clone(consensus), locks.clone());
+        let (net, trace) = (Arc::clone(&environment.net), environment.trace.clone());
         tokio::spawn(async move {
-            if consensus.recovered(Instant::now() + Duration::from_mins(10)).await.is_ok() && net.runs(origin) {
-                let discovery = Discovery::start(&rooms, Networks::default()).unwrap();
-                let routes = api::native::routes(&rooms, &discovery);
-                trace.note(format!("{} serves", origin.id));
-                let process = origin.process;
-                net.listen(origin.id, End { process, consensus: (*consensus).clone(), routes: Some(routes) });
+            if consensus.recovered(Instant::now() + Duration::from_mins(10)).await.is_ok() && net.runs(process_id) {
+                let discovery = Discovery::start(&locks.member, Networks::default()).unwrap();
+                let routes = api::native::routes(&locks, &discovery);
+                trace.note(format!("{} serves", process_id.member));
+                let process = process_id.number;
+                net.listen(
+                    process_id.member,
+                    Endpoint { process, consensus: (*consensus).clone(), routes: Some(routes) },
+                );
             }
         });
     }
 
-    /// The machine loses its power: what was not synced is gone. The process knows nothing of it, and reaches nobody
-    /// any more.
-    pub fn crash(&mut self, process: &Process, surroundings: &Surroundings, dice: &Dice) {
-        surroundings.net.hang_up(self.id);
-        let (kept, unsynced) = self.platter.crash(dice);
-        surroundings.trace.note(format!("{} crashes; of {unsynced} writes that were not synced {kept} stay", self.id));
-        let old = self.leave_files(surroundings);
+    /// A power failure: unsynced writes are lost, and the process reaches no other member from now on.
+    pub fn crash(&mut self, process: &Process, environment: &Environment, rng: &Rng) {
+        environment.net.close(self.id);
+        let (kept, unsynced) = self.stored_log.crash(rng);
+        environment.trace.note(format!("{} crashes; of {unsynced} writes that were not synced {kept} stay", self.id));
+        let old = self.leave_files(environment);
         let process = process.clone();
         tokio::spawn(async move {
             process.tasks.stop();
-            // It may have ended with an error already.
+            // The process may have ended with an error already.
             let _ = process.consensus.raft().shutdown().await;
             let tasks = process.tasks.clone();
             drop(process);
@@ -243,67 +249,27 @@ impl Machine {
         });
     }
 
-    /// The next process gets a copy of the files: requests and streams of the old one may still have them open.
-    fn leave_files(&mut self, surroundings: &Surroundings) -> PathBuf {
-        let new = surroundings.dir.join(format!("{}-{}", self.id, self.processes));
-        copy_as_of_one_moment(&self.path, &new);
+    /// The next process gets a copy of the files, because requests of the old one may still have them open.
+    fn leave_files(&mut self, environment: &Environment) -> PathBuf {
+        let new = environment.dir.join(format!("{}-{}", self.id, self.processes));
+        while !copy_if_unchanged(&self.path, &new) {
+            std::thread::yield_now();
+        }
         std::mem::replace(&mut self.path, new)
     }
 
-    /// The process ends in good order.
-    pub async fn stop(&mut self, process: Process, surroundings: &Surroundings) {
-        surroundings.trace.note(format!("{} is asked to stop", self.id));
-        process.rooms.close();
+    /// Stops the process in good order.
+    pub async fn stop(&mut self, process: Process, environment: &Environment) {
+        environment.trace.note(format!("{} is asked to stop", self.id));
+        process.locks.member.close();
         process.consensus.stop().await;
-        surroundings.net.hang_up(self.id);
+        environment.net.close(self.id);
         let tasks = process.tasks.clone();
         drop(process);
         tasks.stop();
-        timeout(Duration::from_mins(1), tasks.ended()).await.expect("all tasks of a member that stops end");
-        self.platter.close();
-        drop(self.leave_files(surroundings));
-        surroundings.trace.note(format!("{} has stopped", self.id));
+        timeout(Duration::from_mins(1), tasks.ended()).await.expect("all tasks of a stopping member end");
+        self.stored_log.close();
+        drop(self.leave_files(environment));
+        environment.trace.note(format!("{} has stopped", self.id));
     }
-}
-
-/// Copies a directory that is in use as a crash would leave it. Background work of the database may be under way in
-/// threads; a copy during which a file changed is made again.
-fn copy_as_of_one_moment(from: &Path, to: &Path) {
-    loop {
-        let before = listing(from);
-        let copied = before.is_some() && copy_dir(from, to).is_ok();
-        if copied && before == listing(from) {
-            return;
-        }
-        let _ = std::fs::remove_dir_all(to);
-        std::thread::yield_now();
-    }
-}
-
-/// What is in a directory, each file with what changes when it is written to. None if it changed while it was read.
-fn listing(dir: &Path) -> Option<BTreeMap<PathBuf, (u64, SystemTime)>> {
-    let mut found = BTreeMap::new();
-    for item in std::fs::read_dir(dir).ok()? {
-        let path = item.ok()?.path();
-        let meta = std::fs::symlink_metadata(&path).ok()?;
-        if meta.is_dir() {
-            found.extend(listing(&path)?);
-        }
-        found.insert(path, (meta.len(), meta.modified().ok()?));
-    }
-    Some(found)
-}
-
-fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for item in std::fs::read_dir(from)? {
-        let item = item?;
-        let target = to.join(item.file_name());
-        if item.file_type()?.is_dir() {
-            copy_dir(&item.path(), &target)?;
-        } else if item.file_name() != "LOCK" {
-            std::fs::copy(item.path(), &target)?;
-        }
-    }
-    Ok(())
 }

@@ -1,208 +1,274 @@
-//! The network of a simulation: members call each other in process, and each message is on its way for a while, or
-//! lost, or delivered twice, or overtaken by another.
+//! The simulated network: members call each other in process. Messages are delayed, and may be lost, doubled or
+//! overtaken.
 //!
 //! Invariants:
-//! - Each direction between two members is cut by itself; what is under way when a cut begins is lost.
-//! - A process that has crashed sends nothing any more; what it had sent may still arrive.
-//! - A request that arrived is worked on to its end, whether its sender still waits or not.
-//! - "It was not sent" is said only where nobody listens at the other end.
+//! - Each direction between two members is a link that can be cut alone. A cut loses the messages in flight.
+//! - Appends to one member arrive in the order in which they were sent, as on a connection. Several may be in flight.
+//! - A crashed process sends nothing. Messages that it had sent may still arrive.
+//! - A member finishes a request that has arrived, even if its sender has given up.
+//! - A call fails with "not sent" only if no process listens at the other end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use quorate_proto::{LeaseId, MemberId, peer};
-use quorate_server::consensus::peers::{MembershipChange, Peers};
+use quorate_proto::MemberId;
+use quorate_server::consensus::Consensus;
+use quorate_server::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
+use quorate_server::consensus::peers::contact::Contacts;
 use quorate_server::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
-use quorate_server::consensus::{Consensus, Haste, Proposed};
 use quorate_server::error::{ConsensusError, Happened};
+use quorate_tests::chaos::Rng;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::service::Routes;
 
-use crate::dice::Dice;
 use crate::trace::Trace;
 
-/// How long an append or a vote waits for its answer: a little longer than TCP takes to send again what was lost.
+/// The deadline of an append or a vote: a little longer than TCP needs to repeat a lost packet.
 const ANSWER_PATIENCE: Duration = Duration::from_millis(300);
-/// After so long a stream of requests counts as broken.
+/// The most appends in flight to one member.
+const IN_FLIGHT_MAX: usize = 32;
+/// A stream of requests counts as broken after this time without a response.
 const STREAM_PATIENCE: Duration = Duration::from_secs(1);
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the network is like just now.
+type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// How long messages take, and how many are lost or doubled.
 #[derive(Debug, Clone, Copy)]
-pub struct Weather {
+pub struct NetworkQuality {
     pub delay_ms: (u64, u64),
-    /// So many of a thousand messages take as long as this instead.
+    /// Some messages take `late_ms` instead.
     pub late_per_mille: u32,
     pub late_ms: (u64, u64),
     pub lost_per_mille: u32,
     pub twice_per_mille: u32,
 }
 
-impl Weather {
-    pub const FAIR: Self =
+impl NetworkQuality {
+    pub const GOOD: Self =
         Self { delay_ms: (0, 2), late_per_mille: 10, late_ms: (5, 30), lost_per_mille: 0, twice_per_mille: 2 };
-    pub const ROUGH: Self =
+    pub const BAD: Self =
         Self { delay_ms: (1, 10), late_per_mille: 60, late_ms: (50, 400), lost_per_mille: 30, twice_per_mille: 30 };
 }
 
-/// One process of a member.
+/// A process of a member. Each start of the member has another number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
-    pub id: u64,
-    pub process: u64,
+pub struct ProcessId {
+    pub member: u64,
+    pub number: u64,
 }
 
-/// Who is reached under an address.
+/// A process that listens.
 #[derive(Clone)]
-pub struct End {
+pub struct Endpoint {
     pub process: u64,
     pub consensus: Consensus,
-    /// The doors, once they are open.
+    /// The API, once it is open.
     pub routes: Option<Routes>,
 }
 
-/// What a message is, in the trace, and whether it may come twice.
-pub struct What {
+/// A message, as the trace shows it.
+pub struct Message {
     text: String,
     repeatable: bool,
+    fifo: Fifo,
 }
 
-/// A message that may come twice.
-fn message(text: impl Into<String>) -> What {
-    What { text: text.into(), repeatable: true }
+/// The arrival of the last message on a connection. The next one arrives no earlier.
+#[derive(Clone, Default)]
+struct Fifo(Arc<Mutex<Option<Instant>>>);
+
+/// A message that the network may double.
+fn message(text: impl Into<String>) -> Message {
+    Message { text: text.into(), repeatable: true, fifo: Fifo::default() }
 }
 
-/// One that comes once: its senders do not repeat it either.
-fn once(text: impl Into<String>) -> What {
-    What { text: text.into(), repeatable: false }
+/// A message that the network does not double, because its sender would not repeat it either.
+fn once(text: impl Into<String>) -> Message {
+    Message { repeatable: false, ..message(text) }
 }
 
-/// Why no answer came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lost {
-    /// Nobody listens there.
+pub enum CallError {
     Refused,
-    /// The request, or its answer, was lost, or took too long.
-    Somewhere,
+    /// The request or its response was lost, or took too long.
+    Lost,
 }
 
 pub struct Net {
-    dice: Dice,
+    rng: Rng,
     trace: Trace,
-    /// Told of each command that arrives at a leader.
+    /// Notified when a command arrives at a leader.
     pub commands: Notify,
+    /// Notified when held messages continue.
+    released: Notify,
     state: Mutex<State>,
 }
 
 struct State {
-    ends: BTreeMap<u64, End>,
+    endpoints: BTreeMap<u64, Endpoint>,
     cut: BTreeSet<(u64, u64)>,
-    /// Ways on which appends are lost, and smaller messages are not.
-    narrow: BTreeSet<(u64, u64)>,
-    weather: Weather,
+    /// Links that lose appends, but no other messages.
+    loses_appends: BTreeSet<(u64, u64)>,
+    /// Links whose requests and responses wait until they are released.
+    held: BTreeSet<(u64, u64)>,
+    /// How long a leader waits for the response to an append.
+    append_patience: Duration,
+    quality: NetworkQuality,
     received: u64,
 }
 
 impl Net {
-    pub fn new(dice: Dice, trace: Trace) -> Arc<Self> {
+    pub fn new(rng: Rng, trace: Trace) -> Arc<Self> {
         let state = State {
-            ends: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
             cut: BTreeSet::new(),
-            narrow: BTreeSet::new(),
-            weather: Weather::FAIR,
+            loses_appends: BTreeSet::new(),
+            held: BTreeSet::new(),
+            append_patience: ANSWER_PATIENCE,
+            quality: NetworkQuality::GOOD,
             received: 0,
         };
-        Arc::new(Self { dice, trace, commands: Notify::new(), state: Mutex::new(state) })
+        Arc::new(Self { rng, trace, commands: Notify::new(), released: Notify::new(), state: Mutex::new(state) })
     }
 
-    pub fn listen(&self, id: u64, end: End) {
-        self.state.lock().ends.insert(id, end);
+    pub fn listen(&self, id: u64, endpoint: Endpoint) {
+        self.state.lock().endpoints.insert(id, endpoint);
     }
 
-    pub fn hang_up(&self, id: u64) {
-        self.state.lock().ends.remove(&id);
+    pub fn close(&self, id: u64) {
+        self.state.lock().endpoints.remove(&id);
     }
 
-    pub fn end(&self, id: u64) -> Option<End> {
-        self.state.lock().ends.get(&id).cloned()
+    pub fn endpoint(&self, id: u64) -> Option<Endpoint> {
+        self.state.lock().endpoints.get(&id).cloned()
     }
 
-    /// Whether this very process is still there.
-    pub fn runs(&self, origin: Origin) -> bool {
-        self.state.lock().ends.get(&origin.id).is_some_and(|end| end.process == origin.process)
+    /// Whether this process still runs.
+    pub fn runs(&self, process_id: ProcessId) -> bool {
+        self.state
+            .lock()
+            .endpoints
+            .get(&process_id.member)
+            .is_some_and(|endpoint| endpoint.process == process_id.number)
     }
 
-    pub fn cut(&self, ways: impl IntoIterator<Item = (u64, u64)>) {
-        self.state.lock().cut.extend(ways);
+    pub fn cut(&self, links: impl IntoIterator<Item = (u64, u64)>) {
+        self.state.lock().cut.extend(links);
     }
 
-    pub fn open(&self, ways: impl IntoIterator<Item = (u64, u64)>) {
+    pub fn open(&self, links: impl IntoIterator<Item = (u64, u64)>) {
         let mut state = self.state.lock();
-        for way in ways {
-            state.cut.remove(&way);
+        for link in links {
+            state.cut.remove(&link);
         }
     }
 
-    /// From now on ways are so narrow that appends do not get through.
-    pub fn lose_appends(&self, ways: impl IntoIterator<Item = (u64, u64)>) {
-        self.state.lock().narrow.extend(ways);
+    /// Loses all appends on these links from now on.
+    pub fn lose_appends(&self, links: impl IntoIterator<Item = (u64, u64)>) {
+        self.state.lock().loses_appends.extend(links);
     }
 
     pub fn carry_appends(&self) {
-        self.state.lock().narrow.clear();
+        self.state.lock().loses_appends.clear();
+    }
+
+    /// Holds all messages between members on these links from now on. Leaders wait this long for responses to appends.
+    pub fn hold(&self, links: impl IntoIterator<Item = (u64, u64)>, append_patience: Duration) {
+        let mut state = self.state.lock();
+        state.held.extend(links);
+        state.append_patience = append_patience;
+    }
+
+    /// Lets the held messages of a link continue. Responses arrive even if the link has been cut since.
+    pub fn release(&self, link: (u64, u64)) {
+        self.state.lock().held.remove(&link);
+        self.released.notify_waiters();
     }
 
     pub fn heal(&self) {
         let mut state = self.state.lock();
         state.cut.clear();
-        state.narrow.clear();
+        state.loses_appends.clear();
+        state.held.clear();
+        state.append_patience = ANSWER_PATIENCE;
+        drop(state);
+        self.released.notify_waiters();
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.state.lock().weather = weather;
+    pub fn set_quality(&self, quality: NetworkQuality) {
+        self.state.lock().quality = quality;
     }
 
-    /// True so often of a thousand.
+    /// True with this probability.
     pub fn happens(&self, per_mille: u32) -> bool {
-        self.dice.happens(per_mille)
+        self.rng.happens(per_mille)
     }
 
     fn is_cut(&self, from: u64, to: u64) -> bool {
         self.state.lock().cut.contains(&(from, to))
     }
 
-    /// Carries a message; false when it is lost on the way.
+    /// Carries a message. False: it is lost.
     pub async fn carry(&self, from: u64, to: u64) -> bool {
-        let weather = self.state.lock().weather;
-        let (low, high) = if self.dice.happens(weather.late_per_mille) { weather.late_ms } else { weather.delay_ms };
-        let lost = self.dice.happens(weather.lost_per_mille) || self.is_cut(from, to);
-        sleep(self.dice.between_ms(low, high)).await;
+        self.carry_in(&Fifo::default(), from, to).await
+    }
+
+    async fn carry_in(&self, fifo: &Fifo, from: u64, to: u64) -> bool {
+        let quality = self.state.lock().quality;
+        let (low, high) = if self.rng.happens(quality.late_per_mille) { quality.late_ms } else { quality.delay_ms };
+        let lost = self.rng.happens(quality.lost_per_mille) || self.is_cut(from, to);
+        let mut arrives = Instant::now() + self.rng.between_ms(low, high);
+        {
+            let mut before = fifo.0.lock();
+            arrives = before.map_or(arrives, |before| before.max(arrives));
+            *before = Some(arrives);
+        }
+        sleep_until(arrives).await;
         !lost && !self.is_cut(from, to)
     }
 
-    /// Asks `to`, and waits for its answer as long as patience lasts.
+    /// Carries a response. False: it is lost.
+    async fn carry_back(&self, from: u64, to: u64) -> bool {
+        self.wait_while_held(from, to).await || self.carry(from, to).await
+    }
+
+    /// Waits while the link holds messages. False: it held none.
+    async fn wait_while_held(&self, from: u64, to: u64) -> bool {
+        let mut was_held = false;
+        loop {
+            let released = self.released.notified();
+            if !self.state.lock().held.contains(&(from, to)) {
+                return was_held;
+            }
+            was_held = true;
+            released.await;
+        }
+    }
+
+    /// Sends a request and waits for the response.
     pub async fn call<T, F>(
         self: &Arc<Self>,
-        from: Origin,
+        from: ProcessId,
         to: u64,
         patience: Duration,
-        what: What,
+        what: Message,
         ask: impl Fn(Consensus) -> F + Clone + Send + 'static,
-    ) -> Result<T, Lost>
+    ) -> Result<T, CallError>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -210,22 +276,33 @@ impl Net {
         let until = Instant::now() + patience;
         let lost = async {
             sleep_until(until).await;
-            Err(Lost::Somewhere)
+            Err(CallError::Lost)
         };
-        if !self.runs(from) || !self.carry(from.id, to).await {
+        if self.state.lock().held.contains(&(from.member, to)) {
+            // The request was sent, so it arrives even if its sender gives up.
+            let net = Arc::clone(self);
+            tokio::spawn(async move {
+                net.wait_while_held(from.member, to).await;
+                if let Some(endpoint) = net.endpoint(to).filter(|_| !net.is_cut(from.member, to)) {
+                    drop(ask(endpoint.consensus).await);
+                }
+            });
             return lost.await;
         }
-        let Some(end) = self.end(to) else { return Err(Lost::Refused) };
-        self.trace.note(format!("{}→{to} {}", from.id, what.text));
-        let twice_per_mille = self.state.lock().weather.twice_per_mille;
-        if what.repeatable && self.dice.happens(twice_per_mille) {
-            self.again(from.id, to, what.text, ask.clone());
+        if !self.runs(from) || !self.carry_in(&what.fifo, from.member, to).await {
+            return lost.await;
+        }
+        let Some(endpoint) = self.endpoint(to) else { return Err(CallError::Refused) };
+        self.trace.note(format!("{}→{to} {}", from.member, what.text));
+        let twice_per_mille = self.state.lock().quality.twice_per_mille;
+        if what.repeatable && self.rng.happens(twice_per_mille) {
+            self.again(from.member, to, what.text, ask.clone());
         }
         let (sender, answer) = oneshot::channel();
         let net = Arc::clone(self);
         tokio::spawn(async move {
-            let answer = ask(end.consensus).await;
-            if net.runs(Origin { id: to, process: end.process }) && net.carry(to, from.id).await {
+            let answer = ask(endpoint.consensus).await;
+            if net.runs(ProcessId { member: to, number: endpoint.process }) && net.carry_back(to, from.member).await {
                 let _ = sender.send(answer);
             }
         });
@@ -235,7 +312,7 @@ impl Net {
         }
     }
 
-    /// The same request once more, a while later; nobody waits for its answer.
+    /// Delivers the request again a while later. No process waits for its response.
     fn again<T, F>(self: &Arc<Self>, from: u64, to: u64, what: String, ask: impl Fn(Consensus) -> F + Send + 'static)
     where
         F: Future<Output = T> + Send + 'static,
@@ -245,44 +322,78 @@ impl Net {
             if !net.carry(from, to).await {
                 return;
             }
-            if let Some(end) = net.end(to) {
+            if let Some(endpoint) = net.endpoint(to) {
                 net.trace.note(format!("{from}→{to} {what}, again"));
-                drop(ask(end.consensus).await);
+                drop(ask(endpoint.consensus).await);
             }
         });
     }
 }
 
-/// openraft's network, one way.
+#[derive(Clone)]
 pub struct Link {
     net: Arc<Net>,
-    from: Origin,
+    contacts: Arc<Contacts>,
+    from: ProcessId,
     to: u64,
 }
 
 #[derive(Clone)]
 pub struct Links {
     pub net: Arc<Net>,
-    pub from: Origin,
+    pub contacts: Arc<Contacts>,
+    pub from: ProcessId,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Links {
     type Network = Link;
     async fn new_client(&mut self, target: u64, _node: &Node) -> Link {
-        Link { net: Arc::clone(&self.net), from: self.from, to: target }
+        Link { net: Arc::clone(&self.net), contacts: Arc::clone(&self.contacts), from: self.from, to: target }
     }
 }
 
-fn failed(lost: Lost) -> RPCError<TypeConfig> {
+fn failed(lost: CallError) -> RPCError<TypeConfig> {
     match lost {
-        Lost::Refused => RPCError::Unreachable(Unreachable::from_string("nobody listens")),
-        Lost::Somewhere => RPCError::Network(NetworkError::from_string("no answer")),
+        CallError::Refused => RPCError::Unreachable(Unreachable::from_string("no process listens")),
+        CallError::Lost => RPCError::Network(NetworkError::from_string("no response")),
     }
 }
 
-/// The other side has ended.
+/// The other process has ended.
 fn ended(error: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error))
+}
+
+impl Link {
+    async fn append(
+        self,
+        fifo: Fifo,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let from = MemberId::new(self.from.member).unwrap();
+        let index = |id: Option<quorate_server::consensus::types::LogId>| id.map_or(-1, |id| id.index as i64);
+        let (after, committed) = (index(rpc.prev_log_id), index(rpc.leader_commit));
+        let what =
+            Message { fifo, ..message(format!("append {} after {after}, committed {committed}", rpc.entries.len())) };
+        let patience = self.net.state.lock().append_patience;
+        if self.net.state.lock().loses_appends.contains(&(self.from.member, self.to)) {
+            sleep(patience).await;
+            return Err(failed(CallError::Lost));
+        }
+        let ask = move |target: Consensus| {
+            let rpc = rpc.clone();
+            async move {
+                target.contacts().open(from).arrived();
+                target.raft().append_entries(rpc).await
+            }
+        };
+        let sent = Instant::now();
+        let answer = self.net.call(self.from, self.to, patience, what, ask).await.map_err(failed)?.map_err(ended)?;
+        if answer.is_success() {
+            self.contacts.answered(self.to, sent);
+        }
+        Ok(answer)
+    }
 }
 
 impl RaftNetworkV2<TypeConfig> for Link {
@@ -293,22 +404,30 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let from = MemberId::new(self.from.id).unwrap();
-        let index = |id: Option<quorate_server::consensus::types::LogId>| id.map_or(-1, |id| id.index as i64);
-        let (after, committed) = (index(rpc.prev_log_id), index(rpc.leader_commit));
-        let what = message(format!("append {} after {after}, committed {committed}", rpc.entries.len()));
-        if self.net.state.lock().narrow.contains(&(self.from.id, self.to)) {
-            sleep(ANSWER_PATIENCE).await;
-            return Err(failed(Lost::Somewhere));
-        }
-        let ask = move |target: Consensus| {
-            let rpc = rpc.clone();
-            async move {
-                target.contacts().open(from).arrived();
-                target.raft().append_entries(rpc).await
-            }
+        self.clone().append(Fifo::default(), rpc).await
+    }
+
+    fn stream_append<S>(
+        &mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendResult>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let fifo = Fifo::default();
+        let append = move |rpc: AppendEntriesRequest<TypeConfig>| {
+            let (link, fifo, before) = (self.clone(), fifo.clone(), rpc.prev_log_id);
+            let last = rpc.entries.last().map_or(before, |entry| Some(entry.log_id));
+            async move { Ok(link.append(fifo, rpc).await?.into_stream_result(before, last)) }
         };
-        self.net.call(self.from, self.to, ANSWER_PATIENCE, what, ask).await.map_err(failed)?.map_err(ended)
+        // The stream ends after the first response that is not a success.
+        let until_refused = |goes_on: &mut bool, answer: AppendResult| {
+            let yields = std::mem::replace(goes_on, matches!(answer, Ok(Ok(_))));
+            std::future::ready(yields.then_some(answer))
+        };
+        let answers = input.map(append).buffered(IN_FLIGHT_MAX).scan(true, until_refused);
+        std::future::ready(Ok(answers.boxed())).boxed()
     }
 
     async fn vote(
@@ -366,7 +485,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let ask = move |target: Consensus| {
             let snapshot = snapshot.clone();
             async move {
-                // A second copy of the same message has no second transfer.
+                // A doubled message does not transfer the snapshot again.
                 let path = target.snapshots().root().join(format!("received-{number}"));
                 if std::fs::create_dir(&path).is_err() {
                     return None;
@@ -381,19 +500,19 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let what = message("snapshot");
         let done = self.net.call(self.from, self.to, SNAPSHOT_PATIENCE, what, ask).await;
         let done = done.map_err(|error| lost(format!("{error:?}")))?;
-        done.ok_or_else(|| lost("it came twice".to_owned()))?.map_err(|error| lost(error.to_string()))
+        done.ok_or_else(|| lost("the message was doubled".to_owned()))?.map_err(|error| lost(error.to_string()))
     }
 }
 
-/// A pre-vote that fails says nothing: openraft asks for this error.
-fn ended_early(_: Lost) -> RPCError<TypeConfig> {
-    ended("no answer")
+/// A failed pre-vote means nothing, and openraft expects this error for it.
+fn ended_early(_: CallError) -> RPCError<TypeConfig> {
+    ended("no response")
 }
 
-/// The way of requests to the leader.
+/// Requests of a member to its leader.
 pub struct SimPeers {
     pub net: Arc<Net>,
-    pub from: Origin,
+    pub from: ProcessId,
 }
 
 impl SimPeers {
@@ -401,7 +520,7 @@ impl SimPeers {
         &self,
         leader: MemberId,
         deadline: Instant,
-        what: What,
+        what: Message,
         ask: impl Fn(Consensus) -> F + Clone + Send + 'static,
     ) -> Result<T, ConsensusError>
     where
@@ -409,83 +528,40 @@ impl SimPeers {
         F: Future<Output = Result<T, ConsensusError>> + Send + 'static,
     {
         let no_quorum = |happened| ConsensusError::NoQuorum { reason: "the leader was not reached".into(), happened };
-        // As on the real way: a stream that breaks is noticed long before a deadline; a change may take long.
+        // As on a real stream: a broken one is noticed long before the deadline. A membership change may take long.
         let patience = if what.repeatable { STREAM_PATIENCE } else { Duration::MAX };
         let patience = deadline.saturating_duration_since(Instant::now()).min(patience);
         match self.net.call(self.from, leader.get(), patience, what, ask).await {
             Ok(result) => result,
-            Err(Lost::Refused) => Err(no_quorum(Happened::No)),
-            Err(Lost::Somewhere) => Err(no_quorum(Happened::Unknown)),
+            Err(CallError::Refused) => Err(no_quorum(Happened::No)),
+            Err(CallError::Lost) => Err(no_quorum(Happened::Unknown)),
         }
     }
 }
 
 impl Peers for SimPeers {
-    fn command(
+    fn ask(
         &self,
         leader: MemberId,
-        envelope: Bytes,
-        haste: Haste,
+        call: LeaderCall,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Proposed, ConsensusError>> {
-        let what = message(format!("command of {} bytes", envelope.len()));
+    ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>> {
+        let what = match &call {
+            LeaderCall::Write(proposal) => message(format!("command of {} bytes", proposal.envelope.len())),
+            LeaderCall::ReadBarrier => message("barrier"),
+            LeaderCall::KeepAlive(lease) => message(format!("keep-alive {lease}")),
+            LeaderCall::TimeToLive(lease) => message(format!("time to live {lease}")),
+            LeaderCall::ChangeMembers(change) => once(format!("{change:?}")),
+        };
+        // The deadline starts again when the request arrives, as on a real stream.
+        let left = deadline.saturating_duration_since(Instant::now());
         let net = Arc::clone(&self.net);
         let ask = move |target: Consensus| {
-            net.commands.notify_waiters();
-            let envelope = envelope.clone();
-            async move { target.propose_here(envelope, haste, deadline).await }
-        };
-        self.forward(leader, deadline, what, ask).boxed()
-    }
-
-    fn barrier(&self, leader: MemberId, deadline: Instant) -> BoxFuture<'_, Result<u64, ConsensusError>> {
-        let ask = move |target: Consensus| async move { target.barrier_here(deadline).await };
-        self.forward(leader, deadline, message("barrier"), ask).boxed()
-    }
-
-    fn keep_alive(
-        &self,
-        leader: MemberId,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, ConsensusError>> {
-        let ask = move |target: Consensus| async move { target.keep_alive_here(lease, deadline).await };
-        self.forward(leader, deadline, message(format!("keep-alive {lease}")), ask).boxed()
-    }
-
-    fn time_to_live(
-        &self,
-        leader: MemberId,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(u64, u64), ConsensusError>> {
-        let ask = move |target: Consensus| async move { target.time_to_live_here(lease, deadline).await };
-        self.forward(leader, deadline, message(format!("time to live {lease}")), ask).boxed()
-    }
-
-    fn turn(
-        &self,
-        leader: MemberId,
-        asked: peer::Turn,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<peer::TurnDone, ConsensusError>> {
-        let ask = move |target: Consensus| {
-            let asked = asked.clone();
-            async move { target.turn_here(asked, deadline).await }
-        };
-        self.forward(leader, deadline, once("turn"), ask).boxed()
-    }
-
-    fn change(
-        &self,
-        leader: MemberId,
-        change: MembershipChange,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, ConsensusError>> {
-        let what = once(format!("{change:?}"));
-        let ask = move |target: Consensus| {
-            let change = change.clone();
-            async move { target.change_here(change, deadline).await }
+            if matches!(call, LeaderCall::Write(_)) {
+                net.commands.notify_waiters();
+            }
+            let call = call.clone();
+            async move { target.answer(call, Instant::now() + left).await }
         };
         self.forward(leader, deadline, what, ask).boxed()
     }

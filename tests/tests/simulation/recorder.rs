@@ -1,38 +1,35 @@
-//! Records what clients ask and are told, in the form that the checkers read.
+//! Records the requests and responses of clients in the form that the checkers read.
 //!
 //! Invariants:
-//! - An operation is begun before anything of it leaves the client and over after its answer is there.
-//! - What is not provably refused is recorded as unknown.
+//! - An operation starts before anything leaves the client, and ends after its response has arrived.
+//! - An outcome that is not provably a refusal is recorded as unknown.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prost::Message as _;
 use quorate_proto::{etcd::mvccpb, v1};
 use quorate_state::outcome::{ChangeKind, RevisionChanges};
 use quorate_tests::checkers::history::{
-    Answer, Change, ChangeLog, Compaction, Directory, Elected, ElectionFact, History, Hold, Input, Kv, Learned,
-    LeaseFact, Operation, Outcome, RequestId, Watch,
+    Change, ChangeLog, Compaction, Directory, ElectionEvent, ElectionFact, History, Hold, Input, Kv, LeaseEvent,
+    LeaseFact, Operation, Outcome, RequestId, Response, RightEvent, RightFact, Watch,
 };
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use crate::candidates;
+use crate::channel::is_not_sent;
 use crate::trace::Trace;
-use crate::way::is_not_sent;
 
-/// Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
     pub trace: Trace,
     history: Arc<Mutex<History>>,
-    /// Answers that no member may give, whatever goes wrong.
-    faults: Arc<Mutex<Vec<String>>>,
-    /// Told of each write that was answered.
+    /// Responses that no member may send, whatever fails around it.
+    faulty: Arc<Mutex<Vec<String>>>,
+    /// Notified when a write succeeds.
     pub written: Arc<Notify>,
 }
 
-/// An operation under way.
 pub struct Begun {
     client: u64,
     request: Option<RequestId>,
@@ -42,7 +39,7 @@ pub struct Begun {
 
 impl Recorder {
     pub fn new(trace: Trace) -> Self {
-        Self { trace, history: Arc::default(), faults: Arc::default(), written: Arc::default() }
+        Self { trace, history: Arc::default(), faulty: Arc::default(), written: Arc::default() }
     }
 
     pub fn begin(&self, client: u64, request: Option<RequestId>, input: Input) -> Begun {
@@ -53,26 +50,26 @@ impl Recorder {
         let Begun { client, request, invoked, input } = begun;
         self.trace.note(format!("client {client}: {input:?} → {outcome:?}"));
         let completed = self.trace.moment();
-        if matches!(&outcome, Outcome::Done { answer, .. } if answer.changed()) {
+        if matches!(&outcome, Outcome::Done { response, .. } if response.changed()) {
             self.written.notify_waiters();
         }
         self.history.lock().operations.push(Operation { client, request, invoked, completed, input, outcome });
     }
 
-    pub fn lease(&self, lease: i64, invoked: u64, what: Learned) {
+    pub fn lease(&self, lease: i64, invoked: u64, what: LeaseEvent) {
         self.trace.note(format!("lease {lease}: {what:?}"));
         let fact = LeaseFact { lease, invoked, completed: self.trace.moment(), what };
         self.history.lock().leases.push(fact);
     }
 
-    /// From here on leases may have begun their time anew.
+    /// Notes that leases may have restarted their time.
     pub fn leader(&self) {
         let moment = self.trace.moment();
         self.history.lock().leaders.push(moment);
     }
 
     pub fn watch(&self, watch: Watch) {
-        self.trace.note(format!("watch {} was told {} things", watch.name, watch.told.len()));
+        self.trace.note(format!("watch {} received {} messages", watch.name, watch.messages.len()));
         self.history.lock().watches.push(watch);
     }
 
@@ -81,11 +78,18 @@ impl Recorder {
         self.history.lock().holds.push(hold);
     }
 
-    /// Something of the election, which is there as of now.
-    pub fn election(&self, client: u64, invoked: u64, what: Elected) {
+    /// Records an event of the election that is complete now.
+    pub fn election(&self, client: u64, invoked: u64, what: ElectionEvent) {
         self.trace.note(format!("client {client}: {what:?}"));
         let (election, completed) = (candidates::election().into(), self.trace.moment());
         self.with(|history| history.elections.push(ElectionFact { election, client, invoked, completed, what }));
+    }
+
+    /// Records a change of a right, or a call that needed it. It is complete now.
+    pub fn right(&self, client: u64, directory: &str, invoked: u64, what: RightEvent) {
+        let fact = RightFact { directory: directory.into(), client, invoked, completed: self.trace.moment(), what };
+        self.trace.note(format!("{fact:?}"));
+        self.with(|history| history.rights.push(fact));
     }
 
     pub fn directory(&self, directory: Directory) {
@@ -93,34 +97,33 @@ impl Recorder {
         self.history.lock().directories.push(directory);
     }
 
-    /// Notes an answer that says that something is broken.
-    pub fn look_at(&self, status: &Status) {
-        if matches!(status.code(), Code::Internal | Code::DataLoss) {
-            self.trace.note(format!("an answer that says that something is broken: {status}"));
-            self.faults.lock().push(format!("a client was told {:?}: {}", status.code(), status.message()));
+    /// Notes errors that no member may return. The clients that use this have all rights.
+    pub fn inspect(&self, status: &Status) {
+        let codes = [Code::Internal, Code::DataLoss, Code::PermissionDenied, Code::Unauthenticated];
+        if codes.contains(&status.code()) {
+            self.trace.note(format!("a response that no member may send: {status}"));
+            self.faulty.lock().push(format!("a client received {:?}: {}", status.code(), status.message()));
         }
     }
 
-    /// Notes an answer that is wrong by itself.
-    pub fn fault(&self, text: String) {
+    /// Notes a response that is wrong by itself.
+    pub fn faulty(&self, text: String) {
         self.trace.note(&text);
-        self.faults.lock().push(text);
+        self.faulty.lock().push(text);
     }
 
-    /// Somebody asks to compact.
     pub fn compacting(&self, revision: i64) {
         self.with(|history| history.compacted = history.compacted.max(revision));
     }
 
-    /// That was answered.
     pub fn compacted(&self, revision: i64) {
         self.trace.note(format!("compacted to {revision}"));
         let completed = self.trace.moment();
         self.with(|history| history.compactions.push(Compaction { revision, completed }));
     }
 
-    pub fn faults(&self) -> Vec<String> {
-        self.faults.lock().clone()
+    pub fn faulty_responses(&self) -> Vec<String> {
+        self.faulty.lock().clone()
     }
 
     pub fn with(&self, change: impl FnOnce(&mut History)) {
@@ -132,26 +135,25 @@ impl Recorder {
     }
 }
 
-/// A client that gives up leaves its operations unknown.
-pub fn outcome(recorder: &Recorder, answer: Result<(i64, Answer), Status>) -> Outcome {
+pub fn outcome(recorder: &Recorder, answer: Result<(i64, Response), Status>) -> Outcome {
     if let Err(status) = &answer {
-        recorder.look_at(status);
+        recorder.inspect(status);
     }
     match answer {
-        Ok((revision, answer)) => Outcome::Done { revision, answer },
+        Ok((revision, response)) => Outcome::Done { revision, response },
         Err(status) if is_refusal(&status) => Outcome::Refused(status.message().to_owned()),
         Err(status) => Outcome::Unknown(status.message().to_owned()),
     }
 }
 
-/// Whether it is said that nothing was done.
+/// Whether the error says that nothing happened.
 pub fn is_refusal(status: &Status) -> bool {
     if is_not_sent(status) {
         return true;
     }
     match detail(status) {
         Some(detail) => detail.happened == i32::from(v1::error_detail::Happened::No),
-        // The other wire says it by its codes alone.
+        // Etcd's API says it by the status code alone.
         None => matches!(
             status.code(),
             Code::InvalidArgument | Code::FailedPrecondition | Code::NotFound | Code::OutOfRange | Code::AlreadyExists
@@ -159,9 +161,9 @@ pub fn is_refusal(status: &Status) -> bool {
     }
 }
 
-/// What the native wire says besides of what went wrong.
+/// The details that the native API adds to an error.
 pub fn detail(status: &Status) -> Option<v1::ErrorDetail> {
-    v1::ErrorDetail::decode(status.details()).ok().filter(|_| !status.details().is_empty())
+    v1::ErrorDetail::from_status_details(status.details())
 }
 
 pub fn kv(kv: v1::KeyValue) -> Kv {
@@ -186,7 +188,7 @@ pub fn etcd_kv(kv: mvccpb::KeyValue) -> Kv {
     }
 }
 
-/// All that the members applied.
+/// All changes that the members have applied.
 pub fn log_of(revisions: &[RevisionChanges], end: i64) -> ChangeLog {
     let changes = revisions.iter().flat_map(|revision| {
         revision.changes.iter().map(|change| {

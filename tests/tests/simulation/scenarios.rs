@@ -1,13 +1,13 @@
-//! Scenarios: what goes wrong, and when, is written down instead of thrown. Members, network, disks, clients, recorder
-//! and checks are those of every other run; only the delays of the network and of the disks follow from the seed.
+//! Scenarios: a fixed list of faults instead of random ones. Everything else is as in other runs. Only the delays of
+//! the network and the disks depend on the seed.
 //!
 //! Invariants:
-//! - A scenario judges nothing: what clients were told goes to the checkers.
-//! - A step waits until the cluster is as the next one needs it. Time passes by the clock only where time is what the
-//!   scenario is about.
-//! - One that does not come to its end is wrong, and has found nothing.
+//! - A scenario checks nothing. The checkers judge the recorded history.
+//! - Each step waits for the state that the next one needs. Only steps that are about time wait for time to pass.
+//! - A scenario that does not reach its end has failed, but found no bug.
 
 mod contender;
+mod credited;
 mod deposed;
 mod discarded;
 mod edge;
@@ -15,6 +15,8 @@ mod joined;
 mod late;
 mod noted;
 mod overtaken;
+mod repeated;
+mod revoked;
 mod unconfirmed;
 mod unheard;
 
@@ -27,19 +29,19 @@ use tokio::time::{Instant, sleep};
 use crate::faults::leader;
 use crate::holders::Holder;
 use crate::trace::Keep;
-use crate::world::{Bug, Plan, Report, Setting, Watching, World, run_as};
+use crate::world::{Bug, Plan, Report, Settings, Watches, World, run_as};
 
-/// What begins the complaint of a scenario that does not come to its end.
-pub const ASTRAY: &str = "the scenario has gone astray";
+/// The prefix of the complaint about a scenario that does not reach its end.
+pub const STUCK: &str = "the scenario cannot continue";
 
-/// For one step.
+/// The time limit of a step.
 const STEP_MAX: Duration = Duration::from_mins(1);
-/// Between two looks at the cluster.
+/// The pause between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(1);
-/// The same of a client.
+/// The pause between two looks of a client.
 const LOOK_BY_CLIENT: Duration = Duration::from_millis(100);
 
-/// One scenario each; the files tell them.
+/// Each scenario has a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     Unheard,
@@ -51,16 +53,17 @@ pub enum Scenario {
     Unconfirmed,
     Edge,
     Joined,
+    Credited,
+    Repeated,
+    Revoked,
 }
 
 impl Scenario {
-    /// Of this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    /// All of them.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 12] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -70,50 +73,56 @@ impl Scenario {
         Self::Unconfirmed,
         Self::Edge,
         Self::Joined,
+        Self::Credited,
+        Self::Repeated,
+        Self::Revoked,
     ];
 
     fn members(self) -> u64 {
         if self == Self::Discarded { 5 } else { 3 }
     }
 
-    fn setting(self) -> Setting {
+    fn settings(self) -> Settings {
         let window_bytes = if self == Self::Edge { 1 } else { 1 << 20 };
-        Setting { window_bytes, read_ms_max: 0, think_ms: 0 }
+        Settings { window_bytes, read_ms_max: 0, think_ms: 0 }
     }
 
-    async fn tell(self, world: &mut World) -> Watching {
-        let mut watching = Watching::begin();
+    async fn run(self, world: &mut World) -> Watches {
+        let mut watches = Watches::begin();
         match self {
-            Self::Unheard => unheard::tell(world).await,
-            Self::Discarded => discarded::tell(world).await,
-            Self::Overtaken => overtaken::tell(world).await,
-            Self::Deposed => deposed::tell(world).await,
-            Self::Noted => noted::tell(world).await,
-            Self::Late => late::tell(world).await,
-            Self::Unconfirmed => unconfirmed::tell(world).await,
-            Self::Edge => edge::tell(world, &mut watching).await,
-            Self::Joined => joined::tell(world).await,
+            Self::Unheard => unheard::run(world).await,
+            Self::Discarded => discarded::run(world).await,
+            Self::Overtaken => overtaken::run(world).await,
+            Self::Deposed => deposed::run(world).await,
+            Self::Noted => noted::run(world).await,
+            Self::Late => late::run(world).await,
+            Self::Unconfirmed => unconfirmed::run(world).await,
+            Self::Edge => edge::run(world, &mut watches).await,
+            Self::Joined => joined::run(world).await,
+            Self::Credited => credited::run(world).await,
+            Self::Repeated => repeated::run(world).await,
+            Self::Revoked => revoked::run(world).await,
         }
-        watching
+        watches
     }
 }
 
-/// Runs one.
 pub fn run(scenario: Scenario, seed: u64, keep: Keep, bug: Option<Bug>) -> Report {
-    let plan = Plan { seed, members: scenario.members(), time: Duration::ZERO, faults: false, keep, bug };
-    run_as(plan, Some(scenario.setting()), async |world| {
+    let (members, secured) = (scenario.members(), scenario == Scenario::Revoked);
+    let plan = Plan { seed, members, time: Duration::ZERO, faults: false, secured, keep, bug };
+    run_as(plan, Some(scenario.settings()), async |world| {
         world.settle().await;
-        scenario.tell(world).await
+        scenario.run(world).await
     })
 }
 
-/// The leader, and the others.
+/// The leader, and the other members.
 fn roles(world: &World) -> (u64, Vec<u64>) {
-    let leader = leader(world).expect("the cluster has settled").origin.id;
+    let leader = leader(world).expect("the cluster has settled").id.member;
     (leader, world.running.keys().copied().filter(|id| *id != leader).collect())
 }
 
-/// How far a member's store is.
+/// The revision of a member's store.
 fn revision(world: &World, id: u64) -> i64 {
     world.running[&id].consensus.applied().borrow().revision
 }
@@ -122,42 +131,42 @@ fn leads(world: &World, id: u64) -> bool {
     matches!(*world.running[&id].consensus.leadership().borrow(), Leadership::Leading { .. })
 }
 
-/// All ways between each of some and each of others.
+/// The links between two groups, in both directions.
 fn between(some: &[u64], others: &[u64]) -> Vec<(u64, u64)> {
     some.iter().flat_map(|a| others.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
 
-/// Waits until an entry after `last` is safe at one member and at another: that entry.
+/// Waits until both members have synced the same entry after `last`, and returns it.
 async fn entry_reaches(world: &World, last: Option<LogId>, one: u64, another: u64) -> Option<LogId> {
-    let at = |id: u64| world.machines[&id].platter.last();
-    until(world, "another has the entry", || at(one) > last && at(another) == at(one)).await;
+    let at = |id: u64| world.machines[&id].stored_log.last();
+    until(world, "both members have the entry", || at(one) > last && at(another) == at(one)).await;
     at(one)
 }
 
-/// The scenario cannot go on.
-fn astray(world: &World, what: &str) {
-    world.failures.lock().push(format!("{ASTRAY}: {what}"));
+/// Notes that the scenario cannot continue.
+fn stuck(world: &World, what: &str) {
+    world.failures.lock().push(format!("{STUCK}: {what}"));
 }
 
-/// Looks again and again whether the key of a lease is gone.
+/// Waits until the key of a lease is gone.
 async fn until_gone(world: &World, looker: &mut Holder, key: &str, lease: i64) {
     let end = Instant::now() + STEP_MAX;
     while !looker.look(key, lease).await {
         if Instant::now() > end {
-            return astray(world, "the lease does not end");
+            return stuck(world, "the lease does not end");
         }
         sleep(LOOK_BY_CLIENT).await;
     }
 }
 
-/// Waits until it is so.
+/// Waits for a condition.
 async fn until(world: &World, what: &str, mut is_so: impl FnMut() -> bool) {
     let end = Instant::now() + STEP_MAX;
     while !is_so() {
         if Instant::now() > end {
-            return astray(world, what);
+            return stuck(world, what);
         }
         sleep(LOOK).await;
     }
-    world.surroundings.trace.note(format!("scenario: {what}"));
+    world.environment.trace.note(format!("scenario: {what}"));
 }

@@ -1,7 +1,7 @@
-//! What happened in a run, event for event, with the simulated time of each.
+//! The trace of a run: every event with its simulated time.
 //!
 //! Invariants:
-//! - A line holds nothing that may differ between two runs of one seed: no address, no real time, no path.
+//! - Two runs of one seed have equal traces, so a line has no address, real time or path.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -10,21 +10,19 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Lines that are kept where not all are.
+/// The number of lines that [`Keep::Tail`] keeps.
 const TAIL: usize = 400;
 
-/// What becomes of the lines.
+/// Which lines of a trace are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// The last ones stay, and a hash of all.
+    /// The last ones, and a hash of all.
     Tail,
-    /// All stay.
     All,
-    /// They are printed as they come.
+    /// None: they are printed.
     Print,
 }
 
-/// Cheap to clone.
 #[derive(Clone)]
 pub struct Trace {
     began: Instant,
@@ -40,18 +38,17 @@ struct Lines {
 }
 
 impl Trace {
-    /// Begins now.
     pub fn new(keep: Keep) -> Self {
         let lines = Lines { keep, count: 0, hasher: DefaultHasher::new(), kept: VecDeque::new(), last: 0 };
         Self { began: Instant::now(), lines: Arc::new(Mutex::new(lines)) }
     }
 
-    /// Simulated time since the beginning, in µs.
+    /// Simulated time since the start, in µs.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_micros()).unwrap()
     }
 
-    /// A moment of its own for the history: the time, a little later where two things happen at once.
+    /// The simulated time in µs, adjusted so that each moment is later than the one before.
     pub fn moment(&self) -> u64 {
         let mut lines = self.lines.lock();
         lines.last = self.now_us().max(lines.last + 1);
@@ -74,7 +71,7 @@ impl Trace {
         }
     }
 
-    /// Number of events and a hash of all of them.
+    /// The number of events, and a hash of all.
     pub fn digest(&self) -> (u64, u64) {
         let lines = self.lines.lock();
         (lines.count, lines.hasher.finish())

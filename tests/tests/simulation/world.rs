@@ -1,8 +1,8 @@
-//! A world: a cluster, its clients and its weather, from a seed.
+//! The simulated world: a cluster, its clients and its faults, all from one seed.
 //!
 //! Invariants:
-//! - Everything runs on one thread, under time that passes only when nobody has anything to do.
-//! - All chance comes from the seed: see docs/simulation.md for what had to be closed for that.
+//! - Everything runs on one thread. Simulated time passes only when no task has work.
+//! - All random choices come from the seed. docs/simulation.md lists the sources of chance that had to be replaced.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,14 +17,16 @@ use quorate_proto::Revision;
 use quorate_server::chance;
 use quorate_server::config::AutoCompaction;
 use quorate_server::consensus::Leadership;
-use quorate_server::consensus::hot::Caches;
-use quorate_server::consensus::snapshotter::SnapshotRules;
-use quorate_server::sync::watch;
-use quorate_state::command::{RangeQuery, Span};
+use quorate_server::consensus::store::read_cache::Caches;
+use quorate_server::consensus::store::snapshotter::SnapshotRules;
+use quorate_server::sync::latest;
+use quorate_state::accounts::ROOT;
+use quorate_state::command::{Principal, RangeQuery, Span};
 use quorate_state::flaw::Flaw;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
-use quorate_tests::checkers::history::{self, Digest, History, Kv, Learned, Picture};
+use quorate_tests::chaos::Rng;
+use quorate_tests::checkers::history::{Digest, History, Kv, LeaseEvent, Snapshot};
 use quorate_tests::checkers::{self, Tolerance};
 use quorate_tests::watchdog::Watchdog;
 use rocksdb::Cache;
@@ -32,77 +34,73 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::candidates::{self, Candidate};
-use crate::clients::{Client, Town};
-use crate::dice::Dice;
+use crate::clients::{Client, ClientContext, user};
 use crate::faults::{Faults, leads};
+use crate::guests::{Administrator, Current, Guest};
 use crate::holders::Holder;
-use crate::lockers::{self, Locker, Wire};
-use crate::member::{Machine, Process, Surroundings, member_id, node};
+use crate::lockers::{self, Api, Locker};
+use crate::member::{Environment, Machine, Process, member_id, node};
 use crate::net::Net;
 use crate::recorder::{Recorder, log_of};
 use crate::trace::{Keep, Trace};
 use crate::watchers::Watcher;
-use crate::{historians, onlookers, surveyors};
+use crate::{election_watchers, guests, history, readers};
 
-/// Of real time, for a run that takes seconds: where something spins, simulated time stands still for ever.
+/// The limit in real time. A run takes seconds, but a task that spins stops simulated time for ever.
 const RUN_MAX: Duration = Duration::from_mins(5);
 
-/// So few that what was learned is left out again.
-const PICTURE_BYTES: usize = 24 << 10;
-/// After all is healed, members agree within this.
+/// So small that the read cache has to evict.
+const READ_CACHE_BYTES: usize = 24 << 10;
+/// Healed members must agree within this time.
 const AGREEMENT: Duration = Duration::from_mins(1);
 
-/// After the last renewal every lease is over within this.
+/// Every lease ends within this time after its last renewal.
 const LEASES_END: Duration = Duration::from_secs(15);
 
-/// What a run is to be like.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     pub seed: u64,
     pub members: u64,
-    /// Simulated time during which clients ask and things go wrong.
+    /// The simulated time with clients and faults.
     pub time: Duration,
     pub faults: bool,
-    /// What becomes of the trace.
+    /// Access control is enabled, and guests get and lose their right.
+    pub secured: bool,
     pub keep: Keep,
-    /// Bugs that are put in on purpose.
+    /// The planted bug.
     pub bug: Option<Bug>,
 }
 
-/// What members and clients are like.
+/// Random parameters of members and clients.
 #[derive(Debug, Clone, Copy)]
-pub struct Setting {
-    /// See [`Surroundings`].
+pub struct Settings {
     pub window_bytes: usize,
     pub read_ms_max: u64,
-    /// See [`Town`].
     pub think_ms: u64,
 }
 
-impl Setting {
-    /// As chance has it.
-    fn any(dice: &Dice) -> Self {
-        let window_bytes = *dice.of(&[1, 1 << 10, 8 << 10, 1 << 20]);
-        let read_ms_max = *dice.of(&[0, 0, 30]);
-        Self { window_bytes, read_ms_max, think_ms: *dice.of(&[100, 300, 1_000]) }
+impl Settings {
+    fn any(rng: &Rng) -> Self {
+        let window_bytes = *rng.choose(&[1, 1 << 10, 8 << 10, 1 << 20]);
+        let read_ms_max = *rng.choose(&[0, 0, 30]);
+        Self { window_bytes, read_ms_max, think_ms: *rng.choose(&[100, 300, 1_000]) }
     }
 }
 
-/// A bug that is put in on purpose, to see that it is found.
+/// A planted bug, which a checker must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// The log says that it is synced, and is not.
+    /// The log reports syncs that it does not make.
     ForgottenSync,
-    /// An event of some watches is lost on its way.
+    /// Some watches lose an event.
     LostEvent,
-    /// A write that was not answered is asked for again as if it were another one.
+    /// A client repeats a write without its request id.
     NoRequestId,
-    /// One within the members.
     Inside(Flaw),
 }
 
 impl Bug {
-    /// All of them.
     pub fn all() -> Vec<Self> {
         let outside = [Self::ForgottenSync, Self::LostEvent, Self::NoRequestId];
         outside.into_iter().chain(Flaw::ALL.map(Self::Inside)).collect()
@@ -117,58 +115,56 @@ impl Bug {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 pub struct Report {
     pub trace: Trace,
     pub history: History,
-    /// What was not as it must be.
+    /// Violations, and other errors.
     pub wrong: Vec<String>,
     pub simulated: Duration,
-    /// How often a flaw was come by that was put in.
+    /// How often the run reached the planted flaw.
     pub reached: u64,
 }
 
-/// Watchers, and where they are to end.
-pub struct Watching {
-    goal: watch::Sender<Option<i64>>,
+/// The watches of a run.
+pub struct Watches {
+    last_revision: latest::Sender<Option<i64>>,
     watchers: JoinSet<()>,
 }
 
-impl Watching {
-    /// Nobody yet.
+impl Watches {
     pub fn begin() -> Self {
-        Self { goal: watch::Sender::new(None), watchers: JoinSet::new() }
+        Self { last_revision: latest::Sender::new(None), watchers: JoinSet::new() }
     }
 
     pub fn add(&mut self, client: Client, etcd: bool) {
-        let watcher = Watcher::new(client, self.goal.subscribe());
-        self.watchers.spawn(watcher.live(etcd));
+        let watcher = Watcher::new(client, self.last_revision.subscribe());
+        self.watchers.spawn(watcher.run(etcd));
     }
 }
 
-/// Everything there is.
 pub struct World {
     pub plan: Plan,
-    pub dice: Dice,
-    pub surroundings: Surroundings,
+    pub rng: Rng,
+    pub environment: Environment,
     pub machines: BTreeMap<u64, Machine>,
     pub running: BTreeMap<u64, Process>,
-    pub town: Town,
+    pub client_context: ClientContext,
     pub failures: Arc<Mutex<Vec<String>>>,
-    /// Members that were removed, and are to stay so.
+    /// Removed members, which must not return.
     pub removed: Vec<u64>,
-    /// Members whose failure was asked for.
+    /// Processes that the run has made fail.
     pub may_fail: Arc<Mutex<Vec<(u64, u64)>>>,
     _dir: tempfile::TempDir,
 }
 
-/// Runs a plan to its end: clients live while things go wrong, by chance.
+/// Runs a plan with random faults.
 pub fn run(plan: Plan) -> Report {
-    run_as(plan, None, async |world| world.live().await)
+    run_as(plan, None, async |world| world.run_randomly().await)
 }
 
-/// Runs a plan to its end. What happens is told by `life`; the rest, and what is checked, are the same for all.
-pub fn run_as(plan: Plan, setting: Option<Setting>, life: impl AsyncFnOnce(&mut World) -> Watching) -> Report {
+/// Runs a plan in which `life` drives clients and faults. The start, the end and the checks are the same for all runs.
+pub fn run_as(plan: Plan, settings: Option<Settings>, life: impl AsyncFnOnce(&mut World) -> Watches) -> Report {
     let _watchdog = Watchdog::begin(format!("the run of seed {}", plan.seed), RUN_MAX);
     chance::seed_thread(plan.seed);
     #[cfg(debug_assertions)]
@@ -176,9 +172,9 @@ pub fn run_as(plan: Plan, setting: Option<Setting>, life: impl AsyncFnOnce(&mut 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let report = runtime.block_on(async {
         let began = Instant::now();
-        let mut world = World::begin(plan, setting).await;
-        let watching = life(&mut world).await;
-        world.end(watching, began).await
+        let mut world = World::begin(plan, settings).await;
+        let watches = life(&mut world).await;
+        world.end(watches, began).await
     });
     runtime.shutdown_background();
     report
@@ -194,52 +190,53 @@ fn reached() -> u64 {
     0
 }
 
-/// Memory that looks like a disk where there is such a thing: what a simulation stores is gone in a moment.
+/// A directory in memory where possible, because a simulation stores its data only for seconds.
 fn scratch() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     tempfile::Builder::new().prefix("simulation-").tempdir_in(memory).or_else(|_| tempfile::tempdir()).unwrap()
 }
 
 impl World {
-    async fn begin(plan: Plan, setting: Option<Setting>) -> Self {
+    async fn begin(plan: Plan, settings: Option<Settings>) -> Self {
         let trace = Trace::new(plan.keep);
-        let dice = Dice::new(plan.seed);
+        let rng = Rng::new(plan.seed);
         let dir = scratch();
         let rules = SnapshotRules {
             every_bytes: 1 << 20,
-            every_entries: 200 + dice.below(400) as u64,
+            every_entries: 200 + rng.below(400) as u64,
             keep_bytes: 1 << 20,
-            keep_entries: 20 + dice.below(100) as u64,
+            keep_entries: 20 + rng.below(100) as u64,
             interval: Duration::from_secs(1),
         };
-        let setting = setting.unwrap_or_else(|| Setting::any(&dice));
-        let surroundings = Surroundings {
-            net: Net::new(dice.named("net"), trace.clone()),
+        let settings = settings.unwrap_or_else(|| Settings::any(&rng));
+        let environment = Environment {
+            net: Net::new(rng.named("net"), trace.clone()),
             trace: trace.clone(),
-            truth: Arc::default(),
+            applied: Arc::default(),
             dir: dir.path().to_owned(),
-            caches: Caches { blocks: Cache::new_lru_cache(8 << 20), picture_bytes: PICTURE_BYTES },
+            caches: Caches { blocks: Cache::new_lru_cache(8 << 20), read_cache_bytes: READ_CACHE_BYTES },
             rules,
             retention: AutoCompaction { age: None, revisions: None },
-            window_bytes: setting.window_bytes,
-            read_ms_max: setting.read_ms_max,
+            window_bytes: settings.window_bytes,
+            read_ms_max: settings.read_ms_max,
         };
-        let town = Town {
-            net: Arc::clone(&surroundings.net),
+        let client_context = ClientContext {
+            net: Arc::clone(&environment.net),
             recorder: Recorder::new(trace),
             known: Arc::new(Mutex::new((1..=plan.members).collect())),
             over: Arc::new(AtomicBool::new(false)),
-            think_ms: setting.think_ms,
+            think_ms: settings.think_ms,
             released: Arc::default(),
             bug: plan.bug,
+            who: if plan.secured { user(ROOT) } else { Principal::Nobody },
         };
         let mut world = Self {
             plan,
-            dice,
-            surroundings,
+            rng,
+            environment,
             machines: BTreeMap::new(),
             running: BTreeMap::new(),
-            town,
+            client_context,
             failures: Arc::default(),
             removed: Vec::new(),
             may_fail: Arc::default(),
@@ -251,43 +248,46 @@ impl World {
         }
         let nodes = (1..=plan.members).map(|id| (member_id(id), node(id))).collect();
         world.running[&1].consensus.initialise(nodes).await.unwrap();
+        if plan.secured {
+            guests::enable_access_control(&world.running[&1].consensus).await;
+        }
         world
     }
 
     pub fn add_machine(&mut self, id: u64) {
         let forgets = self.plan.bug == Some(Bug::ForgottenSync);
-        let machine = Machine::new(id, &self.surroundings, &self.dice, forgets);
+        let machine = Machine::new(id, &self.environment, &self.rng, forgets);
         self.machines.insert(id, machine);
     }
 
     pub async fn start(&mut self, id: u64) {
         let machine = self.machines.get_mut(&id).unwrap();
-        let process = machine.start(&self.surroundings).await;
+        let process = machine.start(&self.environment).await;
         self.look_after(&process);
         self.running.insert(id, process);
     }
 
-    /// Notes when it fails, which nobody has asked for, and when it leads.
+    /// Notes failures that the run has not caused, and changes of leader.
     fn look_after(&self, process: &Process) {
-        let (origin, trace) = (process.origin, self.surroundings.trace.clone());
+        let (process_id, trace) = (process.id, self.environment.trace.clone());
         let (failures, may_fail) = (Arc::clone(&self.failures), Arc::clone(&self.may_fail));
-        let (mut failed, net) = (process.tasks.failed(), Arc::clone(&self.surroundings.net));
+        let (mut failed, net) = (process.tasks.failed(), Arc::clone(&self.environment.net));
         tokio::spawn(async move {
             if let Ok(reason) = failed.wait_for(Option::is_some).await.map(|reason| reason.clone().unwrap())
-                && net.runs(origin)
+                && net.runs(process_id)
             {
-                trace.note(format!("{} failed: {reason}", origin.id));
-                if !may_fail.lock().contains(&(origin.id, origin.process)) {
-                    failures.lock().push(format!("member {} failed: {reason}", origin.id));
+                trace.note(format!("{} failed: {reason}", process_id.member));
+                if !may_fail.lock().contains(&(process_id.member, process_id.number)) {
+                    failures.lock().push(format!("member {} failed: {reason}", process_id.member));
                 }
             }
         });
-        let (mut leadership, recorder) = (process.consensus.leadership(), self.town.recorder.clone());
-        let net = Arc::clone(&self.surroundings.net);
+        let (mut leadership, recorder) = (process.consensus.leadership(), self.client_context.recorder.clone());
+        let net = Arc::clone(&self.environment.net);
         tokio::spawn(async move {
-            while leadership.changed().await.is_ok() && net.runs(origin) {
+            while leadership.changed().await.is_ok() && net.runs(process_id) {
                 let now = *leadership.borrow_and_update();
-                recorder.trace.note(format!("{} {now:?}", origin.id));
+                recorder.trace.note(format!("{} {now:?}", process_id.member));
                 if matches!(now, Leadership::Leading { .. }) {
                     recorder.leader();
                 }
@@ -297,77 +297,82 @@ impl World {
 
     pub fn crash(&mut self, id: u64) {
         let Some(process) = self.running.remove(&id) else { return };
-        let dice = self.dice.named(("crash", id, process.origin.process));
-        self.machines.get_mut(&id).unwrap().crash(&process, &self.surroundings, &dice);
+        let rng = self.rng.named(("crash", id, process.id.number));
+        self.machines.get_mut(&id).unwrap().crash(&process, &self.environment, &rng);
     }
 
     pub async fn stop(&mut self, id: u64) {
         let Some(process) = self.running.remove(&id) else { return };
-        self.machines.get_mut(&id).unwrap().stop(process, &self.surroundings).await;
+        self.machines.get_mut(&id).unwrap().stop(process, &self.environment).await;
     }
 
-    /// A client with dice of its own.
     pub fn client(&self, id: u64) -> Client {
-        Client::new(id, self.town.clone(), self.dice.named(("client", id)))
+        Client::new(id, self.client_context.clone(), self.rng.named(("client", id)))
     }
 
-    /// Clients live while things go wrong, and a little longer. Watchers go on until they are told where to end.
-    async fn live(&mut self) -> Watching {
+    /// Runs clients and faults. The clients continue for a while after the faults, and the watches until they are
+    /// complete.
+    async fn run_randomly(&mut self) -> Watches {
         let mut clients = JoinSet::new();
         let client = |id: u64| self.client(id);
         for id in 1001..=1006 {
             if id % 3 == 0 {
-                clients.spawn(client(id).live_etcd());
+                clients.spawn(client(id).run_etcd());
             } else {
-                clients.spawn(client(id).live());
+                clients.spawn(client(id).run());
             }
         }
-        (1011..=1014).for_each(|id| drop(clients.spawn(Holder::new(client(id)).live())));
-        (1031..=1033).for_each(|id| drop(clients.spawn(Locker::new(client(id), Wire::Native).live())));
-        clients.spawn(Locker::new(client(1034), Wire::Etcd).live());
-        for (id, wire) in [(1051, Wire::Native), (1052, Wire::Native), (1053, Wire::Etcd)] {
-            clients.spawn(Candidate::new(client(id), wire).live());
+        (1011..=1014).for_each(|id| drop(clients.spawn(Holder::new(client(id)).run())));
+        (1031..=1033).for_each(|id| drop(clients.spawn(Locker::new(client(id), Api::Native).run())));
+        clients.spawn(Locker::new(client(1034), Api::Etcd).run());
+        for (id, api) in [(1051, Api::Native), (1052, Api::Native), (1053, Api::Etcd)] {
+            clients.spawn(Candidate::new(client(id), api).run());
         }
-        clients.spawn(onlookers::live(client(1061), Wire::Native));
-        clients.spawn(onlookers::live(client(1062), Wire::Etcd));
-        clients.spawn(surveyors::live(client(1041)));
-        clients.spawn(historians::live(client(1042)));
-        let mut watching = Watching::begin();
-        (1021..=1023).for_each(|id| watching.add(client(id), id % 3 == 0));
+        clients.spawn(election_watchers::run(client(1061), Api::Native));
+        clients.spawn(election_watchers::run(client(1062), Api::Etcd));
+        if self.plan.secured {
+            let current = Current::default();
+            clients.spawn(Administrator::new(client(1071), &current).run());
+            (1072..=1074).for_each(|id| drop(clients.spawn(Guest::new(client(id), &current).run())));
+        }
+        clients.spawn(readers::run(client(1041)));
+        clients.spawn(history::run(client(1042)));
+        let mut watches = Watches::begin();
+        (1021..=1023).for_each(|id| watches.add(client(id), id % 3 == 0));
         let until = Instant::now() + self.plan.time;
         if self.plan.faults {
-            Faults::new(self.dice.named("faults")).happen(self, until).await;
+            Faults::new(self.rng.named("faults")).happen(self, until).await;
         } else {
             sleep(self.plan.time).await;
         }
-        self.surroundings.trace.note("all is healed");
-        // Some more requests, which are to be answered now; and leases that nothing keeps alive any more.
-        sleep(Duration::from_secs(*self.dice.of(&[3, 3, 12]))).await;
-        self.town.over.store(true, Ordering::Relaxed);
+        self.environment.trace.note("all faults are healed");
+        // Requests must succeed again. Sometimes the clients run long enough for unrenewed leases to end.
+        sleep(Duration::from_secs(*self.rng.choose(&[3, 3, 12]))).await;
+        self.client_context.over.store(true, Ordering::Relaxed);
         while let Some(done) = clients.join_next().await {
             done.unwrap();
         }
-        watching
+        watches
     }
 
-    /// Waits until all members have the same, and reads what that is.
-    async fn end(mut self, mut watching: Watching, began: Instant) -> Report {
+    /// Waits until all members agree, and reads their content.
+    async fn end(mut self, mut watches: Watches, began: Instant) -> Report {
         let mut wrong = Vec::new();
-        // What is left of leases ends now.
+        // All leases end in this time.
         sleep(LEASES_END).await;
         if timeout(AGREEMENT, self.agree()).await.is_err() {
-            let marks: Vec<_> = self.running.values().map(|process| (process.origin, mark(process))).collect();
-            wrong.push(format!("members do not agree in time: {marks:?}"));
+            let digests: Vec<_> = self.running.values().map(|process| (process.id, digest_of(process))).collect();
+            wrong.push(format!("members do not agree in time: {digests:?}"));
         }
         let revision = self.running.values().map(|process| process.consensus.applied().borrow().revision).max();
-        watching.goal.send_replace(revision);
-        let told = async {
-            while let Some(done) = watching.watchers.join_next().await {
+        watches.last_revision.send_replace(revision);
+        let complete = async {
+            while let Some(done) = watches.watchers.join_next().await {
                 done.unwrap();
             }
         };
-        if timeout(AGREEMENT, told).await.is_err() {
-            wrong.push(format!("{} watches were not told everything in time", watching.watchers.len()));
+        if timeout(AGREEMENT, complete).await.is_err() {
+            wrong.push(format!("{} watches are not complete in time", watches.watchers.len()));
         }
         if timeout(AGREEMENT, self.agree()).await.is_ok() {
             self.note_end();
@@ -376,26 +381,20 @@ impl World {
         for id in ids {
             self.stop(id).await;
         }
-        let history = self.town.recorder.history();
+        let history = self.client_context.recorder.history();
         wrong.extend(self.failures.lock().drain(..));
-        wrong.extend(self.surroundings.truth.wrong());
-        wrong.extend(self.town.recorder.faults());
+        wrong.extend(self.environment.applied.wrong());
+        wrong.extend(self.client_context.recorder.faulty_responses());
         wrong.extend(checkers::check(&history, Tolerance::default()).iter().map(ToString::to_string));
-        Report {
-            trace: self.surroundings.trace.clone(),
-            history,
-            wrong,
-            simulated: began.elapsed(),
-            reached: reached(),
-        }
+        Report { trace: self.environment.trace.clone(), history, wrong, simulated: began.elapsed(), reached: reached() }
     }
 
-    /// Waits for a leader; who does not belong to its cluster, as it has it, goes.
+    /// Waits for a leader, and removes the processes of members that do not belong to its cluster.
     pub async fn settle(&mut self) {
         let until = Instant::now() + AGREEMENT;
         let members = loop {
             let leaders = self.running.values().filter(|process| leads(process));
-            // Of several, those of older terms do not know yet that they have lost.
+            // Leaders of older terms do not know yet that they are deposed.
             if let Some(leader) = leaders.max_by_key(|process| process.consensus.term())
                 && leader.consensus.read_barrier(Instant::now() + Duration::from_secs(1)).await.is_ok()
                 && is_one_set(leader)
@@ -403,35 +402,35 @@ impl World {
                 break leader.consensus.status().members;
             }
             if Instant::now() > until {
-                self.failures.lock().push("no leader within a minute of healing".to_owned());
+                self.failures.lock().push("no leader within a minute after healing".to_owned());
                 return;
             }
             sleep(Duration::from_millis(50)).await;
         };
         let ids: Vec<u64> = members.iter().map(|member| member.id.get()).collect();
-        self.surroundings.trace.note(format!("members in the end: {ids:?}"));
+        self.environment.trace.note(format!("members at the end: {ids:?}"));
         if let Some(id) = ids.iter().find(|id| self.removed.contains(id)) {
-            self.failures.lock().push(format!("member {id} was removed, and is a member in the end"));
+            self.failures.lock().push(format!("member {id} was removed, but is a member at the end"));
         }
         let others: Vec<u64> = self.machines.keys().copied().filter(|id| !ids.contains(id)).collect();
         for id in others {
             self.crash(id);
             self.machines.remove(&id);
         }
-        *self.town.known.lock() = ids;
+        *self.client_context.known.lock() = ids;
     }
 
-    /// Has history compacted by a client that does not wait for it.
-    pub fn compact(&self, revision: i64, dice: Dice) {
-        let mut client = Client::new(1099, self.town.clone(), dice);
-        tokio::spawn(async move { historians::compact(&mut client, revision).await });
+    /// Compacts the history through a client, without waiting for the response.
+    pub fn compact(&self, revision: i64, rng: Rng) {
+        let mut client = Client::new(1099, self.client_context.clone(), rng);
+        tokio::spawn(async move { history::compact(&mut client, revision).await });
     }
 
     async fn agree(&self) {
         loop {
-            let mut marks: Vec<_> = self.running.values().map(mark).collect();
-            marks.dedup();
-            if marks.len() == 1 {
+            let mut digests: Vec<_> = self.running.values().map(digest_of).collect();
+            digests.dedup();
+            if digests.len() == 1 {
                 return;
             }
             sleep(Duration::from_millis(50)).await;
@@ -439,45 +438,46 @@ impl World {
     }
 
     fn note_end(&self) {
-        let revisions = self.surroundings.truth.revisions();
+        let revisions = self.environment.applied.revisions();
         for process in self.running.values() {
-            let (index, digest) = mark(process);
-            let digest = Digest { member: process.origin.id.to_string(), index, digest, healed: true };
-            self.town.recorder.with(|history| history.digests.push(digest));
+            let (index, digest) = digest_of(process);
+            let digest = Digest { member: process.id.member.to_string(), index, digest, healed: true };
+            self.client_context.recorder.with(|history| history.digests.push(digest));
         }
         let Some(process) = self.running.values().next() else { return };
         let store = process.consensus.store();
         let view = View::new(store.snapshot()).unwrap();
-        let end = picture(&view);
+        let end = snapshot(&view);
         for kv in end.keys.iter().filter(|kv| kv.lease != 0 && kv.key.as_slice().starts_with(b"/held/")) {
-            let moment = self.surroundings.trace.moment();
-            self.town.recorder.lease(kv.lease, moment, Learned::Seen);
+            let moment = self.environment.trace.moment();
+            self.client_context.recorder.lease(kv.lease, moment, LeaseEvent::Seen);
         }
-        self.town.recorder.with(|told| {
-            told.start = Some(Picture { revision: 1, keys: Vec::new() });
-            told.others =
-                [lockers::DIRECTORY, candidates::DIRECTORY].map(|of| history::Span::Subtree(of.into())).into();
-            told.log = Some(log_of(&revisions, end.revision));
-            told.end = Some(end);
+        self.client_context.recorder.with(|history| {
+            history.start = Some(Snapshot { revision: 1, keys: Vec::new() });
+            // The members write the keys of locks and elections. Writes of guests are facts about rights.
+            let paths = [lockers::DIRECTORY, candidates::DIRECTORY, guests::DIRECTORY];
+            history.unrecorded = paths.map(|path| checkers::history::Span::Subtree(path.into())).into();
+            history.log = Some(log_of(&revisions, end.revision));
+            history.end = Some(end);
         });
     }
 }
 
-/// Whether no change of membership is under way.
+/// Whether no membership change is in progress.
 fn is_one_set(process: &Process) -> bool {
     let metrics = process.consensus.raft().metrics();
     let now = metrics.borrow_watched();
     now.membership_config.membership().get_joint_config().len() == 1
 }
 
-/// How far a member is, and the digest of what it has.
-fn mark(process: &Process) -> (u64, u64) {
+/// The last applied index of a member, and its digest.
+fn digest_of(process: &Process) -> (u64, u64) {
     let store = process.consensus.store();
-    let mark = View::new(store.snapshot()).unwrap().digest();
-    (mark.index, mark.digest)
+    let digest = View::new(store.snapshot()).unwrap().digest();
+    (digest.index, digest.digest)
 }
 
-fn picture<R: quorate_state::store::Read>(view: &View<R>) -> Picture {
+fn snapshot<R: quorate_state::store::Read>(view: &View<R>) -> Snapshot {
     let query = RangeQuery::all(Span::Range { start: Bytes::new(), end: None });
     let found = view.range(&query).unwrap();
     assert!(!found.more);
@@ -490,5 +490,5 @@ fn picture<R: quorate_state::store::Read>(view: &View<R>) -> Picture {
         lease: kv.meta.lease.map_or(0, quorate_proto::LeaseId::get),
     });
     let Revision(revision) = view.revision();
-    Picture { revision, keys: keys.collect() }
+    Snapshot { revision, keys: keys.collect() }
 }

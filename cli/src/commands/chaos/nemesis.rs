@@ -1,55 +1,52 @@
-//! Who breaks things: members of one's own, or a cluster of others by what its owner allows.
+//! Injects faults into the cluster under test, one after the other.
 //!
 //! Invariants:
-//! - Every fault is healed before the next, and at the end, also when it was cut short.
+//! - Each fault ends before the next one starts, and before the run ends.
 
-use quorate_chaos::{Dice, Recorder};
+use quorate_chaos::{Recorder, Rng};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::foreign::Foreign;
-use super::local::Local;
+use super::local_cluster::LocalCluster;
+use super::user_cluster::UserCluster;
 use crate::commands::demo::narrator::Narrator;
 use crate::failure::Failure;
 
-/// One or the other.
 pub enum Nemesis {
-    /// Members of its own.
-    Local(Box<Local>),
-    /// A cluster of others.
-    Foreign(Foreign),
+    Local(Box<LocalCluster>),
+    User(Box<UserCluster>),
 }
 
 impl Nemesis {
-    /// Waits until the cluster is there; its endpoints.
-    pub async fn ready(&mut self) -> Result<Vec<String>, Failure> {
+    /// Waits until the cluster serves. Returns its endpoints, and the name and password with which clients log in.
+    pub async fn ready(&mut self) -> Result<(Vec<String>, Option<(String, String)>), Failure> {
         match self {
-            Self::Local(local) => local.ready().await,
-            Self::Foreign(foreign) => Ok(foreign.endpoints()),
+            Self::Local(local) => local.ready().await.map(|(endpoints, user)| (endpoints, Some(user))),
+            Self::User(user) => Ok((user.endpoints(), user.login())),
         }
     }
 
-    /// Does one thing after the other, with some quiet in between.
+    /// Injects faults until this time, with pauses in between.
     pub async fn strike_until(
         &mut self,
         until: Instant,
-        dice: &mut Dice,
+        rng: &mut Rng,
         recorder: &Recorder,
         narrator: Narrator,
     ) -> Result<(), Failure> {
         loop {
-            let quiet = dice.between_ms(800, 2_500);
-            if Instant::now() + quiet >= until {
+            let pause = rng.between_ms(800, 2_500);
+            if Instant::now() + pause >= until {
                 sleep_until(until).await;
                 return Ok(());
             }
-            sleep(quiet).await;
-            let broken = match self {
-                Self::Local(local) => local.strike(dice).await?,
-                Self::Foreign(foreign) => foreign.strike(dice).await?,
+            sleep(pause).await;
+            let description = match self {
+                Self::Local(local) => local.strike(rng).await?,
+                Self::User(user) => user.strike(rng).await?,
             };
-            let fault = recorder.fault(&broken);
-            narrator.say(&broken)?;
-            sleep(dice.between_ms(100, 4_000)).await;
+            let fault = recorder.fault(&description);
+            narrator.say(&description)?;
+            sleep(rng.between_ms(100, 4_000)).await;
             self.heal().await?;
             recorder.over(fault);
         }
@@ -58,23 +55,23 @@ impl Nemesis {
     async fn heal(&mut self) -> Result<(), Failure> {
         match self {
             Self::Local(local) => local.heal().await,
-            Self::Foreign(foreign) => foreign.heal().await,
+            Self::User(user) => user.heal().await,
         }
     }
 
-    /// Heals what is broken still, and stops members of its own.
+    /// Ends the current fault, and stops the members of a local cluster.
     pub async fn end(mut self, narrator: Narrator) -> Result<(), Failure> {
         match &mut self {
-            // Members that do not run need not be healed.
+            // Stopped members can stay stopped.
             Self::Local(local) => local.resume(),
-            Self::Foreign(foreign) => foreign.heal().await?,
+            Self::User(user) => user.heal().await?,
         }
         match self {
             Self::Local(local) => {
                 local.stop().await?;
                 narrator.say("stopped the members, removed their directory")
             }
-            Self::Foreign(_) => Ok(()),
+            Self::User(_) => Ok(()),
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Members of the demo and of `chaos`: child processes of this same binary, in a temporary directory.
+//! Members of the demo and of `chaos`: child processes of this binary, with their data in a temporary directory.
 //!
 //! Invariants:
-//! - No child outlives its `Members`: stop asks, drop kills.
-//! - A member keeps its addresses and its directory over restarts.
-//! - Children are in process groups of their own, so Ctrl-C reaches only this process, which then stops them in order.
+//! - No child outlives its `Members`: `stop` sends SIGTERM, and dropping kills.
+//! - A member keeps its addresses and its directory when it restarts.
+//! - Each child has its own process group. So Ctrl-C reaches only this process, which then stops the children.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -17,15 +17,13 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
+use crate::stderr;
 
-/// How long a member may take to stop when asked, before it is killed.
+/// A member that does not stop within this time is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
-/// One member, running or not.
 pub struct MemberProcess {
-    /// `n1`, …
     pub name: String,
-    /// For clients.
     pub client_address: String,
     peer_address: String,
     data_dir: PathBuf,
@@ -34,31 +32,39 @@ pub struct MemberProcess {
 }
 
 impl MemberProcess {
-    /// Process id, while it runs.
+    /// The process id, if the member runs.
     pub fn process_id(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// The last lines that it logged, to say why it failed.
-    fn last_words(&self) -> String {
+    /// The last lines of the log, which show why a member failed.
+    fn log_end(&self) -> String {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(10)..].join("\n")
     }
+
+    /// Waits for the end of the process, and kills it at the deadline.
+    async fn wait_or_kill(&mut self, deadline: Instant) -> Result<(), Failure> {
+        if let Some(mut child) = self.child.take()
+            && timeout_at(deadline, child.wait()).await.is_err()
+        {
+            child.kill().await.map_err(|error| Failure::io("cannot kill a member", &error))?;
+        }
+        Ok(())
+    }
 }
 
-/// The three members.
 pub struct Members {
-    /// In order of their names.
     pub all: Vec<MemberProcess>,
     dir: TempDir,
 }
 
 impl Members {
-    /// Chooses addresses and directories for `count` members, below a directory whose name begins so; starts none.
-    pub fn prepare(prefix: &str, count: usize) -> Result<Self, Failure> {
-        let dir = tempfile::Builder::new().prefix(prefix).tempdir();
-        let dir = dir.map_err(|error| Failure::io("cannot make a temporary directory", &error))?;
+    /// Chooses addresses and directories for `count` members, but starts none.
+    pub fn prepare(dir_prefix: &str, count: usize) -> Result<Self, Failure> {
+        let dir = tempfile::Builder::new().prefix(dir_prefix).tempdir();
+        let dir = dir.map_err(|error| Failure::io("cannot create a temporary directory", &error))?;
         let addresses = free_addresses(2 * count).map_err(|error| Failure::io("cannot find free ports", &error))?;
         let member = |(index, pair): (usize, &[String])| {
             let name = format!("n{}", index + 1);
@@ -75,25 +81,24 @@ impl Members {
         Ok(Self { all, dir })
     }
 
-    /// Where everything is.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Addresses for clients, in order.
+    /// The client addresses, in the order of the members.
     pub fn endpoints(&self) -> Vec<String> {
         self.all.iter().map(|member| member.client_address.clone()).collect()
     }
 
-    /// Starts a member that does not run, for the first time or again.
+    /// Starts or restarts a member.
     pub fn start(&mut self, index: usize) -> Result<(), Failure> {
         let cluster: Vec<String> = self.all.iter().map(|m| format!("{}={}", m.name, m.peer_address)).collect();
         let binary = std::env::current_exe().map_err(|error| Failure::io("cannot find this binary", &error))?;
         let member = &mut self.all[index];
         let log = File::options().create(true).append(true).open(&member.log);
-        let log = log.map_err(|error| Failure::io("cannot make a log file", &error))?;
+        let log = log.map_err(|error| Failure::io("cannot create a log file", &error))?;
         let mut command = Command::new(binary);
-        // Settings of the shell that runs the demo are not meant for its members.
+        // The members must not inherit the user's settings.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUORATE_") {
                 command.env_remove(name);
@@ -102,7 +107,7 @@ impl Members {
         command.arg("serve").args(["--name", &member.name]).arg("--data-dir").arg(&member.data_dir);
         command.args(["--listen", &member.client_address, "--peer-listen", &member.peer_address]);
         command.args(["--cluster", &cluster.join(",")]);
-        // What somebody tries out with the demo listens on this machine.
+        // Users who try out service discovery register programs on this machine.
         command.args(["--check-networks", "127.0.0.0/8,::1/128,10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,fc00::/7"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).kill_on_drop(true);
         let child = command.spawn().map_err(|error| Failure::io("cannot start a member", &error))?;
@@ -110,7 +115,7 @@ impl Members {
         Ok(())
     }
 
-    /// kill -9; the process is gone when this returns.
+    /// Kills a member with SIGKILL, and waits for its end.
     pub async fn kill(&mut self, index: usize) -> Result<(), Failure> {
         if let Some(mut child) = self.all[index].child.take() {
             child.kill().await.map_err(|error| Failure::io("cannot kill a member", &error))?;
@@ -118,26 +123,20 @@ impl Members {
         Ok(())
     }
 
-    /// Sends a signal to a member, if it runs.
     pub fn signal(&self, index: usize, signal: Signal) {
         if let Some(pid) = self.all[index].process_id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // It may have ended by itself meanwhile.
+            // This fails if the member has ended by itself.
             let _ = kill_process(pid, signal);
         }
     }
 
-    /// Asks a member to stop and waits; kills it if it does not.
+    /// Stops a member with SIGTERM.
     pub async fn stop_one(&mut self, index: usize) -> Result<(), Failure> {
         self.signal(index, Signal::TERM);
-        if let Some(mut child) = self.all[index].child.take()
-            && timeout_at(Instant::now() + STOP_WITHIN, child.wait()).await.is_err()
-        {
-            child.kill().await.map_err(|error| Failure::io("cannot kill a member", &error))?;
-        }
-        Ok(())
+        self.all[index].wait_or_kill(Instant::now() + STOP_WITHIN).await
     }
 
-    /// Fails if a member that should run has ended by itself.
+    /// Fails if a member has ended by itself.
     pub fn check_alive(&mut self) -> Result<(), Failure> {
         for member in &mut self.all {
             let ended = member.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
@@ -148,31 +147,28 @@ impl Members {
         Ok(())
     }
 
-    /// Shows on stderr what each member logged last.
-    pub fn print_last_words(&self) {
+    /// Prints the end of all logs on stderr.
+    pub fn print_log_ends(&self) {
         for member in &self.all {
-            eprintln!("--- {}, last lines of its log ---\n{}", member.name, member.last_words());
+            stderr::print(format_args!("--- {}, last lines of its log ---\n{}\n", member.name, member.log_end()));
         }
     }
 
-    /// Asks all to stop and waits; kills those that do not. The directory is removed.
+    /// Stops all members with SIGTERM, and removes their directory.
     pub async fn stop(mut self) -> Result<(), Failure> {
         for index in 0..self.all.len() {
             self.signal(index, Signal::TERM);
         }
         let deadline = Instant::now() + STOP_WITHIN;
         for member in &mut self.all {
-            if let Some(mut child) = member.child.take()
-                && timeout_at(deadline, child.wait()).await.is_err()
-            {
-                let _ = child.kill().await;
-            }
+            // If this fails, dropping the process kills it.
+            let _ = member.wait_or_kill(deadline).await;
         }
         self.dir.close().map_err(|error| Failure::io("cannot remove the temporary directory", &error))
     }
 }
 
-/// Loopback addresses that are free now. All are held until all are found, so they differ.
+/// Finds free loopback addresses. All listeners stay open until the end, so that the addresses differ.
 fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<_>>()?;

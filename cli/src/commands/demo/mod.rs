@@ -1,8 +1,8 @@
-//! `quorate demo`: a real three-member cluster on this machine, what it does, and a check of every claim.
+//! `quorate demo`: starts a real three-member cluster on this machine, shows what it does, and checks every claim.
 //!
 //! Invariants:
-//! - Whatever happens (success, a failed claim, Ctrl-C), the members are stopped and the directory is removed.
-//! - Nothing is claimed that was not measured or compared; a claim that fails ends the demo with an error.
+//! - In any case (success, a failed claim, Ctrl-C), the members are stopped and the directory is removed.
+//! - Every claim is measured or compared. A claim that fails ends the demo with an error.
 
 pub mod members;
 pub mod narrator;
@@ -11,71 +11,67 @@ mod story;
 mod writer;
 
 use clap::Args;
-use tokio::signal::unix::{SignalKind, signal};
+use rustix::process::Signal;
 
 use self::members::Members;
 use self::narrator::Narrator;
 use self::story::Story;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::signals::Signals;
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-Needs nothing but this binary: members are child processes, on free ports of 127.0.0.1, in a temporary directory.
-Exit code 0 only if every claim was checked and held.
+Needs only this binary. The members are child processes on free ports of 127.0.0.1, with data in a temporary directory.
+Exit code 0 only if every claim was checked and holds.
 
 Examples:
   quorate demo
   quorate demo --writes 5000       more writes around the kill of the leader
-  quorate demo --keep              afterwards the cluster stays up until Ctrl-C";
+  quorate demo --keep              keep the cluster running until Ctrl-C";
 
-/// The programs in `examples/`, and what each shows.
+/// The programs in `examples/`, with a description of each.
 const PROGRAMS: [(&str, &str); 4] = [
-    ("leader_election", "one of several leads; when it ends, another does"),
-    ("distributed_lock", "a pause longer than the lease: unfenced writes are lost, fenced ones are not"),
-    ("service_discovery", "three instances, one killed, no request fails"),
-    ("config_watch", "a typed configuration, reloaded as it changes"),
+    ("leader_election", "one of several processes leads; when it ends, another one leads"),
+    ("distributed_lock", "a holder pauses longer than its lease: fencing tokens protect the data"),
+    ("service_discovery", "one of three instances is killed, and no request fails"),
+    ("config_watch", "a typed configuration is reloaded when it changes"),
 ];
 
-/// Flags of `demo`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct DemoArgs {
-    /// Writes to acknowledge before the leader is killed, and as many after
+    /// Number of acknowledged writes before the leader is killed, and again after
     #[arg(long, value_name = "COUNT", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..))]
     pub writes: u64,
-    /// Afterwards print the endpoints and keep the cluster up until Ctrl-C
+    /// Keep the cluster running until Ctrl-C, and print its endpoints
     #[arg(long)]
     pub keep: bool,
 }
 
-/// Runs it.
 pub async fn run(args: DemoArgs, output: Output) -> Result<(), Failure> {
     let narrator = Narrator::new(output);
     let mut members = Members::prepare("quorate-demo-", 3)?;
-    let told = tokio::select! {
+    let result = tokio::select! {
         biased;
         failure = interrupted() => Err(failure),
-        told = Story::new(&mut members, narrator, args).tell() => told,
+        result = Story::new(&mut members, narrator.losing_lines(), args).tell() => result,
     };
-    if let Err(failure) = &told
+    if let Err(failure) = &result
         && !failure.is_silent()
     {
-        members.print_last_words();
+        members.print_log_ends();
     }
-    let kept = match &told {
-        Ok(()) if args.keep => keep(&members, narrator).await,
+    let kept = match &result {
+        Ok(()) if args.keep => keep(&members, narrator.losing_lines()).await,
         _ => Ok(()),
     };
     let stopped = members.stop().await;
-    told.and(kept).and(stopped)?;
+    result.and(kept).and(stopped)?;
     narrator.say("stopped the members, removed their directory")?;
-    if args.keep { Ok(()) } else { name_examples(narrator) }
-}
-
-/// What can be run against a cluster that stays.
-fn name_examples(narrator: Narrator) -> Result<(), Failure> {
-    narrator.chapter("what to look at next: programs to copy, which run against this cluster")?;
-    narrator.say("quorate demo --keep keeps it up; in another terminal, in the source tree:")?;
+    if args.keep {
+        return Ok(());
+    }
+    narrator.chapter("next: example programs that run against this cluster")?;
+    narrator.say("start it with quorate demo --keep; then, in another terminal, in the source tree:")?;
     list_examples(narrator)
 }
 
@@ -87,7 +83,7 @@ fn list_examples(narrator: Narrator) -> Result<(), Failure> {
 }
 
 async fn keep(members: &Members, narrator: Narrator) -> Result<(), Failure> {
-    narrator.chapter("the cluster stays up; Ctrl-C stops it and removes it")?;
+    narrator.chapter("the cluster keeps running; Ctrl-C stops it and removes its data")?;
     narrator.say(&format!("in another terminal: export QUORATE_ENDPOINTS={}", members.endpoints().join(",")))?;
     narrator.say(&format!("data and logs: {}", members.dir().display()))?;
     list_examples(narrator)?;
@@ -97,16 +93,13 @@ async fn keep(members: &Members, narrator: Narrator) -> Result<(), Failure> {
     }
 }
 
-/// Completes at Ctrl-C, or when asked to end.
+/// Completes at Ctrl-C, SIGTERM or SIGHUP.
 pub async fn interrupted() -> Failure {
-    let (terminate, hang_up) = (signal(SignalKind::terminate()), signal(SignalKind::hangup()));
-    let (Ok(mut terminate), Ok(mut hang_up)) = (terminate, hang_up) else {
-        return Failure::Failed("cannot listen for signals".to_owned());
-    };
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
-        _ = hang_up.recv() => {}
+    match Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP]) {
+        Ok(mut signals) => {
+            signals.next().await;
+            Failure::Interrupted
+        }
+        Err(failure) => failure,
     }
-    Failure::Interrupted
 }

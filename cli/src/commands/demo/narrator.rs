@@ -1,76 +1,73 @@
-//! What the demo says, with the time since it began.
+//! Prints the progress of `demo` and `chaos`, with the time since the start.
 //!
 //! Invariants:
-//! - Each line is printed when it happens, not at the end.
+//! - Each line is printed at once.
+//! - While members run, a line that cannot be printed is lost. A full disk or a closed pipe must not end them.
 
 use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
 use crate::output::{Output, Style};
 
-/// Tells the story.
 #[derive(Clone, Copy)]
 pub struct Narrator {
     began: Instant,
     output: Output,
+    loses_lines: bool,
 }
 
 impl Narrator {
-    /// Time starts now.
     pub fn new(output: Output) -> Self {
-        Self { began: Instant::now(), output }
+        Self { began: Instant::now(), output, loses_lines: false }
     }
 
-    /// Where it goes.
+    /// Ignores errors of printing from now on.
+    pub fn losing_lines(self) -> Self {
+        Self { loses_lines: true, ..self }
+    }
+
     pub fn output(self) -> Output {
         self.output
     }
 
-    /// A new chapter.
     pub fn chapter(self, title: &str) -> Result<(), Failure> {
-        if self.output.is_json() {
-            return self.json("chapter", title);
-        }
-        self.output.line("")?;
-        self.output.line(&self.output.paint.paint(Style::Bold, &format!("{}  {title}", self.elapsed())))
+        let line = self.output.paint.paint(Style::Bold, &format!("{}  {title}", self.elapsed()));
+        self.print("chapter", title, &format!("\n{line}"))
     }
 
-    /// Something that happened.
     pub fn say(self, text: &str) -> Result<(), Failure> {
-        if self.output.is_json() { self.json("event", text) } else { self.line("", text) }
+        self.print("event", text, &self.line("", text))
     }
 
     /// A claim that was checked and holds.
     pub fn proved(self, text: &str) -> Result<(), Failure> {
-        if self.output.is_json() {
-            return self.json("checked", text);
-        }
-        self.line(&self.output.paint.paint(Style::Green, "✓ "), text)
+        self.print("checked", text, &self.line(&self.output.paint.paint(Style::Green, "✓ "), text))
     }
 
-    /// Something seen by the watch.
+    /// An event of the watch.
     pub fn watched(self, text: &str) -> Result<(), Failure> {
-        if self.output.is_json() {
-            return self.json("watch", text);
-        }
-        self.line(&self.output.paint.paint(Style::Dim, "watch │ "), text)
+        self.print("watch", text, &self.line(&self.output.paint.paint(Style::Dim, "watch │ "), text))
     }
 
-    /// Lines of a picture, as they are.
-    pub fn picture(self, text: &str) -> Result<(), Failure> {
-        if self.output.is_json() {
-            return self.json("picture", text);
-        }
-        text.lines().try_for_each(|line| self.output.line(&format!("{:10}{line}", "")))
+    /// A drawing of several lines.
+    pub fn drawing(self, text: &str) -> Result<(), Failure> {
+        let indented: Vec<String> = text.lines().map(|line| format!("{:10}{line}", "")).collect();
+        self.print("picture", text, &indented.join("\n"))
     }
 
-    fn line(self, mark: &str, text: &str) -> Result<(), Failure> {
-        self.output.line(&format!("{}  {mark}{text}", self.output.paint.paint(Style::Dim, &self.elapsed())))
+    fn line(self, mark: &str, text: &str) -> String {
+        format!("{}  {mark}{text}", self.output.paint.paint(Style::Dim, &self.elapsed()))
     }
 
-    fn json(self, kind: &str, text: &str) -> Result<(), Failure> {
-        let elapsed_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.output.json_line(&serde_json::json!({"elapsed_ms": elapsed_ms, "kind": kind, "text": text}))
+    /// Prints `text` as JSON, or `line` for people.
+    fn print(self, kind: &str, text: &str, line: &str) -> Result<(), Failure> {
+        let printed = if self.output.is_json() {
+            let elapsed_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.output.json_line(&serde_json::json!({"elapsed_ms": elapsed_ms, "kind": kind, "text": text}))
+        } else {
+            self.output.line(line)
+        };
+        if self.loses_lines { Ok(()) } else { printed }
     }
 
     fn elapsed(self) -> String {
@@ -78,8 +75,8 @@ impl Narrator {
     }
 }
 
-/// `731 ms`, `2.50 s`.
-pub fn spoken(duration: Duration) -> String {
+/// Formats a duration as `731 ms` or `2.50 s`.
+pub fn duration_text(duration: Duration) -> String {
     match duration.as_millis() {
         ms @ 0..2000 => format!("{ms} ms"),
         _ => format!("{:.2} s", duration.as_secs_f64()),

@@ -1,13 +1,14 @@
-//! Looking at members and at changes, with a deadline.
+//! Waits for states of members and for events of a watch.
 //!
 //! Invariants:
-//! - Nothing is waited for without a deadline, and no result depends on how often one looks.
+//! - Every wait has a deadline.
+//! - No result depends on the polling interval.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::StreamExt;
-use quorate::{Client, Event, Status};
-use tokio::sync::mpsc;
+use quorate::{Client, Event, Status, WatchStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::members::Members;
@@ -15,38 +16,32 @@ use super::narrator::Narrator;
 use crate::commands::watch::line_of;
 use crate::failure::Failure;
 
-/// How long anything in the demo may take, generously: a slow machine is not a failed claim.
+/// The time limit of each step of the demo. It is long, so that no claim fails only because the machine is slow.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// Looks again and again until there is an answer.
-pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<Option<T>, Failure>) -> Result<T, Failure> {
+/// Polls until there is a result.
+pub async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>, Failure>) -> Result<T, Failure> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        if let Some(found) = look().await? {
+        if let Some(found) = poll().await? {
             return Ok(found);
         }
         if Instant::now() > deadline {
-            return Err(Failure::Failed(format!("waited {} s in vain for {what}", PATIENCE.as_secs())));
+            return Err(Failure::Failed(format!("waited {} s without success for {what}", PATIENCE.as_secs())));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
 }
 
-/// One member's view of itself; `None` when it does not answer.
-pub async fn status_of(endpoint: &str) -> Option<Status> {
-    let client = Client::builder().endpoints([endpoint]).deadline(Duration::from_secs(1)).build().ok()?;
-    client.status_of(endpoint).await.ok()
-}
-
-/// The status of each member, or `None` while one does not answer.
+/// The status of all members, or `None` if one does not answer.
 pub async fn all_statuses(endpoints: &[String]) -> Option<Vec<Status>> {
-    let asked = endpoints.iter().map(|endpoint| status_of(endpoint));
-    futures::future::join_all(asked).await.into_iter().collect()
+    let client = Client::builder().endpoints(endpoints).deadline(Duration::from_secs(1)).build().ok()?;
+    client.status_of_all().await.into_iter().map(|(_, status)| status.ok()).collect()
 }
 
-/// The view of the leader that all members know, once they all name the same.
+/// Waits until all members know the same leader, and returns its status.
 pub async fn common_leader(members: &mut Members, endpoints: &[String]) -> Result<Status, Failure> {
     until("a leader that all members know", async || {
         members.check_alive()?;
@@ -60,44 +55,32 @@ pub async fn common_leader(members: &mut Members, endpoints: &[String]) -> Resul
     .await
 }
 
-/// A watch that prints what it sees, and hands it on.
-pub struct LiveWatch {
-    events: mpsc::Receiver<Result<Event, Failure>>,
+/// A watch that prints its events.
+pub struct PrintedWatch {
+    changes: WatchStream,
+    /// Events that have arrived, but were not returned yet.
+    events: VecDeque<Event>,
+    narrator: Narrator,
 }
 
-impl LiveWatch {
-    /// Begins with what happens from now on.
+impl PrintedWatch {
+    /// Watches changes from now on.
     pub async fn start(client: &Client, path: &str, narrator: Narrator) -> Result<Self, Failure> {
-        let mut stream = client.watch(path).subtree().start().await?;
-        let (sender, events) = mpsc::channel(1024);
-        tokio::spawn(async move {
-            while let Some(changes) = stream.next().await {
-                match changes {
-                    Ok(changes) => {
-                        for event in changes.events {
-                            let told = narrator.watched(&line_of(&event, narrator.output())).map(|()| event);
-                            if sender.send(told).await.is_err() {
-                                return;
-                            }
-                        }
-                    }
-                    Err(error) => {
-                        // Nobody may be left to hear it, which is fine.
-                        let _ = sender.send(Err(error.into())).await;
-                        return;
-                    }
-                }
-            }
-        });
-        Ok(Self { events })
+        let changes = client.watch(path).subtree().start().await?;
+        Ok(Self { changes, events: VecDeque::new(), narrator })
     }
 
-    /// The next event.
     pub async fn next(&mut self) -> Result<Event, Failure> {
-        match timeout(PATIENCE, self.events.recv()).await {
-            Ok(Some(event)) => event,
-            Ok(None) => Err(Failure::Failed("the watch ended by itself".to_owned())),
-            Err(_) => Err(Failure::Failed("the watch did not see a change that was acknowledged".to_owned())),
+        loop {
+            if let Some(event) = self.events.pop_front() {
+                self.narrator.watched(&line_of(&event, self.narrator.output()))?;
+                return Ok(event);
+            }
+            match timeout(PATIENCE, self.changes.next()).await {
+                Ok(Some(changes)) => self.events.extend(changes?.events),
+                Ok(None) => return Err(Failure::Failed("the watch ended by itself".to_owned())),
+                Err(_) => return Err(Failure::Failed("the watch missed an acknowledged change".to_owned())),
+            }
         }
     }
 }

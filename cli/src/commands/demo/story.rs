@@ -1,7 +1,7 @@
-//! The demo's story, chapter by chapter.
+//! The chapters of the demo.
 //!
 //! Invariants:
-//! - Each chapter ends in claims that were checked, or in an error.
+//! - Each chapter ends with a checked claim, or with an error.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use quorate::{Client, EventKind, Status};
 
 use super::DemoArgs;
 use super::members::Members;
-use super::narrator::{Narrator, spoken};
-use super::observer::{LiveWatch, PATIENCE, all_statuses, common_leader, status_of, until};
-use super::writer::{Account, DIRECTORY, Writer};
+use super::narrator::{Narrator, duration_text};
+use super::observer::{PATIENCE, PrintedWatch, all_statuses, common_leader, until};
+use super::writer::{Account, DIRECTORY};
+use crate::drawing::{DrawingOptions, KeyTree};
 use crate::failure::Failure;
-use crate::pages::{Pages, Span};
-use crate::picture::{Node, Shown};
+use crate::input::prefix_below;
 
 const LEASE_TTL: Duration = Duration::from_millis(1500);
 
@@ -26,7 +26,6 @@ const CONFIGURATION: [(&str, &str); 5] = [
     ("/config/db/pool", "40"),
 ];
 
-/// Everything the chapters share.
 pub struct Story<'a> {
     members: &'a mut Members,
     narrator: Narrator,
@@ -34,12 +33,10 @@ pub struct Story<'a> {
 }
 
 impl<'a> Story<'a> {
-    /// Nothing happens yet.
     pub fn new(members: &'a mut Members, narrator: Narrator, args: DemoArgs) -> Self {
         Self { members, narrator, args }
     }
 
-    /// Tells it.
     pub async fn tell(mut self) -> Result<(), Failure> {
         self.members_start().await?;
         let client = Client::builder().endpoints(self.members.endpoints()).deadline(PATIENCE).build()?;
@@ -52,7 +49,7 @@ impl<'a> Story<'a> {
     }
 
     async fn members_start(&mut self) -> Result<(), Failure> {
-        self.narrator.chapter("three members start, as processes of their own")?;
+        self.narrator.chapter("three members start, each as a process")?;
         for index in 0..self.members.all.len() {
             self.members.start(index)?;
             let member = &self.members.all[index];
@@ -65,7 +62,7 @@ impl<'a> Story<'a> {
         self.narrator.proved(&format!("all three answer and agree: {name} leads, in term {term}"))
     }
 
-    /// Waits until all members (but the one that is down) know the same leader.
+    /// Waits until all members, except the one that is down, know the same leader.
     async fn common_leader(&mut self, down: Option<usize>) -> Result<Status, Failure> {
         let all = self.members.all.iter().enumerate();
         let endpoints: Vec<String> =
@@ -74,8 +71,8 @@ impl<'a> Story<'a> {
     }
 
     async fn keys_and_a_watch(&self, client: &Client) -> Result<(), Failure> {
-        self.narrator.chapter("keys under /config, and a watch that sees them come")?;
-        let mut watch = LiveWatch::start(client, "/config", self.narrator).await?;
+        self.narrator.chapter("keys below /config, and a watch that prints each change")?;
+        let mut watch = PrintedWatch::start(client, "/config", self.narrator).await?;
         let mut previous_revision = 0;
         for (key, value) in CONFIGURATION {
             let written = client.put(key, value).await?;
@@ -85,67 +82,56 @@ impl<'a> Story<'a> {
                 return Err(Failure::Failed(format!("the watch saw {event:?} where {key} = {value} was put")));
             }
             if revision <= previous_revision {
-                return Err(Failure::Failed("the watch went back in revisions".to_owned()));
+                return Err(Failure::Failed("the revisions of the watch went backwards".to_owned()));
             }
             previous_revision = revision;
         }
         let count = CONFIGURATION.len();
-        self.narrator.proved(&format!("{count} puts, {count} events, each once and in order of revisions"))?;
+        self.narrator.proved(&format!("{count} puts, {count} events, each once and in the order of revisions"))?;
         self.draw(client).await
     }
 
     async fn draw(&self, client: &Client) -> Result<(), Failure> {
-        let span = Span::below("/config");
-        let skipped = span.start.len();
-        let mut pages = Pages::new(span, None, None);
-        let mut root = Node::default();
-        while let Some(page) = pages.next(client).await? {
-            for kv in page {
-                root.insert(&kv.key[skipped..], kv.value);
-            }
-        }
-        let shown = Shown { depth: usize::MAX, values: true, paint: self.narrator.output().paint };
-        self.narrator.picture(&format!("/config\n{}", root.lines(shown).join("\n")))
+        let root = KeyTree::new("/config", client.prefix(prefix_below("/config")).await?.kvs);
+        let options = DrawingOptions { depth: usize::MAX, values: true, paint: self.narrator.output().paint };
+        self.narrator.drawing(&format!("/config\n{}", root.lines(options).join("\n")))
     }
 
     async fn a_lease_ends(&self, client: &Client) -> Result<(), Failure> {
-        let ttl = spoken(LEASE_TTL);
-        self.narrator.chapter(&format!("a key that a lease owns; nobody keeps the lease alive ({ttl})"))?;
-        let mut watch = LiveWatch::start(client, "/workers", self.narrator).await?;
-        let asked = Instant::now();
+        let ttl = duration_text(LEASE_TTL);
+        self.narrator.chapter(&format!("a key with a lease of {ttl}, which nobody keeps alive"))?;
+        let mut watch = PrintedWatch::start(client, "/workers", self.narrator).await?;
+        let requested = Instant::now();
         let lease = client.lease(LEASE_TTL).grant_unattended().await?;
         client.put("/workers/7", "10.0.0.7:80").lease(lease.id).await?;
         watch.next().await?;
         let event = watch.next().await?;
-        let lived = asked.elapsed();
+        let lived = requested.elapsed();
         if event.kind != EventKind::Delete || !event.lease_ended || event.kv.key != "/workers/7" {
             return Err(Failure::Failed(format!("the watch saw {event:?} where a lease should have ended")));
         }
         if lived < LEASE_TTL {
-            return Err(Failure::Failed(format!("the lease ended early, after {}", spoken(lived))));
+            return Err(Failure::Failed(format!("the lease ended early, after {}", duration_text(lived))));
         }
         if client.get("/workers/7").await?.kv.is_some() {
             return Err(Failure::Failed("the key is still there after its lease ended".to_owned()));
         }
-        self.narrator.proved(&format!("the key is gone {} after the lease was asked for: not early", spoken(lived)))
+        self.narrator
+            .proved(&format!("the key was deleted {} after the request for the lease: not early", duration_text(lived)))
     }
 
-    /// Gives back which member was killed.
+    /// Returns the index of the killed member.
     async fn the_leader_is_killed(&mut self, client: &Client) -> Result<usize, Failure> {
-        self.narrator.chapter("a writer writes one key after the other, and the leader is killed with kill -9")?;
-        let mut writer = Writer::start(client.clone());
-        writer.reached(self.args.writes, PATIENCE).await?;
-        let leader = self.common_leader(None).await?;
-        let leads = |member: &super::members::MemberProcess| member.name == leader.member.name;
-        let Some(killed) = self.members.all.iter().position(leads) else {
-            return Err(Failure::Failed(format!("nobody knows the leader {}", leader.member.name)));
-        };
-        let before = writer.acknowledged();
-        self.members.kill(killed).await?;
+        self.narrator.chapter("a client writes one key after the other, and kill -9 ends the leader")?;
+        let (mut account, writes) = (Account::default(), self.args.writes);
+        account.write(client, writes).await?;
+        // The client goes on writing meanwhile, so a write is in flight when the leader ends.
+        let (written, killed) = tokio::join!(account.write(client, writes), self.kill_leader());
+        written?;
+        let killed = killed?;
         let name = &self.members.all[killed].name;
-        self.narrator.say(&format!("killed {name}, which led, after {before} acknowledged writes"))?;
-        writer.reached(before + self.args.writes, PATIENCE).await?;
-        let account = writer.finish().await?;
+        self.narrator.say(&format!("killed {name}, the leader, after more than {writes} acknowledged writes"))?;
+        account.write(client, writes).await?;
         let successor = self.common_leader(Some(killed)).await?;
         let (name, term) = (&successor.member.name, successor.header.raft_term);
         let gap = account.longest_gap().as_millis();
@@ -155,32 +141,35 @@ impl<'a> Story<'a> {
         Ok(killed)
     }
 
+    /// Kills the leader, and returns its index.
+    async fn kill_leader(&mut self) -> Result<usize, Failure> {
+        let leader = self.common_leader(None).await?;
+        let leads = |member: &super::members::MemberProcess| member.name == leader.member.name;
+        let Some(killed) = self.members.all.iter().position(leads) else {
+            return Err(Failure::Failed(format!("the leader {} is not one of the members", leader.member.name)));
+        };
+        self.members.kill(killed).await?;
+        Ok(killed)
+    }
+
     async fn read_back(&self, client: &Client, account: &Account) -> Result<(), Failure> {
-        let mut pages = Pages::new(Span::below(DIRECTORY), None, None);
-        let mut held = Vec::new();
-        while let Some(page) = pages.next(client).await? {
-            held.extend(page);
-        }
-        let (comparison, acknowledged) = (account.compare(&held), account.acknowledged.len());
-        if !comparison.lost.is_empty() || !comparison.wrong.is_empty() {
+        let stored = client.prefix(prefix_below(DIRECTORY)).await?.kvs;
+        let (lost, acknowledged) = (account.lost(&stored), account.acknowledged.len());
+        if !lost.is_empty() {
+            let count = lost.len();
             return Err(Failure::Failed(format!(
-                "of {acknowledged} acknowledged writes {} are lost {:?} and {} are wrong {:?}",
-                comparison.lost.len(),
-                comparison.lost,
-                comparison.wrong.len(),
-                comparison.wrong
+                "{count} of {acknowledged} acknowledged writes are lost or replaced: {lost:?}"
             )));
         }
         for (number, error) in &account.failed {
             self.narrator.say(&format!("write {number} was not acknowledged: {error}"))?;
         }
-        let found = comparison.found;
-        self.narrator.proved(&format!("{acknowledged} writes acknowledged, {found} read back and equal, 0 lost"))
+        self.narrator.proved(&format!("{acknowledged} writes acknowledged, all read back and equal, 0 lost"))
     }
 
     async fn the_member_returns(&mut self, killed: usize) -> Result<(), Failure> {
         let name = self.members.all[killed].name.clone();
-        self.narrator.chapter(&format!("{name} is started again"))?;
+        self.narrator.chapter(&format!("{name} restarts"))?;
         let (began, endpoints) = (Instant::now(), self.members.endpoints());
         let others = self.common_leader(Some(killed)).await?;
         let target = others.committed_index;
@@ -188,19 +177,19 @@ impl<'a> Story<'a> {
         let members = &mut *self.members;
         let reached = until("the restarted member to catch up", async || {
             members.check_alive()?;
-            let status = status_of(&endpoints[killed]).await;
-            Ok(status.map(|status| status.applied_index).filter(|applied| *applied >= target))
+            let statuses = all_statuses(&endpoints[killed..=killed]).await;
+            Ok(statuses.map(|statuses| statuses[0].applied_index).filter(|applied| *applied >= target))
         })
         .await?;
-        let took = spoken(began.elapsed());
+        let took = duration_text(began.elapsed());
         self.narrator.proved(&format!("{name} has applied index {reached} (the leader was at {target}) after {took}"))
     }
 
     async fn digests_are_equal(&mut self) -> Result<(), Failure> {
-        self.narrator.chapter("the digests of all three, over everything ever written")?;
+        self.narrator.chapter("the digests of all three members, which are checksums of all writes")?;
         let endpoints = self.members.endpoints();
         let members = &mut *self.members;
-        let statuses = until("all members to stand at one applied index", async || {
+        let statuses = until("all members to reach the same applied index", async || {
             members.check_alive()?;
             let statuses = all_statuses(&endpoints).await;
             Ok(statuses.filter(|all| all.iter().all(|one| one.digest_index == all[0].digest_index)))
@@ -213,6 +202,6 @@ impl<'a> Story<'a> {
         if statuses.iter().any(|status| status.digest != statuses[0].digest) {
             return Err(Failure::Failed("the digests differ at the same applied index".to_owned()));
         }
-        self.narrator.proved("equal on all three, at the same applied index")
+        self.narrator.proved("all three digests are equal, at the same applied index")
     }
 }

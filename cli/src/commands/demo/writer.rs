@@ -1,114 +1,60 @@
-//! A writer that goes on while the leader is killed, and the account of what was acknowledged.
+//! Writes keys while the leader is killed, and records which writes were acknowledged.
 //!
 //! Invariants:
-//! - A write counts as acknowledged only when its answer has come; its value tells its number, so that one that was
-//!   lost, or replaced, is seen.
+//! - A write counts as acknowledged only after its answer has arrived.
+//! - The value of each write contains its number, so that lost and replaced writes are found.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quorate::{Client, KeyValue};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
+use super::observer::PATIENCE;
 use crate::failure::Failure;
 
-/// Where the writes go.
 pub const DIRECTORY: &str = "/demo/writes";
 
-/// What was acknowledged, and when.
+/// The result of all writes.
 #[derive(Debug, Default)]
 pub struct Account {
-    /// Number of each acknowledged write and when its answer came.
+    /// The number of each acknowledged write, and the time of its answer.
     pub acknowledged: Vec<(u64, Instant)>,
-    /// Numbers of writes that ended in an error, with the error: they may or may not be there.
+    /// The number and the error of each failed write. It may have happened.
     pub failed: Vec<(u64, String)>,
 }
 
-/// What reading back showed.
-#[derive(Debug, PartialEq, Eq, Default)]
-pub struct Comparison {
-    /// Acknowledged and there with their value.
-    pub found: usize,
-    /// Acknowledged, but not there.
-    pub lost: Vec<u64>,
-    /// Acknowledged, but with another value.
-    pub wrong: Vec<u64>,
-}
-
-/// A running writer.
-pub struct Writer {
-    task: JoinHandle<Account>,
-    stop: watch::Sender<bool>,
-    count: watch::Receiver<u64>,
-}
-
-impl Writer {
-    /// Starts to write, one key after the other.
-    pub fn start(client: Client) -> Self {
-        let (stop, stopped) = watch::channel(false);
-        let (counter, count) = watch::channel(0);
-        let task = tokio::spawn(async move {
-            let mut account = Account::default();
-            for number in 1.. {
-                if *stopped.borrow() {
-                    break;
-                }
-                match client.put(key(number), value(number)).await {
-                    Ok(_) => account.acknowledged.push((number, Instant::now())),
-                    Err(error) => account.failed.push((number, error.to_string())),
-                }
-                counter.send_replace(account.acknowledged.len() as u64);
-            }
-            account
-        });
-        Self { task, stop, count }
-    }
-
-    /// Acknowledged so far.
-    pub fn acknowledged(&self) -> u64 {
-        *self.count.borrow()
-    }
-
-    /// Waits until so many are acknowledged.
-    pub async fn reached(&mut self, count: u64, within: Duration) -> Result<(), Failure> {
-        let reached = tokio::time::timeout(within, self.count.wait_for(|now| *now >= count)).await;
-        match reached.map(|reached| reached.map(|count| *count)) {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Failure::Failed("the writer ended by itself".to_owned())),
-            Err(_) => Err(Failure::Failed(format!(
-                "only {} of {count} writes were acknowledged within {within:?}",
-                self.acknowledged()
-            ))),
-        }
-    }
-
-    /// Ends after the write that is under way.
-    pub async fn finish(self) -> Result<Account, Failure> {
-        self.stop.send_replace(true);
-        self.task.await.map_err(|error| Failure::Failed(format!("the writer failed: {error}")))
-    }
-}
-
 impl Account {
-    /// Longest time between two acknowledgements.
+    /// Writes one key after the other, until `count` more writes are acknowledged.
+    pub async fn write(&mut self, client: &Client, count: u64) -> Result<(), Failure> {
+        let mut left = count;
+        let writes = async {
+            while left > 0 {
+                let number = (self.acknowledged.len() + self.failed.len()) as u64 + 1;
+                match client.put(key(number), value(number)).await {
+                    Ok(_) => {
+                        self.acknowledged.push((number, Instant::now()));
+                        left -= 1;
+                    }
+                    Err(error) => self.failed.push((number, error.to_string())),
+                }
+            }
+        };
+        let written = timeout(PATIENCE, writes).await;
+        written.map_err(|_| Failure::Failed(format!("{left} of {count} writes were not acknowledged in {PATIENCE:?}")))
+    }
+
+    /// The longest time between two acknowledgements.
     pub fn longest_gap(&self) -> Duration {
         let pairs = self.acknowledged.windows(2);
         pairs.map(|pair| pair[1].1.saturating_duration_since(pair[0].1)).max().unwrap_or_default()
     }
 
-    /// Compares with what the cluster holds.
-    pub fn compare(&self, kvs: &[KeyValue]) -> Comparison {
-        let held: std::collections::BTreeMap<&[u8], &[u8]> =
-            kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect();
-        let mut comparison = Comparison::default();
-        for (number, _) in &self.acknowledged {
-            match held.get(key(*number).as_bytes()) {
-                Some(held) if *held == value(*number).as_bytes() => comparison.found += 1,
-                Some(_) => comparison.wrong.push(*number),
-                None => comparison.lost.push(*number),
-            }
-        }
-        comparison
+    /// The acknowledged writes that are missing among the stored keys, or have another value.
+    pub fn lost(&self, kvs: &[KeyValue]) -> Vec<u64> {
+        let stored: BTreeMap<&[u8], &[u8]> = kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect();
+        let is_lost = |number: &u64| stored.get(key(*number).as_bytes()) != Some(&value(*number).as_bytes());
+        self.acknowledged.iter().map(|(number, _)| *number).filter(is_lost).collect()
     }
 }
 
@@ -149,8 +95,7 @@ mod tests {
     #[test]
     fn a_lost_and_a_replaced_write_are_found_out() {
         let held = [kv(key(1), "write 1"), kv(key(2), "write 1"), kv(key(9), "write 9")];
-        let comparison = account(&[1, 2, 3]).compare(&held);
-        assert_eq!(comparison, Comparison { found: 1, lost: vec![3], wrong: vec![2] });
+        assert_eq!(account(&[1, 2, 3]).lost(&held), [2, 3]);
     }
 
     #[test]

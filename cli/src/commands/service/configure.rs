@@ -1,52 +1,55 @@
-//! `quorate service configure`: the settings document at `/services/<service>`.
+//! `quorate service configure`: shows and changes the settings document at `/services/<service>`.
 //!
 //! Invariants:
-//! - What is not named stays as it is, fields that this version does not know as well; a change by another in between is
-//!   never written over.
+//! - Fields without a flag stay unchanged, including fields that this version does not know.
+//! - A concurrent change by another client is never overwritten.
+//! - The output shows the settings in force. Other fields of the document are reported as faults.
 
 use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
-use serde_json::{Map, Value as Json};
+use quorate_server::discovery::ServiceSettings;
+use serde_json::{Map, Value as Json, json};
 
+use crate::candidates;
 use crate::failure::Failure;
 use crate::input;
-use crate::output::{Output, printable};
+use crate::output::{Output, note, printable};
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-Without flags it shows what is set; what is not set has its default (protect_share 0.5, \
-protect_for_s 300, dns_ttl_s 5).
+Prints the settings in force. Fields of the document that have no effect are named on stderr.
 
 Examples:
   quorate service configure orders
   quorate service configure orders --protect-share 0.7 --protect-for 10m
   quorate service configure orders --dns-ttl 1s";
 
-/// Flags of `service configure`.
 #[derive(Debug, Args)]
 pub struct ConfigureArgs {
-    /// Service
+    /// Name of the service
+    #[arg(add = candidates::services())]
     pub service: String,
-    /// More than this share of its instances expired at once: they are kept, marked as expired. 1: never
+    /// If more than this share of the instances expires at once, keep them, marked as expired (1: never)
     #[arg(long, value_name = "SHARE", value_parser = share)]
     pub protect_share: Option<f64>,
-    /// For at most so long
+    /// Keep expired instances at most this long
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     pub protect_for: Option<Duration>,
-    /// How long others may keep answers of DNS
+    /// Time that DNS clients may cache answers
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     pub dns_ttl: Option<Duration>,
 }
 
-/// Shows or changes it.
 pub async fn run(args: ConfigureArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let key = input::path(&format!("/services/{}", args.service)).map_err(Failure::Usage)?;
     let found = client.get(key.as_str()).await?.kv;
+    let mut faults = Vec::new();
     let mut document = match &found {
-        Some(kv) => serde_json::from_slice::<Map<String, Json>>(&kv.value).map_err(|error| {
-            Failure::Failed(format!("{key} is no settings document ({error}); put one there, or delete it"))
+        Some(kv) => ServiceSettings::fields(&kv.value, &mut faults).map_err(|reason| {
+            Failure::Failed(format!(
+                "{key} is not a settings document ({reason}); write a valid one, or delete the key"
+            ))
         })?,
         None => Map::new(),
     };
@@ -60,13 +63,24 @@ pub async fn run(args: ConfigureArgs, client: &Client, output: Output) -> Result
         };
         put.await?;
     }
+    let (settings, others) = ServiceSettings::read(Json::Object(document.clone()).to_string().as_bytes());
+    faults.extend(others);
     if output.is_json() {
-        return output.json(&Json::Object(document));
+        let ServiceSettings { protect_share, protect_for_s, dns_ttl_s } = settings;
+        return output.json(&json!({
+            "protect_share": protect_share, "protect_for_s": protect_for_s, "dns_ttl_s": dns_ttl_s, "faults": faults,
+        }));
     }
-    if document.is_empty() {
-        return output.line("nothing is set: the defaults");
+    for fault in &faults {
+        note(&printable(fault.as_bytes()));
     }
-    document.iter().try_for_each(|(name, value)| output.line(&printable(format!("{name} = {value}").as_bytes())))
+    let line = |name: &str, value: String| {
+        let source = if document.contains_key(name) { "" } else { " (default)" };
+        output.line(&format!("{name} = {value}{source}"))
+    };
+    line("protect_share", settings.protect_share.to_string())?;
+    line("protect_for_s", settings.protect_for_s.to_string())?;
+    line("dns_ttl_s", settings.dns_ttl_s.to_string())
 }
 
 fn changes(args: &ConfigureArgs) -> Map<String, Json> {
@@ -82,10 +96,10 @@ fn changes(args: &ConfigureArgs) -> Map<String, Json> {
     changes
 }
 
-/// A duration that can be written down as it is.
+/// Parses a duration of whole seconds.
 fn seconds(text: &str) -> Result<Duration, String> {
     let duration = input::duration(text)?;
-    if duration.subsec_nanos() == 0 { Ok(duration) } else { Err("it is kept in whole seconds".to_owned()) }
+    if duration.subsec_nanos() == 0 { Ok(duration) } else { Err("the setting needs whole seconds".to_owned()) }
 }
 
 fn share(text: &str) -> Result<f64, String> {

@@ -1,26 +1,29 @@
-//! `quorate service register`: an instance for as long as this runs, or as a command of its own runs.
+//! `quorate service register`: registers an instance until Ctrl-C, or while a command runs.
 //!
 //! Invariants:
-//! - At Ctrl-C and SIGTERM the instance is removed first, so that nobody calls it any more; then the command is ended.
+//! - If a signal ends the command, the instance is deregistered first, so that it gets no more calls.
 
-use std::process::ExitStatus;
+use std::convert::Infallible;
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorate::{Client, HealthCheck, Instance, Registration, RegistrationState, RegistrationStatus};
+use quorate::{Client, Health, HealthCheck, Instance, Reason, Registration, RegistrationState, RegistrationStatus};
 use serde_json::json;
-use tokio::process::{Child, Command};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 
-use crate::failure::Failure;
+use crate::candidates;
+use crate::commands::hold::{self, Ended, HeldCommand};
+use crate::failure::{FAILED, Failure};
 use crate::input;
-use crate::output::Output;
+use crate::output::{Output, note};
+use crate::signals::{self, Signals};
 
-/// Examples for the help.
 pub const EXAMPLES: &str = "\
-Without a command it stays registered until Ctrl-C or SIGTERM (exit code 130). With one it stays \
-registered while the command runs, and ends with the command's exit code.
-Either way the instance is removed at the end; if this is killed, it goes after its time to live.
+Without a command, the instance stays registered until Ctrl-C or SIGTERM (exit code 130). With a command, it
+stays registered while the command runs, and the exit code is that of the command.
+quorate forwards signals to the command and all processes that it started. If the signal ends the command,
+quorate removes the instance first.
 
 Examples:
   quorate service register orders orders-1 --address 10.0.0.7 --port 8080
@@ -28,139 +31,161 @@ Examples:
       --zone eu-1 --check http://10.0.0.7:8080/health -- ./orders --port 8080
   quorate service register db db-1 --address 10.0.0.9 --port 5432 --permanent --check tcp:10.0.0.9:5432";
 
-/// Flags of `service register`.
 #[derive(Debug, Args)]
 pub struct RegisterArgs {
-    /// Service
+    /// Name of the service
+    #[arg(add = candidates::services())]
     pub service: String,
     /// Id of the instance, unique within the service
     pub id: String,
-    /// IP address or host name at which it is called
+    /// IP address or host name of the instance
     #[arg(long)]
     pub address: String,
-    /// Port
+    /// Port of the instance
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
-    /// A tag; may be given more than once
+    /// Tag by which callers can select the instance; may be given more than once
     #[arg(long, value_name = "TAG")]
     pub tag: Vec<String>,
-    /// What its users may want to know; may be given more than once
+    /// Information for callers; may be given more than once
     #[arg(long = "meta", value_name = "KEY=VALUE", value_parser = pair)]
     pub metadata: Vec<(String, String)>,
-    /// Zone
+    /// Zone of the instance
     #[arg(long, default_value = "")]
     pub zone: String,
-    /// Share of the load, compared with the others
+    /// Share of the load, relative to the other instances
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_535))]
     pub weight: u32,
-    /// How long it outlives this command when that is killed: 1s to a day
+    /// If quorate is killed, the instance stays registered for this time (1s to a day)
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = input::duration)]
     pub ttl: Duration,
-    /// What checks it: an URL, tcp:host:port, grpc:host:port or ttl:30s; may be given more than once
+    /// Health check: a URL, tcp:host:port, grpc:host:port or ttl:30s; may be given more than once
     #[arg(long = "check", value_name = "CHECK", value_parser = check)]
     pub checks: Vec<HealthCheck>,
-    /// How often it is checked
+    /// Time between two health checks
     #[arg(long, value_name = "DURATION", requires = "checks", value_parser = input::duration)]
     pub check_interval: Option<Duration>,
-    /// Register and end at once; it stays until it is deregistered, or removed by its checks
+    /// Register and exit at once; the instance stays until it is deregistered, or removed by its checks
     #[arg(long, conflicts_with = "command")]
     pub permanent: bool,
-    /// Command to run while it is registered
+    /// Command to run while the instance is registered
     #[arg(last = true, value_name = "COMMAND")]
-    pub command: Vec<std::ffi::OsString>,
+    pub command: Vec<OsString>,
 }
 
-/// Registers, and stays until the end.
 pub async fn run(args: RegisterArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::listen(&signals::ending())?;
     let instance = instance(&args);
     let mut register = client.register(instance).ttl(args.ttl);
     if args.permanent {
         register = register.permanent();
     }
+    let status = register.subscribe();
     let registration = tokio::select! {
         registered = register => registered?,
-        _ = stop.asked() => return Err(Failure::Interrupted),
+        _ = signals.next() => return Err(Failure::Interrupted),
+        never = note_waiting(status) => match never {},
     };
-    said(&registration.status(), output)?;
+    let status = registration.status();
+    print(&status, output)?;
+    for warning in &status.warnings {
+        note(warning);
+    }
+    if status.instance.health == Health::Maintenance {
+        note(&out_of_service(&status.instance));
+    }
     if args.permanent {
         return Ok(());
     }
-    match args.command.split_first() {
-        None => {
-            tokio::select! {
-                _ = stop.asked() => {}
-                () = tell_changes(&registration) => {}
-            }
-            registration.deregister().await?;
-            Err(Failure::Interrupted)
+    if args.command.is_empty() {
+        tokio::select! {
+            _ = signals.next() => {}
+            () = note_changes(registration.subscribe()) => {}
         }
-        Some((program, arguments)) => {
-            let started = Command::new(program).args(arguments).spawn();
-            let shown = program.to_string_lossy();
-            match started {
-                Ok(child) => beside(child, registration, &mut stop).await,
-                Err(error) => {
-                    registration.deregister().await?;
-                    Err(Failure::io(&format!("cannot run {shown}"), &error))
-                }
-            }
-        }
+        registration.deregister().await?;
+        return Err(Failure::Interrupted);
     }
+    run_command(args.command, registration, &mut signals).await
 }
 
-/// Stays registered while the command runs.
-async fn beside(mut child: Child, registration: Registration, stop: &mut Stop) -> Result<(), Failure> {
+async fn run_command(words: Vec<OsString>, registration: Registration, signals: &mut Signals) -> Result<(), Failure> {
+    // The sender of the signal decides how long the server may take to end.
+    let command = HeldCommand { grace: Duration::MAX, leave_running: false, words };
+    let changes = registration.subscribe();
+    let mut registration = Some(registration);
+    let mut removed = Ok(false);
+    let mut deregister = async || {
+        if let Some(registration) = registration.take() {
+            removed = registration.deregister().await;
+        }
+    };
+    let notes = async {
+        note_changes(changes).await;
+        // The instance is deregistered, but the command may still run.
+        std::future::pending().await
+    };
     let ended = tokio::select! {
-        ended = child.wait() => Some(ended),
-        asked = stop.asked() => {
-            tracing::debug!(?asked, "asked to stop");
-            None
-        }
-        () = tell_changes(&registration) => None,
+        ended = command.run(Vec::new(), std::future::pending::<()>(), signals, &mut deregister) => ended,
+        never = notes => never,
     };
-    let removed = registration.deregister().await;
-    let status = if let Some(status) = ended {
-        status
-    } else {
-        terminate(&child);
-        child.wait().await
-    };
-    let status = status.map_err(|error| Failure::io("cannot wait for the command", &error))?;
+    deregister().await;
+    // The message about a command that cannot be started has been printed.
+    let Ended::Command(status) = ended.map_err(|_| Failure::Command(FAILED))? else { return Ok(()) };
     removed?;
-    outcome(status)
+    hold::result_of(status)
 }
 
-fn outcome(status: ExitStatus) -> Result<(), Failure> {
-    use std::os::unix::process::ExitStatusExt as _;
-    if status.success() {
-        return Ok(());
+/// Prints a message if the registration must wait for the end of an earlier one with the same id.
+async fn note_waiting(mut status: watch::Receiver<RegistrationStatus>) -> Infallible {
+    let is_taken = |status: &RegistrationStatus| {
+        status.last_error.as_ref().and_then(quorate::Error::reason) == Some(Reason::InstanceExists)
+    };
+    // An error means that the registration has ended, which the caller handles.
+    if let Ok(status) = status.wait_for(is_taken).await
+        && let Some(error) = &status.last_error
+    {
+        note(&format!("waiting until an earlier registration ends: {error}"));
     }
-    // As shells do: 128 and the number of the signal.
-    let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
-    Err(Failure::Command(u8::try_from(code).unwrap_or(crate::failure::FAILED)))
+    std::future::pending().await
 }
 
-/// Says on stderr when others may not see the instance, and when they do again.
-async fn tell_changes(registration: &Registration) {
-    let mut status = registration.subscribe();
+fn out_of_service(instance: &Instance) -> String {
+    let reason = if instance.health_note.is_empty() { "no reason given" } else { &instance.health_note };
+    format!("callers do not see it: {} ({reason})", instance.health)
+}
+
+/// Prints a message whenever callers stop seeing the instance, or see it again.
+async fn note_changes(mut status: watch::Receiver<RegistrationStatus>) {
     let mut before = RegistrationState::Registered;
+    let mut health = status.borrow().instance.health;
     while status.changed().await.is_ok() {
         let now = status.borrow_and_update().clone();
+        if std::mem::replace(&mut health, now.instance.health) != now.instance.health {
+            match health {
+                Health::Critical | Health::Maintenance => note(&out_of_service(&now.instance)),
+                health => note(&format!("callers see it: {health}")),
+            }
+        }
         if std::mem::replace(&mut before, now.state) == now.state {
             continue;
         }
         let why = now.last_error.map(|error| format!(": {error}")).unwrap_or_default();
         match now.state {
-            RegistrationState::Registered => eprintln!("quorate: registered again"),
-            RegistrationState::Interrupted => eprintln!("quorate: not confirmed at the moment{why}"),
-            RegistrationState::Lost => eprintln!("quorate: not confirmed in time, callers may not see it{why}"),
+            RegistrationState::Registered => note("registered again"),
+            RegistrationState::Interrupted => {
+                note(&format!("the cluster does not confirm the registration at the moment{why}"));
+            }
+            RegistrationState::Lost => {
+                note(&format!(
+                    "the cluster has not confirmed the registration in time; callers may not see the instance{why}"
+                ));
+            }
             _ => {}
         }
     }
 }
 
-fn said(status: &RegistrationStatus, output: Output) -> Result<(), Failure> {
+fn print(status: &RegistrationStatus, output: Output) -> Result<(), Failure> {
     let instance = &status.instance;
     let lease = status.lease.map(|lease| lease.to_string());
     if output.is_json() {
@@ -196,21 +221,11 @@ fn instance(args: &RegisterArgs) -> Instance {
     instance
 }
 
-fn terminate(child: &Child) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
-    if let Some(pid) = pid {
-        // It may have ended by itself meanwhile.
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-    }
-}
-
-/// `key=value`.
 fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// `http://…`, `https://…`, `tcp:host:port`, `grpc:host:port` or `ttl:30s`.
 fn check(text: &str) -> Result<HealthCheck, String> {
     if text.starts_with("http://") || text.starts_with("https://") {
         return Ok(HealthCheck::http(text));
@@ -220,27 +235,7 @@ fn check(text: &str) -> Result<HealthCheck, String> {
         Some(("tcp", rest)) if rest.contains(':') => Ok(HealthCheck::tcp(target(rest))),
         Some(("grpc", rest)) if rest.contains(':') => Ok(HealthCheck::grpc(target(rest))),
         Some(("ttl", rest)) => Ok(HealthCheck::ttl(input::duration(rest)?)),
-        _ => Err("a check is an URL, tcp:host:port, grpc:host:port or ttl:30s".to_owned()),
-    }
-}
-
-/// Ctrl-C and SIGTERM.
-struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Stop {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::io("cannot listen for signals", &error));
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    async fn asked(&mut self) -> Option<()> {
-        tokio::select! {
-            asked = self.interrupt.recv() => asked,
-            asked = self.terminate.recv() => asked,
-        }
+        _ => Err("a check is a URL, tcp:host:port, grpc:host:port or ttl:30s".to_owned()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The small language of `quorate txn`, one statement a line.
+//! The language of `quorate txn`, with one statement on each line.
 //!
 //! ```text
 //! # only the first deployer wins
@@ -10,118 +10,66 @@
 //! ```
 //!
 //! Invariants:
-//! - Parsing is all or nothing: an error names its line and nothing is sent.
-//! - A statement that could be read in two ways is refused.
+//! - An error names its line, and refuses the whole script.
+//! - An ambiguous statement is refused.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::{Key, LeaseId};
+use quorate::{Compare, Key, LeaseId, Op, Path, Relation, Revision};
 
 use super::words::{Word, split};
-use crate::input;
+use crate::input::{self, Value};
 
-/// A whole transaction.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Script {
-    /// All must hold.
-    pub compares: Vec<Compare>,
-    /// Run when they do.
+    pub compares: Vec<Condition>,
+    /// Runs if all compares hold.
     pub then: Vec<Statement>,
-    /// Run when one does not.
+    /// Runs if a compare does not hold.
     pub otherwise: Vec<Statement>,
 }
 
-/// How two sides relate.
+/// A compare. Values stay unread until the whole script has been parsed, because they may come from files.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Condition {
+    Value(Key, Relation, Value),
+    Other(Compare),
+}
+
+/// The lease of a key after a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Relation {
-    /// `=`
-    Equal,
-    /// `!=`
-    NotEqual,
-    /// `>`
-    Greater,
-    /// `<`
-    Less,
-}
-
-/// What a compare looks at.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Target {
-    /// The value.
-    Value(Bytes),
-    /// Number of changes since creation.
-    Version(i64),
-    /// Revision of creation.
-    Create(i64),
-    /// Revision of the last change.
-    Mod(i64),
-    /// The lease; `None` for "no lease".
-    Lease(Option<LeaseId>),
-    /// Whether the key exists.
-    Exists(bool),
-}
-
-/// One condition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Compare {
-    /// Whose.
-    pub key: Key,
-    /// What is compared.
-    pub target: Target,
-    /// How.
-    pub relation: Relation,
-}
-
-/// Who owns a key that is put.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
-    /// Nobody.
-    Nobody,
-    /// A lease.
-    Lease(LeaseId),
-    /// A lease of its own.
-    Ttl(Duration),
-    /// The lease that it has.
+pub enum PutLease {
+    None,
+    Existing(LeaseId),
+    /// A new lease with this time to live.
+    New(Duration),
+    /// The current lease of the key.
     Keep,
 }
 
-/// One operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
-    /// `get KEY`
-    Get(Key),
-    /// `range START END [limit=N]`; no end for "to the last key".
+    Put {
+        key: Key,
+        value: Value,
+        lease: PutLease,
+    },
+    /// Without an end, the range ends after the last key.
     Range {
-        /// Inclusive.
         start: Bytes,
-        /// Exclusive; `None` for no end.
-        end: Option<Bytes>,
-        /// At most so many, if it was said.
+        end: Bytes,
         limit: Option<u32>,
     },
-    /// `put KEY VALUE [lease=ID|ttl=DURATION|keep-lease]`
-    Put {
-        /// Key.
-        key: Key,
-        /// Value.
-        value: Bytes,
-        /// Owner.
-        owner: Owner,
-    },
-    /// `delete KEY`
-    Delete(Key),
-    /// `delete-tree PATH`
-    DeleteTree(Key),
+    Other(Op),
 }
 
-/// Why a script is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct ParseError {
-    /// From 1.
+    /// The first line is 1.
     pub line: usize,
-    /// What is wrong, and how it should look.
+    /// The fault, and how to write the statement.
     pub reason: String,
 }
 
@@ -132,7 +80,6 @@ enum Section {
     Otherwise,
 }
 
-/// Reads a whole script.
 pub fn parse(text: &str) -> Result<Script, ParseError> {
     let mut script = Script::default();
     let mut section = Section::Compares;
@@ -152,22 +99,22 @@ fn parse_line(line: &str, section: &mut Section, script: &mut Script) -> Result<
     match (verb.text()?, arguments) {
         ("compare", arguments) => {
             if *section != Section::Compares {
-                return Err("compares come first, before the operations".to_owned());
+                return Err("compares must come first, before the operations".to_owned());
             }
-            script.compares.push(compare(arguments)?);
+            script.compares.push(condition(arguments)?);
         }
         ("then", []) => match section {
             Section::Compares => *section = Section::Then,
-            _ => return Err("\"then\" stands once, between the compares and the operations".to_owned()),
+            _ => return Err("\"then\" may appear once, between the compares and the operations".to_owned()),
         },
         ("else", []) => match section {
-            Section::Otherwise => return Err("\"else\" stands once".to_owned()),
+            Section::Otherwise => return Err("\"else\" may appear once".to_owned()),
             _ if script.compares.is_empty() => {
                 return Err("\"else\" without a compare would never run".to_owned());
             }
             _ => *section = Section::Otherwise,
         },
-        ("then" | "else", _) => return Err("\"then\" and \"else\" stand alone on their line".to_owned()),
+        ("then" | "else", _) => return Err("\"then\" and \"else\" must be alone on their line".to_owned()),
         (verb, arguments) => {
             let statement = statement(verb, arguments)?;
             if *section == Section::Otherwise {
@@ -181,18 +128,17 @@ fn parse_line(line: &str, section: &mut Section, script: &mut Script) -> Result<
     Ok(())
 }
 
-fn compare(arguments: &[Word]) -> Result<Compare, String> {
-    let form = "a compare is: compare version|create|mod|value|lease KEY =|!=|>|< OPERAND, \
-                or: compare exists|missing KEY";
-    match arguments {
-        [what, key] => {
-            let exists = match what.text()? {
-                "exists" => true,
-                "missing" => false,
-                _ => return Err(form.to_owned()),
-            };
-            Ok(Compare { key: as_key(key)?, target: Target::Exists(exists), relation: Relation::Equal })
-        }
+fn condition(arguments: &[Word]) -> Result<Condition, String> {
+    let form = || {
+        "a compare is: compare version|create|mod|value|lease KEY =|!=|>|< OPERAND, or: compare exists|missing KEY"
+            .to_owned()
+    };
+    let compare = match arguments {
+        [what, key] => match what.text()? {
+            "exists" => Compare::exists(as_key(key)?),
+            "missing" => Compare::absent(as_key(key)?),
+            _ => return Err(form()),
+        },
         [what, key, relation, operand] => {
             let relation = match relation.text()? {
                 "=" | "==" => Relation::Equal,
@@ -201,39 +147,40 @@ fn compare(arguments: &[Word]) -> Result<Compare, String> {
                 "<" => Relation::Less,
                 other => return Err(format!("{other:?} is not one of = != > <")),
             };
-            let target = match what.text()? {
-                "value" => Target::Value(operand.bytes()),
-                "version" => Target::Version(number(operand)?),
-                "create" => Target::Create(number(operand)?),
-                "mod" => Target::Mod(number(operand)?),
-                "lease" if relation == Relation::Equal => Target::Lease(lease_or_none(operand)?),
-                "lease" => return Err("leases are compared with = only".to_owned()),
-                _ => return Err(form.to_owned()),
-            };
-            Ok(Compare { key: as_key(key)?, target, relation })
+            let key = as_key(key)?;
+            match what.text()? {
+                "value" => return Ok(Condition::Value(key, relation, operand.value())),
+                "version" => Compare::version(key, relation, number(operand)?),
+                "create" => Compare::create_revision(key, relation, Revision(number(operand)?)),
+                "mod" => Compare::mod_revision(key, relation, Revision(number(operand)?)),
+                "lease" if relation == Relation::Equal => Compare::lease(key, lease_or_none(operand)?),
+                "lease" => return Err("a lease can be compared with = only".to_owned()),
+                _ => return Err(form()),
+            }
         }
-        _ => Err(form.to_owned()),
-    }
+        _ => return Err(form()),
+    };
+    Ok(Condition::Other(compare))
 }
 
 fn statement(verb: &str, arguments: &[Word]) -> Result<Statement, String> {
     match (verb, arguments) {
-        ("get", [key]) => Ok(Statement::Get(as_key(key)?)),
+        ("get", [key]) => Ok(Statement::Other(Op::get(as_key(key)?))),
         ("get", _) => Err("get takes one key: get KEY".to_owned()),
         ("put", [key, value, options @ ..]) => {
-            Ok(Statement::Put { key: as_key(key)?, value: value.bytes(), owner: owner(options)? })
+            Ok(Statement::Put { key: as_key(key)?, value: value.value(), lease: put_lease(options)? })
         }
         ("put", _) => {
             Err("put takes a key and a value: put KEY VALUE [lease=ID | ttl=DURATION | keep-lease]".to_owned())
         }
-        ("delete", [key]) => Ok(Statement::Delete(as_key(key)?)),
+        ("delete", [key]) => Ok(Statement::Other(Op::delete(as_key(key)?))),
         ("delete", _) => Err("delete takes one key: delete KEY".to_owned()),
-        ("delete-tree", [path]) => Ok(Statement::DeleteTree(as_path(path)?)),
+        ("delete-tree", [path]) => Ok(Statement::Other(Op::delete_subtree(as_path(path)?))),
         ("delete-tree", _) => Err("delete-tree takes one path: delete-tree PATH".to_owned()),
         ("range", [start, rest @ ..]) => range(start, rest),
-        ("range", []) => Err("range takes bounds: range START [END] [limit=N]".to_owned()),
+        ("range", []) => Err("range takes one or two keys: range START [END] [limit=N]".to_owned()),
         (other, _) => Err(format!(
-            "{other:?} is not a statement; there are compare, then, else, get, range, put, delete and delete-tree"
+            "{other:?} is not a statement; the statements are compare, then, else, get, range, put, delete and delete-tree"
         )),
     }
 }
@@ -248,31 +195,31 @@ fn range(start: &Word, rest: &[Word]) -> Result<Statement, String> {
                 _ => return Err(format!("limit={count} is not a positive number")),
             },
             None if end.is_none() => end = Some(word.bytes()),
-            None => return Err("range takes bounds: range START [END] [limit=N]".to_owned()),
+            None => return Err("range takes one or two keys: range START [END] [limit=N]".to_owned()),
         }
     }
-    Ok(Statement::Range { start: start.bytes(), end, limit })
+    Ok(Statement::Range { start: start.bytes(), end: end.unwrap_or_default(), limit })
 }
 
-fn owner(options: &[Word]) -> Result<Owner, String> {
+fn put_lease(options: &[Word]) -> Result<PutLease, String> {
     match options {
-        [] => Ok(Owner::Nobody),
+        [] => Ok(PutLease::None),
         [option] => {
             if let Some(id) = option.option("lease") {
-                return Ok(Owner::Lease(input::lease_id(id)?));
+                return Ok(PutLease::Existing(input::lease_id(id)?));
             }
             if let Some(ttl) = option.option("ttl") {
-                return Ok(Owner::Ttl(input::duration(ttl)?));
+                return Ok(PutLease::New(input::duration(ttl)?));
             }
             if option.text() == Ok("keep-lease") {
-                return Ok(Owner::Keep);
+                return Ok(PutLease::Keep);
             }
-            Err("after the value of a put stands nothing, or lease=ID, ttl=DURATION or keep-lease; \
-                 a value with spaces is quoted: put /a \"x y\""
+            Err("after its value, a put may have lease=ID, ttl=DURATION or keep-lease; \
+                 quote a value with spaces: put /a \"x y\""
                 .to_owned())
         }
-        _ => Err("a put has one owner: lease=ID, ttl=DURATION or keep-lease; \
-                  a value with spaces is quoted: put /a \"x y\""
+        _ => Err("a put has only one of lease=ID, ttl=DURATION and keep-lease; \
+                  quote a value with spaces: put /a \"x y\""
             .to_owned()),
     }
 }
@@ -281,8 +228,11 @@ fn as_key(word: &Word) -> Result<Key, String> {
     Key::new(word.bytes()).map_err(|error| error.to_string())
 }
 
+/// Parses a path, which may end with the `/` that `ls` prints after a directory.
 fn as_path(word: &Word) -> Result<Key, String> {
-    quorate_proto::Path::new(word.bytes()).map(quorate_proto::Path::into_key).map_err(|error| error.to_string())
+    let bytes = word.bytes();
+    let path = bytes.strip_suffix(b"/").map_or_else(|| bytes.clone(), |path| bytes.slice_ref(path));
+    Path::new(path).map(Path::into_key).map_err(|error| error.to_string())
 }
 
 fn number(word: &Word) -> Result<i64, String> {
@@ -306,8 +256,8 @@ mod tests {
         Key::new(text.to_owned()).unwrap()
     }
 
-    fn put(at: &str, value: &'static str, owner: Owner) -> Statement {
-        Statement::Put { key: key(at), value: value.into(), owner }
+    fn put(at: &str, value: &'static str, lease: PutLease) -> Statement {
+        Statement::Put { key: key(at), value: Value::Given(value.into()), lease }
     }
 
     fn refused(text: &str) -> String {
@@ -317,45 +267,63 @@ mod tests {
     #[test]
     fn compares_operations_and_else() {
         let script = parse("# try\ncompare version /a = 3\n\nput /a x\nget /c\nelse\ndelete /b\n").unwrap();
-        let version = Compare { key: key("/a"), target: Target::Version(3), relation: Relation::Equal };
+        let version = Condition::Other(Compare::version("/a", Relation::Equal, 3));
         assert_eq!(script.compares, [version]);
-        assert_eq!(script.then, [put("/a", "x", Owner::Nobody), Statement::Get(key("/c"))]);
-        assert_eq!(script.otherwise, [Statement::Delete(key("/b"))]);
+        assert_eq!(script.then, [put("/a", "x", PutLease::None), Statement::Other(Op::get("/c"))]);
+        assert_eq!(script.otherwise, [Statement::Other(Op::delete("/b"))]);
     }
 
     #[test]
     fn every_target_and_relation() {
-        let targets = |line: &str| parse(line).unwrap().compares.remove(0);
-        let of = |target, relation| Compare { key: key("k"), target, relation };
-        assert_eq!(targets("compare value k != \"a b\""), of(Target::Value("a b".into()), Relation::NotEqual));
-        assert_eq!(targets("compare create k > 7"), of(Target::Create(7), Relation::Greater));
-        assert_eq!(targets("compare mod k < 9"), of(Target::Mod(9), Relation::Less));
-        assert_eq!(targets("compare lease k = ff"), of(Target::Lease(LeaseId::new(255)), Relation::Equal));
-        assert_eq!(targets("compare lease k = none"), of(Target::Lease(None), Relation::Equal));
-        assert_eq!(targets("compare exists k"), of(Target::Exists(true), Relation::Equal));
-        assert_eq!(targets("compare missing k"), of(Target::Exists(false), Relation::Equal));
+        let parsed = |line: &str| parse(line).unwrap().compares.remove(0);
+        let value = Condition::Value(key("k"), Relation::NotEqual, Value::Given("a b".into()));
+        assert_eq!(parsed("compare value k != \"a b\""), value);
+        for (line, compare) in [
+            ("compare create k > 7", Compare::create_revision("k", Relation::Greater, Revision(7))),
+            ("compare mod k < 9", Compare::mod_revision("k", Relation::Less, Revision(9))),
+            ("compare lease k = ff", Compare::lease("k", LeaseId::new(255))),
+            ("compare lease k = none", Compare::lease("k", None::<LeaseId>)),
+            ("compare exists k", Compare::exists("k")),
+            ("compare missing k", Compare::absent("k")),
+        ] {
+            assert_eq!(parsed(line), Condition::Other(compare), "{line}");
+        }
     }
 
     #[test]
-    fn a_put_may_have_an_owner() {
+    fn a_put_may_have_a_lease() {
         let script = parse("put /a x lease=1f\nput /b y ttl=1.5s\nput /c z keep-lease").unwrap();
-        let lease = Owner::Lease(LeaseId::new(31).unwrap());
-        let ttl = Owner::Ttl(Duration::from_millis(1500));
-        assert_eq!(script.then, [put("/a", "x", lease), put("/b", "y", ttl), put("/c", "z", Owner::Keep)]);
+        let lease = PutLease::Existing(LeaseId::new(31).unwrap());
+        let ttl = PutLease::New(Duration::from_millis(1500));
+        assert_eq!(script.then, [put("/a", "x", lease), put("/b", "y", ttl), put("/c", "z", PutLease::Keep)]);
     }
 
     #[test]
     fn a_range_has_bounds_and_a_limit() {
         let script = parse("range a b limit=5\nrange a").unwrap();
-        let bounded = Statement::Range { start: "a".into(), end: Some("b".into()), limit: Some(5) };
-        let open = Statement::Range { start: "a".into(), end: None, limit: None };
+        let bounded = Statement::Range { start: "a".into(), end: "b".into(), limit: Some(5) };
+        let open = Statement::Range { start: "a".into(), end: Bytes::new(), limit: None };
         assert_eq!(script.then, [bounded, open]);
     }
 
     #[test]
     fn a_quoted_word_is_never_an_option_or_a_verb() {
-        assert_eq!(parse("put /a \"ttl=5s\"").unwrap().then, [put("/a", "ttl=5s", Owner::Nobody)]);
-        assert!(refused("put /a x \"ttl=5s\"").contains("after the value of a put stands nothing"));
+        assert_eq!(parse("put /a \"ttl=5s\"").unwrap().then, [put("/a", "ttl=5s", PutLease::None)]);
+        assert!(refused("put /a x \"ttl=5s\"").contains("after its value"));
+    }
+
+    #[test]
+    fn a_value_means_what_it_means_to_put() {
+        let script = parse("put /a @file\nput /a -\nput /a @@x\nput /a \"@file\"\nput /a \"-\"").unwrap();
+        let value = |statement: &Statement| match statement {
+            Statement::Put { value, .. } => value.clone(),
+            _ => panic!("{statement:?}"),
+        };
+        let given = |text: &'static str| Value::Given(text.into());
+        let expected = [Value::File("file".into()), Value::Stdin, given("@x"), given("@file"), given("-")];
+        assert_eq!(script.then.iter().map(value).collect::<Vec<_>>(), expected);
+        let compared = parse("compare value /a = @file").unwrap().compares.remove(0);
+        assert_eq!(compared, Condition::Value(key("/a"), Relation::Equal, Value::File("file".into())));
     }
 
     #[test]
@@ -368,8 +336,8 @@ mod tests {
         assert!(refused("").contains("empty"));
         assert!(refused("put /a x\nfrob /a").starts_with("line 2: \"frob\" is not a statement"));
         assert!(refused("put /a").contains("put KEY VALUE"));
-        assert!(refused("put /a x y").contains("quoted"));
-        assert!(refused("put /a x y z").contains("quoted"));
+        assert!(refused("put /a x y").contains("quote"));
+        assert!(refused("put /a x y z").contains("quote"));
         assert!(refused("put \"\" x").contains("key is empty"));
         assert!(refused("put /a x\ncompare exists /b").contains("come first"));
         assert!(refused("put /a x\nelse\nget /a").contains("would never run"));
@@ -380,7 +348,7 @@ mod tests {
         assert!(refused("compare lease /a > 3").contains("= only"));
         assert!(refused("range a b limit=0").contains("positive"));
         assert!(refused("compare exists /a = 3").contains("a compare is"));
-        assert!(refused("delete-tree /a/").contains("ends with"));
+        assert!(refused("delete-tree /a//").contains("ends with"));
         assert!(refused("range a b limit=x").contains("limit=x"));
         assert!(refused("else now").contains("alone"));
         assert!(refused("put /a x ttl=5").contains("no unit"));

@@ -1,7 +1,7 @@
-//! `quorate txn`: a transaction from a script.
+//! `quorate txn`: runs a transaction from a script.
 //!
 //! Invariants:
-//! - The script is read and checked whole before anything is sent.
+//! - Nothing is sent before the whole script has been read and checked.
 
 mod language;
 mod words;
@@ -9,43 +9,46 @@ mod words;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
 
+use bytes::Bytes;
 use clap::Args;
-use quorate::{Compare, Op, OpResult, TxnResponse};
+use quorate::{Client, Compare, Op, OpResult, Txn, TxnResponse};
 use serde_json::{Value as Json, json};
 
-use self::language::{Owner, Relation, Script, Statement, Target};
-use crate::connection::Connection;
+use self::language::{Condition, PutLease, Script, Statement};
+use super::kv::note_if_hidden;
 use crate::failure::Failure;
-use crate::output::{Output, Style, printable};
+use crate::input::Value;
+use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
 
-/// The language, for the help.
-pub const EXAMPLES: &str = r#"The language: one statement a line; # begins a comment; words with spaces stand
-in double quotes, with the escapes \n \t \r \0 \xHH \" \\ inside.
+pub const EXAMPLES: &str = r#"The language has one statement on each line. # begins a comment. Write words with spaces
+in double quotes, inside which the escapes \n \t \r \0 \xHH \" \\ are possible.
 
-  compare version KEY = N        changes since its creation, 0 when it is missing; also != > <
-  compare create KEY = REV       revision of its creation; 0 when it is missing
-  compare mod KEY = REV          revision of its last change; 0 when it is missing
-  compare value KEY = VALUE      its value; a missing key matches no value
-  compare lease KEY = LEASE      its lease, or none
-  compare exists KEY             it exists
-  compare missing KEY            it does not exist
-  then                           optional: what follows runs when all compares hold
-  else                           what follows runs when one does not
+  compare version KEY = N        number of changes since the key was created, 0 if it is missing; also != > <
+  compare create KEY = REV       revision in which the key was created, 0 if it is missing
+  compare mod KEY = REV          revision of the last change of the key, 0 if it is missing
+  compare value KEY = VALUE      value of the key; a missing key matches no value
+  compare lease KEY = LEASE      lease of the key, or none
+  compare exists KEY             the key exists
+  compare missing KEY            the key does not exist
+  then                           optional: begins the statements that run if all compares hold
+  else                           begins the statements that run if a compare does not hold
   get KEY
-  range START [END] [limit=N]    keys from START up to, not including, END; or to the last
+  range START [END] [limit=N]    keys from START up to END, without END itself; without END, up to the last key
   put KEY VALUE [lease=LEASE | ttl=DURATION | keep-lease]
   delete KEY
   delete-tree PATH               the path and everything below it
 
-All of it happens in one revision, or nothing. Exit code 0 when all compares held, 4 when
-one did not (then the else part has run, if there is one).
+A VALUE means the same as in quorate put: the word itself, @FILE for the content of a file, - for stdin, or
+@@text for the text "@text". A quoted VALUE is always the text itself.
+
+All changes happen in one revision, or none does. Exit code 0 if all compares held, 4 if a compare
+did not hold; then the else part has run, if there is one.
 
 Examples:
   printf 'compare missing /lock\nput /lock me ttl=30s\nelse\nget /lock\n' | quorate txn
   quorate txn move-traffic.txn --output json"#;
 
-/// Flags of `txn`.
 #[derive(Debug, Args)]
 pub struct TxnArgs {
     /// File with the transaction; - for stdin
@@ -53,19 +56,18 @@ pub struct TxnArgs {
     pub file: OsString,
 }
 
-/// Reads, sends and prints.
-pub async fn run(args: TxnArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let text = read(&args.file)?;
     let script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
-    let client = connection.open()?;
-    let answer = client.txn(transaction(&script, &client)).await?;
+    let transaction = transaction(&script, client, args.file == "-")?;
+    let answer = client.txn(transaction).await?;
     let printed = if output.is_json() { output.json(&json_of(&answer)) } else { print(&answer, output) };
     printed?;
     if answer.succeeded {
         return Ok(());
     }
-    let ran = if script.otherwise.is_empty() { "nothing was done" } else { "the else part has run" };
-    Err(Failure::Precondition(format!("a compare did not hold; {ran}")))
+    let consequence = if script.otherwise.is_empty() { "nothing was changed" } else { "the else part has run" };
+    Err(Failure::Precondition(format!("a compare did not hold; {consequence}")))
 }
 
 fn read(file: &OsString) -> Result<String, Failure> {
@@ -75,62 +77,57 @@ fn read(file: &OsString) -> Result<String, Failure> {
     }
     let mut stdin = std::io::stdin().lock();
     if stdin.is_terminal() {
-        eprintln!("Type the transaction, one statement a line, then Ctrl-D. `quorate txn --help` shows the language.");
+        note(
+            "type the transaction, one statement on each line, then Ctrl-D; `quorate txn --help` explains the language",
+        );
     }
     let mut text = String::new();
     stdin.read_to_string(&mut text).map_err(|error| Failure::io("cannot read stdin", &error))?;
     Ok(text)
 }
 
-fn transaction(script: &Script, client: &quorate::Client) -> quorate::Txn {
-    let mut txn = quorate::Txn::when(script.compares.iter().map(condition).collect::<Vec<_>>());
+fn transaction(script: &Script, client: &Client, from_stdin: bool) -> Result<Txn, Failure> {
+    let mut txn = Txn::new();
+    for condition in &script.compares {
+        txn = txn.and(match condition {
+            Condition::Value(key, relation, value) => Compare::value(key, *relation, read_value(value, from_stdin)?),
+            Condition::Other(compare) => compare.clone(),
+        });
+    }
     for statement in &script.then {
-        txn = txn.then(operation(statement, client));
+        txn = txn.then(operation(statement, client, from_stdin)?);
     }
     for statement in &script.otherwise {
-        txn = txn.otherwise(operation(statement, client));
+        txn = txn.otherwise(operation(statement, client, from_stdin)?);
     }
-    txn
+    Ok(txn)
 }
 
-fn condition(compare: &language::Compare) -> Compare {
-    let relation = match compare.relation {
-        Relation::Equal => quorate::Relation::Equal,
-        Relation::NotEqual => quorate::Relation::NotEqual,
-        Relation::Greater => quorate::Relation::Greater,
-        Relation::Less => quorate::Relation::Less,
-    };
-    let key = &compare.key;
-    match &compare.target {
-        Target::Value(value) => Compare::value(key, relation, value),
-        Target::Version(version) => Compare::version(key, relation, *version),
-        Target::Create(revision) => Compare::create_revision(key, relation, quorate::Revision(*revision)),
-        Target::Mod(revision) => Compare::mod_revision(key, relation, quorate::Revision(*revision)),
-        Target::Lease(lease) => Compare::lease(key, *lease),
-        Target::Exists(true) => Compare::exists(key),
-        Target::Exists(false) => Compare::absent(key),
+fn read_value(value: &Value, from_stdin: bool) -> Result<Bytes, Failure> {
+    if from_stdin && *value == Value::Stdin {
+        let text = "the value - means stdin, but the transaction itself came from stdin; for the text -, write \"-\"";
+        return Err(Failure::Usage(text.to_owned()));
     }
+    value.clone().read()
 }
 
-fn operation(statement: &Statement, client: &quorate::Client) -> Op {
-    match statement {
-        Statement::Get(key) => Op::get(key),
-        Statement::Delete(key) => Op::delete(key),
-        Statement::DeleteTree(path) => Op::delete_subtree(path),
+fn operation(statement: &Statement, client: &Client, from_stdin: bool) -> Result<Op, Failure> {
+    Ok(match statement {
+        Statement::Other(op) => op.clone(),
         Statement::Range { start, end, limit } => {
-            let call = client.range(start, end.clone().unwrap_or_default());
+            let call = client.range(start, end);
             if let Some(limit) = limit { call.limit(u64::from(*limit)).into() } else { call.into() }
         }
-        Statement::Put { key, value, owner } => {
-            let call = client.put(key, value);
-            match owner {
-                Owner::Nobody => call.into(),
-                Owner::Lease(lease) => call.lease(*lease).into(),
-                Owner::Ttl(ttl) => call.ttl(*ttl).into(),
-                Owner::Keep => call.keep_lease().into(),
+        Statement::Put { key, value, lease } => {
+            let call = client.put(key, read_value(value, from_stdin)?);
+            match lease {
+                PutLease::None => call.into(),
+                PutLease::Existing(lease) => call.lease(*lease).into(),
+                PutLease::New(ttl) => call.ttl(*ttl).into(),
+                PutLease::Keep => call.keep_lease().into(),
             }
         }
-    }
+    })
 }
 
 fn print(answer: &TxnResponse, output: Output) -> Result<(), Failure> {
@@ -141,7 +138,7 @@ fn print(answer: &TxnResponse, output: Output) -> Result<(), Failure> {
     };
     output.line(&format!("{verdict}; revision {}", answer.header.revision))?;
     if answer.replayed {
-        return output.line("(an earlier attempt had been applied; values read then are not shown)");
+        return output.line("(an earlier attempt of this request was applied; its results are not known)");
     }
     answer.results.iter().try_for_each(|result| print_result(result, output))
 }
@@ -156,7 +153,10 @@ fn print_result(result: &OpResult, output: Output) -> Result<(), Failure> {
             pairs
                 .try_for_each(|kv| output.line(&format!("        {} = {}", printable(&kv.key), short_value(&kv.value))))
         }
-        OpResult::Put(put) => output.line(&format!("put     {}", printable(&put.key))),
+        OpResult::Put(put) => {
+            note_if_hidden(&put.key, output);
+            output.line(&format!("put     {}", printable(&put.key)))
+        }
         OpResult::Delete(delete) => output.line(&format!("delete  {} keys", delete.deleted)),
         OpResult::Txn(inner) => inner.results.iter().try_for_each(|result| print_result(result, output)),
     }
@@ -178,7 +178,7 @@ fn json_of_result(result: &OpResult) -> Json {
             json!({"range": {"kvs": kvs, "more": range.more}})
         }
         OpResult::Put(put) => {
-            json!({"put": render::with_key(&put.key, json!({"lease": render::lease(put.lease)}))})
+            json!({"put": render::with_bytes([("key", &put.key[..])], json!({"lease": render::lease(put.lease)}))})
         }
         OpResult::Delete(delete) => json!({"delete": {"deleted": delete.deleted}}),
         OpResult::Txn(inner) => json!({"txn": json_of(inner)}),

@@ -1,11 +1,15 @@
-//! Words of a line of the transaction language: bare, or quoted with escapes.
+//! Splits a line of the transaction language into words. A word is bare, or quoted with escapes.
 //!
 //! Invariants:
-//! - A quoted word stays apart from a bare one: `"ttl=5s"` is a value, never an option.
+//! - A quoted word is always a value: `"ttl=5s"` is never an option.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 
-/// One word.
+use crate::input::Value;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Word {
     bytes: Vec<u8>,
@@ -13,12 +17,17 @@ pub struct Word {
 }
 
 impl Word {
-    /// The bytes, quotes and escapes resolved.
+    /// The bytes, without quotes and escapes.
     pub fn bytes(&self) -> Bytes {
         Bytes::copy_from_slice(&self.bytes)
     }
 
-    /// The word as text, where the language expects a word of its own.
+    /// The word as a value. A bare word means the same as an argument of `quorate put`. A quoted word is the value itself.
+    pub fn value(&self) -> Value {
+        if self.quoted { Value::Given(self.bytes()) } else { Value::parse(OsStr::from_bytes(&self.bytes)) }
+    }
+
+    /// The text of a bare word, for keywords, numbers and options.
     pub fn text(&self) -> Result<&str, String> {
         if self.quoted {
             return Err(format!("\"{}\" is quoted where a plain word is expected", self.bytes.escape_ascii()));
@@ -26,13 +35,13 @@ impl Word {
         std::str::from_utf8(&self.bytes).map_err(|_| "a plain word is UTF-8".to_owned())
     }
 
-    /// What follows `name=`.
+    /// The value of an option `name=value`.
     pub fn option(&self, name: &str) -> Option<&str> {
         self.text().ok()?.strip_prefix(name)?.strip_prefix('=')
     }
 }
 
-/// Splits a line; `#` at the start of a word begins a comment.
+/// Splits a line. `#` at the start of a word begins a comment.
 pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
@@ -40,7 +49,7 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
         if let Some(quoted) = rest.strip_prefix('"') {
             let (bytes, after) = unquote(quoted)?;
             if after.chars().next().is_some_and(|c| !c.is_whitespace()) {
-                return Err("after a closing quote comes a space".to_owned());
+                return Err("a space must follow a closing quote".to_owned());
             }
             words.push(Word { bytes, quoted: true });
             rest = after.trim_start();
@@ -54,7 +63,7 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
     Ok(words)
 }
 
-/// The bytes up to the closing quote, and what follows it.
+/// Returns the bytes up to the closing quote, and the text after it.
 fn unquote(text: &str) -> Result<(Vec<u8>, &str), String> {
     let mut bytes = Vec::new();
     let mut chars = text.char_indices();
@@ -69,12 +78,12 @@ fn unquote(text: &str) -> Result<(Vec<u8>, &str), String> {
                 Some(c @ ('"' | '\\')) => bytes.push(c as u8),
                 Some('x') => {
                     let hex: String = chars.by_ref().take(2).map(|(_, c)| c).collect();
-                    // Checked first, because from_str_radix also takes a sign.
+                    // This check is necessary because from_str_radix accepts a sign.
                     let digits = hex.len() == 2 && hex.bytes().all(|c| c.is_ascii_hexdigit());
                     let byte = u8::from_str_radix(&hex, 16).ok().filter(|_| digits);
                     bytes.push(byte.ok_or_else(|| format!("\\x{hex} is not \\x and two digits"))?);
                 }
-                _ => return Err("a backslash is followed by n, t, r, 0, x and two digits, \" or \\".to_owned()),
+                _ => return Err("after a backslash must come n, t, r, 0, x and two digits, \" or \\".to_owned()),
             },
             c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
@@ -100,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_well_quoted_is_refused() {
+    fn wrong_quotes_are_refused() {
         assert!(split("put /a \"x").unwrap_err().contains("not closed"));
-        assert!(split("put /a \"x\"y").unwrap_err().contains("comes a space"));
+        assert!(split("put /a \"x\"y").unwrap_err().contains("space must follow"));
         assert!(split(r#"put /a "\q""#).unwrap_err().contains("backslash"));
         assert!(split(r#"put /a "\xg1""#).unwrap_err().contains("two digits"));
     }

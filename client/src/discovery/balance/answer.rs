@@ -1,8 +1,8 @@
-//! The body of an answer: counts for the instance that sends it, and hides a failure before the first message from a
-//! caller whose call may be made again.
+//! The body of a response. It reports the outcome to the instance. For an idempotent call, it replaces a failure before
+//! the first message by another attempt.
 //!
 //! Invariants:
-//! - After the first message was handed on, nothing is retried.
+//! - After the caller got the first message, nothing is retried.
 //! - The instance counts as busy until the body has ended or was dropped.
 
 use std::pin::Pin;
@@ -15,6 +15,7 @@ use http_body::{Body as HttpBody, Frame};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
+use tower::retry::budget::Budget as _;
 
 use super::Transport;
 use super::attempts::Attempts;
@@ -22,51 +23,42 @@ use super::backend::Ticket;
 use super::breaker::Failure;
 use super::verdict::{self, Verdict};
 
-/// What another attempt gave, or what is handed on when there is none.
-type Retried = Result<Response<Body>, Ended>;
+/// The end of an attempt: its trailers, or the error that broke it.
+type End = Result<HeaderMap, Status>;
 
-/// How the first attempt ended.
-enum Ended {
-    Trailers(HeaderMap),
-    Broken(Status),
-}
-
-pub(super) struct Answer<S> {
+pub(super) struct ResponseBody<S> {
     body: Body,
-    /// Until its outcome is known.
+    /// `None` once the outcome is reported.
     ticket: Option<Ticket<S>>,
-    /// Until the first message.
+    /// `None` after the first message.
     attempts: Option<Attempts<S>>,
-    retrying: Option<BoxFuture<'static, Retried>>,
+    /// Another attempt. If none is allowed, it returns the original end.
+    retrying: Option<BoxFuture<'static, Result<Response<Body>, End>>>,
     ended: bool,
 }
 
-impl<S: Transport> Answer<S> {
+impl<S: Transport> ResponseBody<S> {
     pub(super) fn new(body: Body, ticket: Ticket<S>, attempts: Attempts<S>) -> Self {
         Self { body, ticket: Some(ticket), attempts: Some(attempts), retrying: None, ended: false }
     }
 
-    /// A message: the instance has served.
+    /// A message has arrived, so the instance has served the call.
     fn message(&mut self) {
         if let Some(ticket) = &mut self.ticket {
             ticket.succeeded(Instant::now());
         }
         if let Some(attempts) = self.attempts.take() {
-            attempts.served();
+            attempts.pool.budget.deposit();
         }
     }
 
-    /// The end: tells the outcome, and begins another attempt if that is allowed.
-    fn end(&mut self, verdict: Verdict, ended: Ended) -> Option<Ended> {
+    /// Reports the outcome at the end, and starts another attempt if that is allowed.
+    fn end(&mut self, verdict: Verdict, ended: End) -> Option<End> {
         let Some(mut ticket) = self.ticket.take() else { return Some(ended) };
         match self.attempts.take() {
-            Some(mut attempts) if attempts.is_idempotent() && verdict != Verdict::Served => {
+            Some(mut attempts) if attempts.idempotent && verdict != Verdict::Served => {
                 let retrying = async move {
-                    if attempts.again(ticket, verdict).await {
-                        attempts.run().await.map_err(Ended::Broken)
-                    } else {
-                        Err(ended)
-                    }
+                    if attempts.again(ticket, verdict).await { attempts.run().await.map_err(Err) } else { Err(ended) }
                 };
                 self.retrying = Some(retrying.boxed());
                 None
@@ -77,23 +69,20 @@ impl<S: Transport> Answer<S> {
                     _ => ticket.failed(Failure::Failed, Instant::now()),
                 }
                 if let Some(attempts) = attempts.filter(|_| verdict == Verdict::Served) {
-                    attempts.served();
+                    attempts.pool.budget.deposit();
                 }
                 Some(ended)
             }
         }
     }
 
-    fn finish(&mut self, ended: Ended) -> Result<Frame<Bytes>, Status> {
+    fn finish(&mut self, ended: End) -> Result<Frame<Bytes>, Status> {
         self.ended = true;
-        match ended {
-            Ended::Trailers(trailers) => Ok(Frame::trailers(trailers)),
-            Ended::Broken(status) => Err(status),
-        }
+        ended.map(Frame::trailers)
     }
 }
 
-impl<S: Transport> HttpBody for Answer<S> {
+impl<S: Transport> HttpBody for ResponseBody<S> {
     type Data = Bytes;
     type Error = Status;
 
@@ -110,10 +99,10 @@ impl<S: Transport> HttpBody for Answer<S> {
                 let retried = ready!(retrying.poll_unpin(context));
                 this.retrying = None;
                 match retried {
-                    // An answer of headers alone has its status there.
+                    // An answer without a body has its status in the headers.
                     Ok(response) if verdict::code_in(response.headers()).is_some() => {
                         let (parts, _) = response.into_parts();
-                        return Poll::Ready(Some(this.finish(Ended::Trailers(parts.headers))));
+                        return Poll::Ready(Some(this.finish(Ok(parts.headers))));
                     }
                     Ok(response) => this.body = response.into_body(),
                     Err(ended) => return Poll::Ready(Some(this.finish(ended))),
@@ -123,17 +112,17 @@ impl<S: Transport> HttpBody for Answer<S> {
                 Some(Ok(frame)) => match frame.into_trailers() {
                     Ok(trailers) => {
                         let code = verdict::code_in(&trailers);
-                        (code.map_or(Verdict::Served, verdict::of_code), Ended::Trailers(trailers))
+                        (code.map_or(Verdict::Served, verdict::of_code), Ok(trailers))
                     }
                     Err(message) => {
                         this.message();
                         return Poll::Ready(Some(Ok(message)));
                     }
                 },
-                // Its head has come, so it was sent, whatever the error says.
+                // The response has started, so the request was sent, whatever the error says.
                 Some(Err(status)) => match verdict::of_error(&status) {
-                    Verdict::FailedForGood => (Verdict::FailedForGood, Ended::Broken(status)),
-                    _ => (Verdict::Failed, Ended::Broken(status)),
+                    Verdict::FailedForGood => (Verdict::FailedForGood, Err(status)),
+                    _ => (Verdict::Failed, Err(status)),
                 },
                 None => {
                     this.ended = true;

@@ -1,9 +1,9 @@
-//! One call on its way: an attempt at one instance, and at another where that is safe.
+//! The attempts of one call: at one instance, and at others while that is safe.
 //!
 //! Invariants:
-//! - A request that an instance may have worked on is sent again only if its caller said that this is harmless, within
-//!   the budget, and before the first message of the answer was handed on.
-//! - A request that was never sent goes to each other instance in turn, whatever it does: nothing has happened yet.
+//! - A request that an instance may have executed is repeated only if it is idempotent, within the retry budget, and
+//!   before the caller got the first message.
+//! - A request that was never sent may go to each other instance in turn, because nothing has happened yet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,27 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt as _;
+use tower::retry::budget::Budget as _;
 
 use super::Transport;
-use super::answer::Answer;
+use super::answer::ResponseBody;
 use super::backend::{Backend, Ticket};
 use super::breaker::Failure;
 use super::pool::Pool;
-use super::tape::Tape;
+use super::replay::ReplayBody;
 use super::verdict::{self, Verdict};
 
 pub(super) struct Attempts<S> {
-    pool: Arc<Pool<S>>,
+    pub(super) pool: Arc<Pool<S>>,
     parts: request::Parts,
-    tape: Tape,
-    idempotent: bool,
-    deadline: Option<Instant>,
-    /// Those that failed, for this call.
+    replay: ReplayBody,
+    /// Another attempt may replace a failure before the first message.
+    pub(super) idempotent: bool,
+    /// The caller's deadline.
+    pub(super) deadline: Option<Instant>,
+    /// The instances that failed during this call.
     tried: Vec<Arc<Backend<S>>>,
-    /// Attempts that an instance may have worked on.
+    /// The number of attempts that an instance may have executed.
     sent: u32,
 }
 
@@ -38,75 +41,61 @@ impl<S: Transport> Attempts<S> {
     pub(super) fn new(pool: Arc<Pool<S>>, request: Request<Body>, idempotent: bool) -> Self {
         let (parts, body) = request.into_parts();
         let deadline = verdict::timeout_in(&parts.headers).map(|timeout| Instant::now() + timeout);
-        let tape = Tape::new(body, pool.policy.replay_bytes_max);
-        Self { pool, parts, tape, idempotent, deadline, tried: Vec::new(), sent: 0 }
+        let replay = ReplayBody::new(body, pool.policy.replay_bytes_max);
+        Self { pool, parts, replay, idempotent, deadline, tried: Vec::new(), sent: 0 }
     }
 
-    /// When the caller stops waiting.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.deadline
-    }
-
-    /// Attempts until one is answered, or no other is allowed.
+    /// Makes attempts until one is answered or no other is allowed.
     pub(super) async fn run(mut self) -> Result<Response<Body>, Status> {
         let mut last = None;
         loop {
-            let Some(body) = self.tape.play() else {
+            let Some(body) = self.replay.body() else {
                 return Err(Status::unavailable("the request is too long to be sent a second time"));
             };
             let Some(ticket) = self.pool.pick(&self.tried, Instant::now()) else {
-                return Err(last.unwrap_or_else(|| self.nobody()));
+                return Err(last.unwrap_or_else(|| self.no_instance()));
             };
             let request = self.request(body);
             let answered = match ticket.backend.transport.clone().ready().await {
                 Ok(transport) => transport.call(request).await,
                 Err(error) => Err(error),
             };
-            let now = Instant::now();
-            match answered {
+            let (outcome, verdict) = match answered {
                 Ok(response) => {
-                    ticket.answered(now);
-                    let code = verdict::code_in(response.headers());
-                    if code.is_none()
-                        && let Some(code) = verdict::code_of_http(response.status())
-                    {
-                        let text = format!("the answer is not gRPC, its status is {}", response.status());
-                        let error = Status::new(code, text);
-                        if !self.again(ticket, verdict::of_code(code)).await {
-                            return Err(error);
+                    ticket.answered(Instant::now());
+                    match (verdict::code_in(response.headers()), verdict::code_of_http(response.status())) {
+                        // An answer without a body has its status in the headers.
+                        (Some(code), _) => (Ok(response), verdict::of_code(code)),
+                        (None, Some(code)) => {
+                            let text = format!("the answer is not gRPC, its status is {}", response.status());
+                            (Err(Status::new(code, text)), verdict::of_code(code))
                         }
-                        last = Some(error);
-                        continue;
-                    }
-                    let verdict = code.map_or(Verdict::Served, verdict::of_code);
-                    if code.is_none() {
-                        return Ok(response.map(|body| Body::new(Answer::new(body, ticket, self))));
-                    }
-                    if !self.again(ticket, verdict).await {
-                        return Ok(response);
+                        (None, None) => {
+                            return Ok(response.map(|body| Body::new(ResponseBody::new(body, ticket, self))));
+                        }
                     }
                 }
                 Err(error) => {
                     let error: Box<dyn std::error::Error + Send + Sync> = error.into();
                     let verdict = verdict::of_error(&*error);
-                    let error = Status::from_error(error);
-                    if !self.again(ticket, verdict).await {
-                        return Err(error);
-                    }
-                    last = Some(error);
+                    (Err(Status::from_error(error)), verdict)
                 }
+            };
+            if !self.again(ticket, verdict).await {
+                return outcome;
             }
+            last = outcome.err().or(last);
         }
     }
 
-    /// Notes an outcome, decides whether to try again, and waits for the moment.
+    /// Records the outcome of an attempt. Returns whether to try again, after the necessary pause.
     pub(super) async fn again(&mut self, mut ticket: Ticket<S>, verdict: Verdict) -> bool {
         let now = Instant::now();
         let backend = ticket.backend.clone();
         match verdict {
             Verdict::Served => {
                 ticket.succeeded(now);
-                self.pool.deposit();
+                self.pool.budget.deposit();
                 return false;
             }
             Verdict::NeverSent(how) => ticket.failed(how, now),
@@ -118,11 +107,11 @@ impl<S: Transport> Attempts<S> {
         drop(ticket);
         self.tried.push(backend);
         let allowed = match verdict {
-            Verdict::NeverSent(_) => self.tried.len() < self.pool.members().all.len().max(2),
-            Verdict::Failed => self.idempotent && self.sent < self.pool.policy.attempts && self.pool.withdraw(),
+            Verdict::NeverSent(_) => self.tried.len() < self.pool.members().len().max(2),
+            Verdict::Failed => self.idempotent && self.sent < self.pool.policy.attempts && self.pool.budget.withdraw(),
             Verdict::Served | Verdict::FailedForGood => false,
         };
-        if !allowed || !self.tape.is_whole() {
+        if !allowed || !self.replay.is_whole() {
             return false;
         }
         let pause = self.pause();
@@ -135,16 +124,7 @@ impl<S: Transport> Attempts<S> {
         true
     }
 
-    pub(super) fn served(&self) {
-        self.pool.deposit();
-    }
-
-    /// Whether a failure before the first message may be hidden by another attempt.
-    pub(super) fn is_idempotent(&self) -> bool {
-        self.idempotent
-    }
-
-    /// The first other instance is asked at once: it has done nothing wrong.
+    /// The second attempt goes to another instance, so it does not pause.
     fn pause(&self) -> Duration {
         let policy = &self.pool.policy;
         match self.sent {
@@ -168,11 +148,11 @@ impl<S: Transport> Attempts<S> {
         Request::from_parts(parts, body)
     }
 
-    fn nobody(&self) -> Status {
-        let service = &self.pool.service;
+    fn no_instance(&self) -> Status {
+        let service = self.pool.service();
         if service.is_empty() {
-            return Status::unavailable("its breaker is open: it has failed again and again; later");
+            return Status::unavailable("the breaker is open after repeated failures; try again later");
         }
-        Status::unavailable(format!("no instance of {service} is known; is one registered, and healthy enough?"))
+        Status::unavailable(format!("no instance of {service} is known; check that one is registered and healthy"))
     }
 }

@@ -1,9 +1,10 @@
-//! The circuit breaker of one instance: closed, open, half-open. Pure: time and chance are passed in.
+//! The circuit breaker of one instance: closed, open or half-open. It is pure: the caller passes time and random
+//! numbers.
 //!
 //! Invariants:
-//! - While open, no call is let through; half-open, one at a time. A probe that says nothing is not waited for without end:
-//!   after [`BalancePolicy::open_max`] another call may probe.
-//! - It opens for longer each time that it opens again without having closed, up to a bound.
+//! - An open breaker admits no calls, a half-open one admits one at a time. If that test call gives no result within
+//!   [`BalancePolicy::open_max`], another call may test.
+//! - Each time that it opens again without having closed, it stays open for longer, up to a limit.
 
 use std::time::Duration;
 
@@ -11,72 +12,72 @@ use tokio::time::Instant;
 
 use super::policy::BalancePolicy;
 
-/// Most doublings of the time that it stays open.
+/// The highest number of doublings of the open time.
 const DOUBLINGS_MAX: u32 = 16;
 
-/// Where a breaker stands; part of [`InstanceStatus`](crate::InstanceStatus).
+/// The state of a circuit breaker; part of [`InstanceStatus`](crate::InstanceStatus).
 ///
 /// ```no_run
 /// # fn example(channel: quorate::ServiceChannel) {
 /// let open = channel.snapshot().instances.iter().filter(|each| each.breaker == quorate::BreakerState::Open).count();
-/// println!("{open} instances are left alone");
+/// println!("{open} instances get no calls");
 /// # }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BreakerState {
-    /// Calls go through.
+    /// The instance gets calls.
     Closed,
-    /// No calls, for a time.
+    /// The instance gets no calls for a time.
     Open,
-    /// One call may go through, to see.
+    /// The instance gets one call, as a test.
     HalfOpen,
 }
 
-/// How a call failed, as far as a breaker cares.
+/// The kind of failure, as far as it matters to the breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Nobody listens: certain enough to open at once.
+    /// The connection was refused. This opens the breaker at once.
     Refused,
-    /// Anything else that is the instance's fault.
+    /// Any other failure of the instance.
     Failed,
 }
 
-/// What a call is to the breaker.
+/// The role of a call for the breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// One of many.
+    /// An ordinary call.
     Ordinary,
-    /// The one that goes through half-open, to see.
+    /// The test call of a half-open breaker.
     Probe,
-    /// Sent although it should not be, because all instances are like that. Its success closes as a probe's does; its
-    /// failure, or its end, says nothing of a probe that is under way.
+    /// A call that was sent because no instance was healthy. Its success closes the breaker. Its failure or end says
+    /// nothing about a test call in flight.
     Anyway,
 }
 
 #[derive(Debug)]
 pub(super) struct Breaker {
-    state: State,
+    state: Phase,
     failures_in_a_row: u32,
-    window: Window,
-    /// How often it has opened since it was last closed.
+    window: CallWindow,
+    /// How often the breaker has opened since it was last closed.
     opened: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum State {
+enum Phase {
     Closed,
     Open {
         until: Instant,
     },
-    /// A probe is under way. From then on it is not waited for.
+    /// A test call is in flight. After `until`, another call may test.
     Probing {
         until: Instant,
     },
 }
 
-/// Calls of the last while.
+/// The calls of the current time window.
 #[derive(Debug)]
-struct Window {
+struct CallWindow {
     began: Instant,
     calls: u32,
     failures: u32,
@@ -84,31 +85,31 @@ struct Window {
 
 impl Breaker {
     pub(super) fn new(now: Instant) -> Self {
-        Self { state: State::Closed, failures_in_a_row: 0, window: Window::new(now), opened: 0 }
+        Self { state: Phase::Closed, failures_in_a_row: 0, window: CallWindow::new(now), opened: 0 }
     }
 
     pub(super) fn state(&self, now: Instant) -> BreakerState {
         match self.state {
-            State::Closed => BreakerState::Closed,
-            State::Open { until } if now < until => BreakerState::Open,
-            State::Open { .. } | State::Probing { .. } => BreakerState::HalfOpen,
+            Phase::Closed => BreakerState::Closed,
+            Phase::Open { until } if now < until => BreakerState::Open,
+            Phase::Open { .. } | Phase::Probing { .. } => BreakerState::HalfOpen,
         }
     }
 
-    /// Whether a call may go through now.
+    /// Whether a call is admitted now.
     pub(super) fn allows(&self, now: Instant) -> bool {
         match self.state {
-            State::Closed => true,
-            State::Open { until } | State::Probing { until } => now >= until,
+            Phase::Closed => true,
+            Phase::Open { until } | Phase::Probing { until } => now >= until,
         }
     }
 
-    /// A call goes through, which is allowed.
+    /// Starts a call, which must have been admitted.
     pub(super) fn begin(&mut self, now: Instant, policy: &BalancePolicy) -> Role {
-        if matches!(self.state, State::Closed) {
+        if matches!(self.state, Phase::Closed) {
             return Role::Ordinary;
         }
-        self.state = State::Probing { until: now + policy.open_max };
+        self.state = Phase::Probing { until: now + policy.open_max };
         Role::Probe
     }
 
@@ -120,38 +121,38 @@ impl Breaker {
         self.window.count(now, false, policy.breaker_window);
     }
 
-    /// `chance` is from 0 to 1, evenly.
+    /// `chance` is a random number from 0 to 1.
     pub(super) fn failed(&mut self, how: Failure, now: Instant, role: Role, policy: &BalancePolicy, chance: f64) {
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         self.window.count(now, true, policy.breaker_window);
         let open = match self.state {
-            State::Closed => {
+            Phase::Closed => {
                 how == Failure::Refused
                     || self.failures_in_a_row >= policy.failures_in_a_row
                     || self.window.is_bad(policy)
             }
-            // Calls from before it opened, or that were sent all the same when all were open, tell nothing new.
-            State::Probing { .. } => role == Role::Probe,
-            State::Open { .. } => false,
+            // Older calls, and calls that were sent while no instance was healthy, give no new information.
+            Phase::Probing { .. } => role == Role::Probe,
+            Phase::Open { .. } => false,
         };
         if open {
             let doubled = policy.open_min.saturating_mul(1 << self.opened.min(DOUBLINGS_MAX)).min(policy.open_max);
-            self.state = State::Open { until: now + doubled.mul_f64(0.75 + chance / 2.0) };
+            self.state = Phase::Open { until: now + doubled.mul_f64(0.75 + chance / 2.0) };
             self.opened = self.opened.saturating_add(1);
-            self.window = Window::new(now);
+            self.window = CallWindow::new(now);
         }
     }
 
-    /// A call ended without telling anything: its caller went away.
+    /// The caller dropped the call, so its outcome is unknown.
     pub(super) fn dropped(&mut self, now: Instant, role: Role) {
-        if role == Role::Probe && matches!(self.state, State::Probing { .. }) {
-            // The next call probes.
-            self.state = State::Open { until: now };
+        if role == Role::Probe && matches!(self.state, Phase::Probing { .. }) {
+            // The next call becomes the test.
+            self.state = Phase::Open { until: now };
         }
     }
 }
 
-impl Window {
+impl CallWindow {
     fn new(now: Instant) -> Self {
         Self { began: now, calls: 0, failures: 0 }
     }

@@ -1,12 +1,12 @@
-//! Outlier ejection: an instance that fails far more often than the others is left alone for a time. Pure.
+//! Outlier ejection: an instance that fails far more often than the others gets no calls for a time. It is pure.
 //!
-//! Each instance is compared with what all others did together in the same interval: its error rate must be higher by a
-//! fixed margin and by three standard deviations of what chance would give at the others' rate. (A bound of mean and
-//! deviation over all instances cannot be reached by one outlier among three.)
+//! Each instance is compared with all the others together in the same interval. Its error rate must be higher by a
+//! fixed margin, and by three standard deviations of the others' rate. A limit based on the deviation over all
+//! instances would not work: one outlier among three cannot reach it.
 //!
 //! Invariants:
-//! - Never more than the policy's share of the instances is ejected; the worst come first.
-//! - An instance that is ejected again stays away longer; a calm interval makes it shorter again.
+//! - At most the policy's share of the instances is ejected, the worst first.
+//! - Each repeated ejection lasts longer. An interval without ejection shortens the next one.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use tokio::time::Instant;
 
 use super::policy::BalancePolicy;
 
-/// How much higher an error rate must be than that of the others.
+/// An outlier's error rate is at least this much higher than that of the others, …
 const MARGIN: f64 = 0.2;
-/// How many standard deviations.
+/// … and at least this many standard deviations.
 const DEVIATIONS: f64 = 3.0;
 
-/// What one instance did in an interval, and whether it is ejected.
+/// The calls of one instance in the current interval, and its ejection.
 #[derive(Debug, Default)]
 pub(super) struct Record {
     calls: u32,
@@ -38,10 +38,6 @@ impl Record {
         self.until.is_some_and(|until| now < until)
     }
 
-    fn rate(&self) -> f64 {
-        rate(self.failures, self.calls)
-    }
-
     fn eject(&mut self, now: Instant, policy: &BalancePolicy) {
         self.times = self.times.saturating_add(1);
         let away = policy.ejection_time.saturating_mul(self.times).min(policy.ejection_time_max);
@@ -49,7 +45,7 @@ impl Record {
     }
 }
 
-/// Ends an interval: decides who is ejected, and begins the next. Answers the indexes of those newly ejected.
+/// Ends an interval: ejects outliers and resets the counts. Returns the indexes of the ejected instances.
 pub(super) fn sweep(records: &mut [&mut Record], now: Instant, policy: &BalancePolicy) -> Vec<usize> {
     let room = allowed(records.len(), policy);
     let already = records.iter().filter(|record| record.is_ejected(now)).count();
@@ -81,26 +77,22 @@ pub(super) fn sweep(records: &mut [&mut Record], now: Instant, policy: &BalanceP
     ejected
 }
 
-/// How far above the bound it is; `None` when it is no outlier, or there is nothing to compare with.
+/// How far the error rate is above the limit; `None` if the instance is no outlier or too few other calls exist.
 fn excess(record: &Record, other_calls: u64, other_failures: u64) -> Option<f64> {
     if other_calls < u64::from(record.calls.min(20)) {
         return None;
     }
     let others = ratio(other_failures, other_calls);
     let deviation = (others * (1.0 - others) / f64::from(record.calls)).sqrt();
-    let excess = record.rate() - others - MARGIN.max(DEVIATIONS * deviation);
+    let excess = ratio(record.failures.into(), record.calls.into()) - others - MARGIN.max(DEVIATIONS * deviation);
     (excess > 0.0).then_some(excess)
 }
 
-/// How many of `count` may be ejected at once. One instance alone never is.
+/// How many of `count` instances may be ejected together. A single instance never is.
 #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share")]
 fn allowed(count: usize, policy: &BalancePolicy) -> usize {
     let share = (count as f64 * policy.ejected_share_max.clamp(0.0, 1.0)).floor() as usize;
     share.min(count.saturating_sub(1))
-}
-
-fn rate(failures: u32, calls: u32) -> f64 {
-    ratio(u64::from(failures), u64::from(calls))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a ratio")]
@@ -108,7 +100,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-/// How long an interval is.
+/// The length of an interval.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Breaker and retries around one transport, as a `tower` layer, for those who balance by themselves.
+//! A circuit breaker and retries for one transport, as a `tower` layer. It is for callers with their own load
+//! balancing.
 //!
 //! Invariants:
-//! - While the breaker is open, calls fail at once with UNAVAILABLE, without touching the transport.
+//! - While the breaker is open, calls fail at once with UNAVAILABLE and do not use the transport.
 
 use std::task::{Context, Poll};
 
@@ -13,9 +14,9 @@ use tower::{Layer, Service};
 
 use super::policy::BalancePolicy;
 use super::pool::Pool;
-use super::{Balanced, Harmless, Transport};
+use super::{Balanced, Transport};
 
-/// Puts a circuit breaker and retries with a budget around a transport.
+/// Adds a circuit breaker and retries with a budget to a transport.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,16 +32,12 @@ pub struct ResilientLayer {
 }
 
 impl ResilientLayer {
-    /// With these settings; those of ejection do not apply.
-    ///
-    /// ```no_run
-    /// let layer = quorate::ResilientLayer::new(quorate::BalancePolicy::default());
-    /// ```
+    /// Creates a layer with this policy. Its settings for ejection have no effect.
     pub fn new(policy: BalancePolicy) -> Self {
         Self { policy, idempotent: false }
     }
 
-    /// Each call may be made twice without harm.
+    /// Declares all calls idempotent, so that they may be repeated.
     #[must_use]
     pub fn idempotent(mut self) -> Self {
         self.idempotent = true;
@@ -52,15 +49,12 @@ impl<S: Transport> Layer<S> for ResilientLayer {
     type Service = Resilient<S>;
 
     fn layer(&self, transport: S) -> Resilient<S> {
-        let mut balanced = Balanced::new(Pool::fixed(transport, self.policy.clone()));
-        if self.idempotent {
-            balanced.harmless = Harmless::All;
-        }
-        Resilient(balanced)
+        let balanced = Balanced::new(Pool::fixed(transport, self.policy.clone()));
+        Resilient(if self.idempotent { balanced.idempotent() } else { balanced })
     }
 }
 
-/// A transport with breaker and retries; made by [`ResilientLayer`].
+/// A transport with a circuit breaker and retries; made by [`ResilientLayer`]. For errors, see [`Balanced`].
 ///
 /// ```no_run
 /// # fn example(service: quorate::Resilient<tonic::transport::Channel>) {

@@ -1,33 +1,25 @@
-//! The load of one instance: calls under way, and a latency that rises at once and falls slowly. Pure.
+//! The load of one instance: its calls in flight, and a latency that rises at once and falls slowly. It is pure.
 //!
-//! The idea is that of `tower::load::PeakEwma` (and Finagle before it), whose cost is opaque: it cannot be set in
-//! relation to a weight.
+//! The idea comes from `tower::load::PeakEwma` and Finagle. The cost of that type is opaque, so it cannot be combined
+//! with a weight.
 //!
 //! Invariants:
-//! - A slow answer counts at once; a fast one only as much as time has passed.
+//! - A slow answer counts at once. A fast answer counts only as much as time has passed.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After this time, what was measured before counts for a third.
+/// After this time, older measurements count for a third.
 const DECAY: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Load {
-    in_flight: u32,
+    pub(super) in_flight: u32,
     latency: Option<(Duration, Instant)>,
 }
 
 impl Load {
-    pub(super) const fn new() -> Self {
-        Self { in_flight: 0, latency: None }
-    }
-
-    pub(super) fn in_flight(&self) -> u32 {
-        self.in_flight
-    }
-
     pub(super) fn begin(&mut self) {
         self.in_flight = self.in_flight.saturating_add(1);
     }
@@ -36,7 +28,7 @@ impl Load {
         self.in_flight = self.in_flight.saturating_sub(1);
     }
 
-    /// An answer took so long, or had not come for so long when its caller went away.
+    /// Records the time of an answer, or the waiting time of a caller that gave up.
     pub(super) fn measured(&mut self, took: Duration, now: Instant) {
         let next = match self.latency {
             Some((known, at)) if took < known => toward(known, took, now.saturating_duration_since(at)),
@@ -45,7 +37,7 @@ impl Load {
         self.latency = Some((next, now));
     }
 
-    /// What is known of its latency; it fades while nothing is measured, so that a slow instance is tried again.
+    /// The latency estimate. It fades without new measurements, so that a slow instance is tried again.
     pub(super) fn latency(&self, now: Instant) -> Option<Duration> {
         self.latency.map(|(known, at)| toward(known, Duration::ZERO, now.saturating_duration_since(at)))
     }
@@ -63,7 +55,7 @@ mod tests {
     #[test]
     fn it_rises_at_once_and_falls_with_time() {
         let now = Instant::now();
-        let mut load = Load::new();
+        let mut load = Load::default();
         let (fast, slow) = (Duration::from_millis(1), Duration::from_millis(100));
         load.measured(fast, now);
         load.measured(slow, now);
@@ -79,7 +71,7 @@ mod tests {
     #[test]
     fn it_fades_while_nothing_is_measured() {
         let now = Instant::now();
-        let mut load = Load::new();
+        let mut load = Load::default();
         load.measured(Duration::from_secs(1), now);
         assert!(load.latency(now + DECAY * 10).unwrap() < Duration::from_millis(1));
     }

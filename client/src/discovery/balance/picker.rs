@@ -1,30 +1,21 @@
-//! The choice of an instance: two are drawn by weight, and the first is taken unless the second is clearly less
-//! loaded. Pure.
+//! Chooses an instance: it draws two by weight, and takes the first unless the second has clearly less load. It is
+//! pure.
 //!
-//! So with equal load the shares are those of the weights, exactly; and a slow or busy instance is left as soon as the
-//! other is better by half.
+//! With equal load, the calls are distributed exactly by weight. A slow or busy instance is avoided as soon as the
+//! other one is better by half.
 //!
 //! Invariants:
-//! - Only what is usable is chosen; `None` only if nothing is.
-//! - A choice costs no more than a few draws while most instances are usable, whatever their number.
+//! - The result is `None` only if there is no instance.
 
 use std::time::Duration;
 
-use rand::{Rng, RngExt as _};
+use rand::Rng;
+use rand::seq::IndexedRandom as _;
 
-/// Draws before all are looked at.
-const DRAWS: usize = 6;
-/// How many times the load of the second the first must have to be passed over.
+/// The first instance is skipped if its load is this many times that of the second.
 const CLEARLY: f64 = 1.5;
 
-/// Instances by weight.
-#[derive(Debug, Default)]
-pub(super) struct Weights {
-    /// Index of the instance, and the sum of all weights up to it.
-    sums: Vec<(usize, u64)>,
-}
-
-/// What decides between two.
+/// The load of an instance, for the comparison of two.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cost {
     pub(super) in_flight: u32,
@@ -32,65 +23,14 @@ pub(super) struct Cost {
     pub(super) weight: u32,
 }
 
-impl Weights {
-    pub(super) fn new(weights: impl IntoIterator<Item = (usize, u32)>) -> Self {
-        let mut sum = 0;
-        let add = |(at, weight): (usize, u32)| {
-            sum += u64::from(weight.max(1));
-            (at, sum)
-        };
-        Self { sums: weights.into_iter().map(add).collect() }
-    }
-
-    fn total(&self) -> u64 {
-        self.sums.last().map_or(0, |(_, sum)| *sum)
-    }
-
-    /// Draws one that is usable.
-    fn draw(&self, chance: &mut impl Rng, usable: impl Fn(usize) -> bool) -> Option<usize> {
-        if self.sums.is_empty() {
-            return None;
-        }
-        for _ in 0..DRAWS {
-            let point = chance.random_range(0..self.total());
-            let at = self.sums.partition_point(|(_, sum)| *sum <= point);
-            let drawn = self.sums.get(at).map(|(at, _)| *at).filter(|at| usable(*at));
-            if drawn.is_some() {
-                return drawn;
-            }
-        }
-        let mut before = 0;
-        let some = self.sums.iter().filter_map(|(at, sum)| {
-            let weight = sum - std::mem::replace(&mut before, *sum);
-            usable(*at).then_some((*at, weight))
-        });
-        let some: Vec<(usize, u64)> = some.collect();
-        let total: u64 = some.iter().map(|(_, weight)| weight).sum();
-        let mut point = if total == 0 { return None } else { chance.random_range(0..total) };
-        for (at, weight) in some {
-            if point < weight {
-                return Some(at);
-            }
-            point -= weight;
-        }
-        None
-    }
-
-    /// Chooses one that is usable.
-    pub(super) fn choose(
-        &self,
-        chance: &mut impl Rng,
-        usable: impl Fn(usize) -> bool,
-        cost: impl Fn(usize) -> Cost,
-    ) -> Option<usize> {
-        let first = self.draw(chance, &usable)?;
-        if self.sums.len() == 1 {
-            return Some(first);
-        }
-        let Some(second) = self.draw(chance, |at| at != first && usable(at)) else { return Some(first) };
-        let clearly_less = is_clearly_less(cost(second), cost(first));
-        Some(if clearly_less { second } else { first })
-    }
+/// Returns the index of the chosen instance.
+pub(super) fn choose(chance: &mut impl Rng, costs: &[Cost]) -> Option<usize> {
+    let weight = |at: &usize| u64::from(costs[*at].weight.max(1));
+    let mut instances: Vec<usize> = (0..costs.len()).collect();
+    let first = *instances.choose_weighted(chance, weight).ok()?;
+    instances.retain(|at| *at != first);
+    let Ok(&second) = instances.choose_weighted(chance, weight) else { return Some(first) };
+    Some(if is_clearly_less(costs[second], costs[first]) { second } else { first })
 }
 
 fn is_clearly_less(one: Cost, than: Cost) -> bool {
@@ -99,7 +39,7 @@ fn is_clearly_less(one: Cost, than: Cost) -> bool {
     let busy = |cost: Cost| 1.0 + f64::from(cost.in_flight) * mean / f64::from(cost.weight.max(1));
     let ratio = match (one.latency, than.latency) {
         (Some(one), Some(than)) => one.as_secs_f64().max(1e-6) / than.as_secs_f64().max(1e-6),
-        // Nothing to compare.
+        // Without two measurements, latency cannot be compared.
         _ => 1.0,
     };
     busy(one) * ratio * CLEARLY < busy(than)
@@ -114,13 +54,12 @@ mod tests {
 
     const ROUNDS: usize = 30_000;
 
-    /// Share of the choices for each instance.
-    fn shares(weights: &[u32], usable: impl Fn(usize) -> bool, cost: impl Fn(usize) -> Cost) -> Vec<f64> {
-        let picker = Weights::new(weights.iter().copied().enumerate());
+    /// The share of the choices for each instance.
+    fn shares(costs: &[Cost]) -> Vec<f64> {
         let mut chance = StdRng::seed_from_u64(7);
-        let mut counts = vec![0u32; weights.len()];
+        let mut counts = vec![0u32; costs.len()];
         for _ in 0..ROUNDS {
-            counts[picker.choose(&mut chance, &usable, &cost).unwrap()] += 1;
+            counts[choose(&mut chance, costs).unwrap()] += 1;
         }
         counts.into_iter().map(|count| f64::from(count) / 30_000.0).collect()
     }
@@ -137,38 +76,32 @@ mod tests {
 
     #[test]
     fn with_equal_load_the_weights_decide() {
-        let weights = [100, 200, 100];
-        assert_close(&shares(&weights, |_| true, |at| idle(weights[at])), &[0.25, 0.5, 0.25]);
+        assert_close(&shares(&[100, 200, 100].map(idle)), &[0.25, 0.5, 0.25]);
     }
 
     #[test]
     fn a_slow_one_is_left_alone_while_another_is_there() {
-        let cost = |at| Cost { latency: Some(Duration::from_millis([1, 50][at])), ..idle(100) };
-        assert_close(&shares(&[100, 100], |_| true, cost), &[1.0, 0.0]);
+        let costs = [1, 50].map(|ms| Cost { latency: Some(Duration::from_millis(ms)), ..idle(100) });
+        assert_close(&shares(&costs), &[1.0, 0.0]);
     }
 
     #[test]
     fn calls_under_way_count_in_relation_to_the_weight() {
-        let weights = [100, 200];
-        let cost = |at: usize| Cost { in_flight: [10, 20][at], ..idle(weights[at]) };
-        assert_close(&shares(&weights, |_| true, cost), &[0.333, 0.667]);
-        let cost = |at: usize| Cost { in_flight: [20, 20][at], ..idle(weights[at]) };
-        assert_close(&shares(&weights, |_| true, cost), &[0.0, 1.0]);
+        let costs = [(10, 100), (20, 200)].map(|(in_flight, weight)| Cost { in_flight, ..idle(weight) });
+        assert_close(&shares(&costs), &[0.333, 0.667]);
+        let costs = [(20, 100), (20, 200)].map(|(in_flight, weight)| Cost { in_flight, ..idle(weight) });
+        assert_close(&shares(&costs), &[0.0, 1.0]);
     }
 
     #[test]
     fn what_was_never_measured_is_compared_by_calls_alone() {
-        let cost = |at: usize| Cost { latency: [None, Some(Duration::from_secs(1))][at], ..idle(100) };
-        assert_close(&shares(&[100, 100], |_| true, cost), &[0.5, 0.5]);
+        let costs = [None, Some(Duration::from_secs(1))].map(|latency| Cost { latency, ..idle(100) });
+        assert_close(&shares(&costs), &[0.5, 0.5]);
     }
 
     #[test]
-    fn of_many_the_last_usable_one_is_found() {
-        let weights = vec![100; 500];
-        let shares = shares(&weights, |at| at == 321, |_| idle(100));
-        assert!(shares[321] > 0.999);
-        let picker = Weights::new(weights.into_iter().enumerate());
-        assert_eq!(picker.choose(&mut StdRng::seed_from_u64(1), |_| false, |_| idle(100)), None);
-        assert_eq!(Weights::default().choose(&mut StdRng::seed_from_u64(1), |_| true, |_| idle(100)), None);
+    fn the_last_one_is_chosen_and_of_none_none() {
+        assert_close(&shares(&[idle(100)]), &[1.0]);
+        assert_eq!(choose(&mut StdRng::seed_from_u64(1), &[]), None);
     }
 }

@@ -1,11 +1,11 @@
-//! The settings of balancing and retrying, in one struct.
+//! The settings for balancing and retries.
 //!
 //! Invariants:
-//! - The defaults serve calls that take milliseconds to a second among a handful to some hundreds of instances.
+//! - The defaults suit calls that take from milliseconds to a second, with up to some hundreds of instances.
 
 use std::time::Duration;
 
-/// How a [`ServiceChannel`](crate::ServiceChannel) treats instances that fail, and when it tries again.
+/// How a [`ServiceChannel`](crate::ServiceChannel) treats failing instances, and when it retries.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -17,39 +17,41 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct BalancePolicy {
-    /// The breaker opens after so many failures in a row. Default: 5.
+    /// The breaker opens after this many failures in a row. Default: 5.
     pub failures_in_a_row: u32,
-    /// It also opens at this share of failures … Default: 0.5.
+    /// The breaker also opens at this rate of failures, if [`breaker_window`](Self::breaker_window) has enough calls.
+    /// Default: 0.5.
     pub failure_rate: f64,
-    /// … over at least so many calls … Default: 20.
+    /// The number of calls in the window from which on the rate counts. Default: 20.
     pub failure_rate_calls: u32,
-    /// … within this time. Default: 10 s.
+    /// The length of the window for the rate of failures. Default: 10 s.
     pub breaker_window: Duration,
-    /// It stays open so long at first; doubled each time that it opens again, up to `open_max`. Default: 500 ms.
+    /// How long the breaker first stays open. The time doubles with each repetition, up to `open_max`. Default: 500 ms.
     pub open_min: Duration,
-    /// Default: 30 s.
+    /// The longest time that the breaker stays open. Default: 30 s.
     pub open_max: Duration,
     /// At most this share of the instances is ejected as outliers. Default: 0.5; 0 turns ejection off.
     pub ejected_share_max: f64,
-    /// Calls within five seconds from which on an instance can be an outlier. Default: 20.
+    /// An instance can be an outlier only after this many calls within 5 s. Default: 20.
     pub ejection_calls: u32,
-    /// How long it is ejected, times the number of times in a row. Default: 10 s, at most `ejection_time_max`.
+    /// How long an outlier gets no calls. Each repeated ejection adds this time, up to `ejection_time_max`. Default: 10
+    /// s.
     pub ejection_time: Duration,
-    /// Default: 5 min.
+    /// The longest time of an ejection. Default: 5 min.
     pub ejection_time_max: Duration,
-    /// Attempts of an idempotent call in all. Default: 4.
+    /// The number of attempts of an idempotent call, including the first. Default: 4.
     pub attempts: u32,
-    /// Second attempts wait a random time below this, doubled with each, up to `backoff_max`. Default: 10 ms.
+    /// A retry waits a random time below this, which doubles with each attempt, up to `backoff_max`. Default: 10 ms.
     pub backoff_min: Duration,
-    /// Default: 250 ms.
+    /// The longest pause before a retry. Default: 250 ms.
     pub backoff_max: Duration,
-    /// Retries that may be made for each call. Default: 0.2: one for five calls …
+    /// The retry budget grows by this much with each successful call. Default: 0.2, which is one retry for five calls.
     pub retry_share: f32,
-    /// … and so many a second besides. Default: 10.
+    /// The retry budget also allows this many retries a second. Default: 10.
     pub retries_per_second: u32,
-    /// A request that is longer is not kept for another attempt. Default: 64 KiB.
+    /// A longer request is not recorded, so it cannot be repeated. Default: 64 KiB.
     pub replay_bytes_max: usize,
-    /// How long connecting to an instance may take. Default: 1 s.
+    /// The longest wait for a connection to an instance. Default: 1 s.
     pub connect_timeout: Duration,
 }
 

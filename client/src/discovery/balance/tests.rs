@@ -1,7 +1,7 @@
-//! Channels over real instances, some of which are killed, with a fake registry that comes and goes.
+//! Channels to real instances, some of which are killed, with a fake registry that is sometimes unreachable.
 //!
 //! Invariants:
-//! - No test depends on which instance chance picks first.
+//! - No test depends on which instance is chosen first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,9 +14,9 @@ use tower::Layer as _;
 use super::{BalancePolicy, BreakerState, ResilientLayer, ServiceChannel};
 use crate::Instance;
 use crate::discovery::fake::{Member, Registry, client};
-use crate::fake::{Fake, Reply, Script, usual};
+use crate::fake::{Fake, Reply, Script, until, usual};
 
-/// An instance that answers by script, in this zone.
+/// Starts and registers an instance that answers by script.
 fn register(registry: &Registry, id: &str, zone: &str, script: Script) -> Fake {
     let fake = script.without_batch().start();
     registry.put(instance(id, &fake).zone(zone).wire());
@@ -42,15 +42,6 @@ fn calls(fake: &Fake) -> usize {
 
 fn failing() -> Script {
     Script::default().on_item(|_, _| Reply::Refuse(tonic::Status::unavailable("not now")))
-}
-
-async fn until(is_so: impl Fn() -> bool) {
-    let looked = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), looked).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,9 +118,9 @@ async fn answers_of_the_application_are_neither_retried_nor_held_against_the_ins
 async fn a_call_that_was_never_sent_goes_elsewhere_whatever_it_does() {
     let registry = Registry::new();
     let member = registry.member();
-    for id in ["a", "b", "c"] {
-        drop(register(&registry, id, "", Script::default()));
-    }
+    let gone = ["a", "b", "c"].map(|id| register(&registry, id, "", Script::default()).address.clone());
+    // A server that is still closing accepts a connection and then resets it.
+    until(|| gone.iter().all(|address| std::net::TcpStream::connect(address).is_err())).await;
     let well = register(&registry, "d", "", Script::default());
     let channel = channel(&member).await;
     for _ in 0..10 {
@@ -175,7 +166,7 @@ async fn a_watch_that_broke_is_taken_up_at_another_member_after_what_it_saw() {
     let channel = client([&first, &second]).service("orders").channel().await.unwrap();
     let watched = registry.watches().len();
     assert_eq!(watched, 1);
-    // One of them serves the watch; both go, one after the other, and a third comes under no new name.
+    // One of the two members serves the watch. Both are stopped, one after the other.
     drop(first);
     registry.put(Instance::new("orders", "b").address("127.0.0.1").port(1).wire());
     until(|| channel.snapshot().instances.len() == 2).await;
@@ -304,7 +295,11 @@ async fn a_failure_before_the_first_message_is_hidden_from_an_idempotent_call() 
     let well = Script::default().on_watch(|_, _, pipe| async move { pipe.created(1).await });
     let fakes = [register(&registry, "a", "", broken), register(&registry, "b", "", well)];
     let channel = channel(&member).await.idempotent();
-    for _ in 0..8 {
+    // The choice is random, so call until the broken instance was tried.
+    for _ in 0..200 {
+        if !fakes[0].script.seen.lock().watches.is_empty() {
+            break;
+        }
         let create = v1::WatchRequest {
             request: Some(v1::watch_request::Request::Create(v1::WatchCreate { watch_id: 1, ..Default::default() })),
         };
@@ -313,7 +308,7 @@ async fn a_failure_before_the_first_message_is_hidden_from_an_idempotent_call() 
         let mut answers = watch.watch(requests).await.unwrap().into_inner();
         assert!(answers.message().await.unwrap().unwrap().created);
     }
-    assert!(fakes.iter().all(|fake| !fake.script.seen.lock().watches.is_empty()));
+    assert_eq!(fakes[0].script.seen.lock().watches.len(), 1);
 }
 
 #[tokio::test]

@@ -1,11 +1,11 @@
-//! What an answer, or its failing, says of the instance, and whether another may be asked.
+//! Interprets the outcome of an attempt: whether the instance failed, and whether another one may be tried.
 //!
-//! A failure of the instance: no connection, a broken one, and the codes UNAVAILABLE, INTERNAL, UNKNOWN and
-//! `DEADLINE_EXCEEDED`. All other codes are answers of the application.
+//! These outcomes are failures of the instance: a broken or impossible connection, and the codes UNAVAILABLE, INTERNAL,
+//! UNKNOWN and `DEADLINE_EXCEEDED`. All other codes are answers of the application.
 //!
 //! Invariants:
-//! - "Never sent" is claimed only where the transport says that no byte of the request went out, or where the peer says
-//!   by the rules of HTTP/2 that it has not looked at it.
+//! - A request counts as never sent only if the transport sent no byte of it, or if the peer said by the rules of
+//!   HTTP/2 that it has not processed it.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -15,20 +15,20 @@ use tonic::Code;
 
 use super::breaker::Failure;
 
-/// What came of one attempt.
+/// The interpretation of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The instance did its part, whatever the application answered.
+    /// The instance worked, whatever the application answered.
     Served,
-    /// It was not even asked: another may be, whatever the call does.
+    /// The instance did not get the request, so any request may go to another instance.
     NeverSent(Failure),
-    /// It failed, and may have done the work; another may be asked if doing it twice is harmless.
+    /// The instance failed and may have executed the request. An idempotent request may go to another instance.
     Failed,
-    /// It failed, and asking another is of no use.
+    /// The instance failed, and another one would not help.
     FailedForGood,
 }
 
-/// What an error of the transport says.
+/// Interprets an error of the transport.
 pub(super) fn of_error(error: &(dyn StdError + 'static)) -> Verdict {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -49,25 +49,25 @@ pub(super) fn of_error(error: &(dyn StdError + 'static)) -> Verdict {
     Verdict::Failed
 }
 
-/// The peer refused the stream, or was closing when it came.
+/// The peer refused the stream, or was closing the connection when the request arrived.
 fn is_unprocessed(error: &h2::Error) -> bool {
     let refused = error.is_reset() && error.reason() == Some(h2::Reason::REFUSED_STREAM);
     let closing = error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR);
     error.is_remote() && (refused || closing)
 }
 
-/// What a gRPC code says.
+/// Interprets a gRPC code.
 pub(super) fn of_code(code: Code) -> Verdict {
     match code {
         Code::Unavailable => Verdict::Failed,
-        // An error inside the application is seldom healed by asking again.
+        // These errors come from the application, where a retry rarely helps.
         Code::Internal | Code::Unknown | Code::DeadlineExceeded => Verdict::FailedForGood,
         _ => Verdict::Served,
     }
 }
 
-/// The code of an answer that is no gRPC, by its status: a proxy in front of the instance says so, for example. The
-/// mapping is that of gRPC. `None`: it may be gRPC.
+/// The gRPC code for an answer that is not gRPC, for example from a proxy. The mapping is that of gRPC. `None` means
+/// that the answer may be gRPC.
 pub(super) fn code_of_http(status: StatusCode) -> Option<Code> {
     match status.as_u16() {
         200 => None,
@@ -80,12 +80,12 @@ pub(super) fn code_of_http(status: StatusCode) -> Option<Code> {
     }
 }
 
-/// The code in headers or trailers, if one is there.
+/// The gRPC code in headers or trailers.
 pub(super) fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// The time that the caller gives, as gRPC writes it: up to eight digits and a unit.
+/// Parses the caller's timeout in the format of gRPC: up to eight digits and a unit.
 pub(super) fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -101,7 +101,7 @@ pub(super) fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// The time that is left, as gRPC writes it.
+/// Formats the remaining time for gRPC.
 pub(super) fn timeout_text(left: Duration) -> String {
     match left.as_micros() {
         micros if micros < 100_000_000 => format!("{micros}u"),

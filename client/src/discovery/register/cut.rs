@@ -1,8 +1,7 @@
-//! A stream of requests that can be cut: what a member sees is a stream that broke, not one that ended.
+//! A request stream that can be cut: the member sees a broken stream instead of a closed one.
 //!
 //! Invariants:
-//! - Once its [`Cut`] is dropped, the stream never ends in good order, even if its sender is dropped at the same time
-//!   (after the cut).
+//! - After its [`Cut`] is dropped, the stream never closes cleanly, even if its sender is dropped right afterwards.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,7 +12,6 @@ use http_body::{Body as HttpBody, Frame};
 use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
-use tower::Service;
 
 /// Cuts the stream when dropped.
 #[derive(Debug)]
@@ -21,33 +19,15 @@ pub(super) struct Cut {
     _dropped: oneshot::Sender<()>,
 }
 
-/// A service for one call, whose body can be cut.
-pub(super) fn with_cut<S>(service: S) -> (Cuttable<S>, Cut) {
+/// Returns a function that makes the body of the first request cuttable.
+pub(super) fn cuttable() -> (Cut, impl FnMut(http::Request<Body>) -> http::Request<Body>) {
     let (sender, dropped) = oneshot::channel();
-    (Cuttable { service, dropped: Some(dropped) }, Cut { _dropped: sender })
-}
-
-#[derive(Debug)]
-pub(super) struct Cuttable<S> {
-    service: S,
-    dropped: Option<oneshot::Receiver<()>>,
-}
-
-impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for Cuttable<S> {
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = S::Future;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> S::Future {
-        match self.dropped.take() {
-            Some(dropped) => self.service.call(request.map(|body| Body::new(Requests { body, dropped }))),
-            None => self.service.call(request),
-        }
-    }
+    let mut dropped = Some(dropped);
+    let wrap = move |request: http::Request<Body>| match dropped.take() {
+        Some(dropped) => request.map(|body| Body::new(Requests { body, dropped })),
+        None => request,
+    };
+    (Cut { _dropped: sender }, wrap)
 }
 
 struct Requests {
@@ -64,7 +44,7 @@ impl HttpBody for Requests {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
-        // Looked at last: whoever sees the end of the body must see the cut that came before it.
+        // This check comes last: if the body has ended, an earlier cut must be visible here.
         if matches!(polled, Poll::Ready(Some(_))) || self.dropped.poll_unpin(context).is_pending() {
             return polled;
         }

@@ -1,36 +1,40 @@
-//! The task behind a registration: one stream, to whatever member answers.
+//! The task that keeps an instance registered, with one stream to a member.
 //!
 //! Invariants:
-//! - A heartbeat is sent after a third of the time to live; one that is not answered in time sends the stream elsewhere.
-//! - A stream begins with the whole instance and the lease of the stream before.
-//! - The lease is chosen here, once: a first message that is sent again, because its answer was lost, finds its own.
-//! - A stream is cut, never ended in good order: that would tell the member to remove the instance.
-//! - A refusal goes to whoever asked for what was refused; the registration goes on as it was before.
+//! - A heartbeat is sent after a third of the time to live. If its answer is late, the stream moves to another member.
+//! - Each stream starts with the whole instance, and with the lease of the stream before.
+//! - The task chooses the lease id. So if the answer to the first message is lost, the repeated message finds its own
+//!   lease.
+//! - The stream is cut instead of closed, because a member removes the instance when the stream is closed.
+//! - A refusal is returned to the caller of the refused update. The registration continues with the previous instance.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
+use quorate_proto::v1::discovery_client::DiscoveryClient;
 use quorate_proto::{LeaseId, v1};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tower::ServiceExt as _;
 
 use super::cut::{self, Cut};
-use super::{RegistrationState, RegistrationStatus};
-use crate::call::backoff;
+use super::{Register, RegistrationState, RegistrationStatus};
 use crate::client::Client;
-use crate::discovery::instance::{Health, Instance, milliseconds};
-use crate::discovery::watch::is_passing;
-use crate::endpoints::Endpoint;
+use crate::discovery::instance::{Health, Instance};
+use crate::discovery::watch::is_temporary;
+use crate::endpoints::{ANSWER_BYTES_MAX, Endpoint};
 use crate::error::{Error, Happened, Reason, Result};
+use crate::member_stream::{MemberStream, OPEN_WITHIN};
+use crate::types::milliseconds;
 
-/// Longest time that an answer, or a new stream, may take before another member is asked.
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
-/// Longest pause between attempts.
+/// The longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Pause after a refusal that does not pass by itself and that nobody waits for.
+/// The pause after a permanent refusal that no caller waits for.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
-/// Messages that may wait to be written to the stream.
+/// The number of messages that may wait to be written to the stream.
 const QUEUE: usize = 8;
 
 pub(super) enum Command {
@@ -39,54 +43,34 @@ pub(super) enum Command {
     Stop(oneshot::Sender<()>),
 }
 
-/// What woke the task.
-enum Woken {
-    Command(Option<Command>),
-    Answer(Box<Result<Option<v1::RegisterResponse>, tonic::Status>>),
-    Due,
-}
-
-pub(super) struct Keep {
+pub(super) struct RegistrationTask {
     client: Client,
     instance: Instance,
-    /// What stands if the present one is refused.
+    /// The last accepted instance, which is restored if the current one is refused.
     before: Option<Instance>,
     ttl: Duration,
     permanent: bool,
     lease_id: i64,
     queue: mpsc::Receiver<Command>,
     status: watch::Sender<RegistrationStatus>,
-    /// Who waits for the outcome of the present instance.
+    /// The caller who waits for the outcome of the current instance.
     waiting: Option<oneshot::Sender<Result<()>>>,
-    connection: Option<Connection>,
-    failures: u32,
-    /// When the stream is opened again; `None` while there is no need.
+    /// The sender of the open stream. The cut comes first, so that it is dropped before the sender and the stream.
+    requests: Option<(Cut, mpsc::Sender<v1::RegisterRequest>)>,
+    stream: MemberStream<v1::RegisterResponse>,
+    /// The send times of the unanswered messages.
+    unanswered: VecDeque<Instant>,
+    /// The send time of the last message.
+    sent: Instant,
+    /// When to open the stream; `None` while none is needed.
     open_at: Option<Instant>,
-    /// When what the cluster confirmed last was sent.
+    /// The send time of the last confirmed message.
     confirmed: Option<Instant>,
 }
 
-struct Connection {
-    /// First, so that it is dropped before `requests`.
-    _cut: Cut,
-    endpoint: Arc<Endpoint>,
-    requests: mpsc::Sender<v1::RegisterRequest>,
-    answers: tonic::Streaming<v1::RegisterResponse>,
-    /// When each message was sent that is not answered yet.
-    owed: std::collections::VecDeque<Instant>,
-    sent: Instant,
-}
-
-impl Keep {
-    pub(super) fn new(
-        client: Client,
-        instance: Instance,
-        ttl: Duration,
-        permanent: bool,
-        queue: mpsc::Receiver<Command>,
-        status: watch::Sender<RegistrationStatus>,
-        first: oneshot::Sender<Result<()>>,
-    ) -> Self {
+impl RegistrationTask {
+    pub(super) fn new(register: Register, queue: mpsc::Receiver<Command>, first: oneshot::Sender<Result<()>>) -> Self {
+        let Register { client, instance, ttl, permanent, status, .. } = register;
         Self {
             client,
             instance,
@@ -97,8 +81,10 @@ impl Keep {
             queue,
             status,
             waiting: Some(first),
-            connection: None,
-            failures: 0,
+            stream: MemberStream::new("the registration's stream", PAUSE_MAX),
+            requests: None,
+            unanswered: VecDeque::new(),
+            sent: Instant::now(),
             open_at: Some(Instant::now()),
             confirmed: None,
         }
@@ -106,95 +92,76 @@ impl Keep {
 
     pub(super) async fn run(mut self) {
         loop {
-            match self.woken().await {
-                Woken::Command(Some(Command::Stop(done))) => {
-                    self.close().await;
-                    self.status.send_modify(|status| status.state = RegistrationState::Ended);
-                    // Whoever asked may have given up waiting.
-                    let _ = done.send(());
-                    return;
-                }
-                Woken::Command(Some(Command::Update(instance, done))) => self.update(*instance, done),
-                Woken::Command(Some(Command::Reported(health, note))) => {
-                    (self.instance.health, self.instance.health_note) = (health, note);
-                }
-                Woken::Command(None) => return,
-                Woken::Answer(answer) => self.heard(*answer),
-                Woken::Due => self.due().await,
+            let due = OptionFuture::from(self.next_due().map(tokio::time::sleep_until));
+            tokio::select! {
+                command = self.queue.recv() => match command {
+                    Some(Command::Stop(done)) => {
+                        self.close().await;
+                        self.status.send_modify(|status| status.state = RegistrationState::Ended);
+                        // The caller may have stopped waiting.
+                        let _ = done.send(());
+                        return;
+                    }
+                    Some(Command::Update(instance, done)) => self.update(*instance, done),
+                    Some(Command::Reported(health, note)) => {
+                        (self.instance.health, self.instance.health_note) = (health, note);
+                    }
+                    None => return,
+                },
+                answer = self.stream.next() => match answer {
+                    Ok(answer) => self.received(answer),
+                    Err(error) => self.failed(error),
+                },
+                Some(()) = due => self.due().await,
             }
-        }
-    }
-
-    async fn woken(&mut self) -> Woken {
-        let at = self.next_due();
-        let due = async {
-            match at {
-                Some(at) => tokio::time::sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
-        let answer = async {
-            match &mut self.connection {
-                Some(connection) => connection.answers.message().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            command = self.queue.recv() => Woken::Command(command),
-            answer = answer => Woken::Answer(Box::new(answer)),
-            () = due => Woken::Due,
         }
     }
 
     fn next_due(&self) -> Option<Instant> {
-        let Some(connection) = &self.connection else { return self.open_at };
-        Some(match connection.owed.front() {
+        if !self.stream.is_open() {
+            return self.open_at;
+        }
+        Some(match self.unanswered.front() {
             Some(sent) => *sent + self.patience(),
-            None => connection.sent + self.ttl / 3,
+            None => self.sent + self.ttl / 3,
         })
     }
 
+    /// The longest wait for an answer or a new stream before another member is asked.
     fn patience(&self) -> Duration {
-        (self.ttl / 4).min(PATIENCE_MAX)
+        (self.ttl / 4).min(OPEN_WITHIN)
     }
 
-    /// A time has come: to open the stream, to send a heartbeat, or to give the stream up.
+    /// Opens the stream, sends a heartbeat, or gives up a stream whose answer is late.
     async fn due(&mut self) {
-        let Some(connection) = &self.connection else { return self.open().await };
-        if connection.owed.is_empty() {
+        if !self.stream.is_open() {
+            self.open().await;
+        } else if self.unanswered.is_empty() {
             self.send(v1::register_request::Message::Heartbeat(v1::Heartbeat {}));
         } else {
-            let address = &connection.endpoint.address;
-            // The member may only lack a leader, so it is not passed over for long.
-            let error = Error::refused(Reason::Deadline, Happened::No, "nothing was answered in time", address);
-            self.broke(error);
+            self.failed(self.stream.unserved());
         }
     }
 
     async fn open(&mut self) {
         self.open_at = None;
-        let endpoint = self.client.shared().endpoints.pick();
         let (requests, queue) = mpsc::channel(QUEUE);
-        let now = Instant::now();
-        let first = v1::RegisterRequest { message: Some(self.register_message()) };
-        // There is room for it: the queue is new.
-        let _ = requests.try_send(first);
-        let (mut discovery, cut) = endpoint.discovery_with(cut::with_cut);
-        let opened = tokio::time::timeout(self.patience(), discovery.register(ReceiverStream::new(queue))).await;
-        let error = match opened {
-            Ok(Ok(answers)) => {
-                let (answers, owed) = (answers.into_inner(), [now].into());
-                self.connection = Some(Connection { _cut: cut, endpoint, requests, answers, owed, sent: now });
-                return;
-            }
-            Ok(Err(status)) => Error::from_status(&status, &endpoint.address),
-            Err(_) => {
-                let message = "the registration was not taken up in time";
-                Error::refused(Reason::Deadline, Happened::Unknown, message, &endpoint.address)
-            }
+        let (cut, cuttable) = cut::cuttable();
+        self.requests = Some((cut, requests));
+        self.unanswered.clear();
+        let message = self.register_message();
+        self.send(message);
+        let register = |endpoint: Arc<Endpoint>| async move {
+            let channel = endpoint.channel.clone().map_request(cuttable);
+            let mut discovery = DiscoveryClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+            discovery.register(ReceiverStream::new(queue)).await
         };
-        self.client.shared().endpoints.failed(&endpoint, &error);
-        self.failed(error);
+        let within = self.patience();
+        if let Err(error) = self.stream.open(&self.client.state().endpoints, within, register).await {
+            // A member that did not answer in time may have registered the instance.
+            let late = error.reason() == Some(Reason::Deadline);
+            self.failed(if late { error.with_outcome(Happened::Unknown, None) } else { error });
+        }
     }
 
     fn register_message(&self) -> v1::register_request::Message {
@@ -207,22 +174,21 @@ impl Keep {
     }
 
     fn send(&mut self, message: v1::register_request::Message) {
-        let Some(connection) = &mut self.connection else { return };
-        let now = Instant::now();
-        connection.sent = now;
-        // Full or closed: nothing is answered, which is noticed in time.
-        let _ = connection.requests.try_send(v1::RegisterRequest { message: Some(message) });
-        connection.owed.push_back(now);
+        let Some((_, requests)) = &self.requests else { return };
+        self.sent = Instant::now();
+        // If the channel is full or closed, no answer comes, and the timeout notices that.
+        let _ = requests.try_send(v1::RegisterRequest { message: Some(message) });
+        self.unanswered.push_back(self.sent);
     }
 
     fn update(&mut self, instance: Instance, done: oneshot::Sender<Result<()>>) {
         let before = std::mem::replace(&mut self.instance, instance);
-        // An update that overtakes another takes its place.
+        // If an update overtakes another, the last accepted instance stays in `before`.
         self.before.get_or_insert(before);
         if let Some(overtaken) = self.waiting.replace(done) {
             let _ = overtaken.send(Err(Error::invalid("another update came before this one was confirmed")));
         }
-        if self.connection.is_some() {
+        if self.stream.is_open() {
             let message = self.register_message();
             self.send(message);
         } else {
@@ -230,34 +196,15 @@ impl Keep {
         }
     }
 
-    fn heard(&mut self, answer: Result<Option<v1::RegisterResponse>, tonic::Status>) {
-        let Some(connection) = &mut self.connection else { return };
-        let address = connection.endpoint.address.clone();
-        match answer {
-            Ok(Some(answer)) => {
-                self.client.shared().endpoints.succeeded(&connection.endpoint);
-                let sent = connection.owed.pop_front();
-                // While more is owed, what was heard is about an older message.
-                let current = connection.owed.is_empty();
-                self.confirmed(answer, sent, current);
-            }
-            Ok(None) => {
-                let message = "the registration's stream ended";
-                self.broke(Error::refused(Reason::ShuttingDown, Happened::No, message, &address));
-            }
-            Err(status) => self.broke(Error::from_status(&status, &address)),
-        }
-    }
-
-    fn confirmed(&mut self, answer: v1::RegisterResponse, sent: Option<Instant>, current: bool) {
-        self.failures = 0;
-        self.confirmed = sent.or(self.confirmed);
+    fn received(&mut self, answer: v1::RegisterResponse) {
+        self.stream.succeeded(&self.client.state().endpoints);
+        self.confirmed = self.unanswered.pop_front().or(self.confirmed);
         self.lease_id = answer.lease_id;
         if answer.ttl_ms > 0 {
             self.ttl = Duration::from_millis(answer.ttl_ms);
         }
         self.status.send_modify(|status| {
-            // The first time, the lease is always new to the cluster.
+            // The first registration always creates the lease, so it does not count.
             status.renewals += u64::from(answer.renewed && status.state != RegistrationState::Registering);
             status.state = RegistrationState::Registered;
             status.lease = LeaseId::new(answer.lease_id);
@@ -265,38 +212,44 @@ impl Keep {
             if let Some(instance) = answer.instance {
                 status.instance = instance.into();
             }
+            // The answer to a heartbeat has no warnings.
+            if !answer.warnings.is_empty() || self.waiting.is_some() {
+                status.warnings = answer.warnings;
+            }
         });
-        if current {
+        // While other messages are unanswered, this answer is about an older instance.
+        if self.unanswered.is_empty() {
             self.before = None;
             if let Some(waiting) = self.waiting.take() {
-                // Whoever asked may have given up waiting.
+                // The caller may have stopped waiting.
                 let _ = waiting.send(Ok(()));
             }
             if self.permanent {
-                self.connection = None;
+                self.disconnect();
             }
         }
     }
 
-    /// The stream is of no more use.
-    fn broke(&mut self, error: Error) {
-        if let Some(connection) = self.connection.take() {
-            self.client.shared().endpoints.failed(&connection.endpoint, &error);
-        }
-        self.failed(error);
+    /// Cuts the stream.
+    fn disconnect(&mut self) {
+        self.requests = None;
+        self.stream.close();
     }
 
+    /// Gives up the stream after an error.
     fn failed(&mut self, error: Error) {
-        tracing::debug!(%error, service = %self.instance.service, id = %self.instance.id, "registration goes on elsewhere");
-        let mut pause = backoff(self.failures, PAUSE_MAX);
-        self.failures = self.failures.saturating_add(1);
+        self.requests = None;
+        let mut pause = self.stream.failed(&self.client.state().endpoints, &error);
         let first = self.confirmed.is_none();
         if first && error.reason() == Some(Reason::InstanceExists) {
-            // Most likely an earlier life of the same program, which ends by itself.
-            tracing::info!(%error, "waiting for the instance's id");
+            // The id usually belongs to the previous run of the same program, whose lease will end.
+            let last = self.status.borrow().last_error.as_ref().and_then(Error::reason);
+            if last != Some(Reason::InstanceExists) {
+                tracing::warn!(%error, "waiting for the end of an earlier registration with the same id");
+            }
         } else if error.reason() == Some(Reason::LeaseNotFound) {
             self.lease_id = rand::random_range(1..=i64::MAX);
-        } else if !is_passing(&error) {
+        } else if !is_temporary(&error) {
             self.refused(&error);
             pause = pause.max(if self.before.is_none() { PAUSE_AFTER_REFUSAL } else { Duration::ZERO });
             if let Some(before) = self.before.take() {
@@ -316,7 +269,7 @@ impl Keep {
         self.open_at = Some(Instant::now() + pause);
     }
 
-    /// Tells whoever asked for what was refused.
+    /// Returns the refusal to the waiting caller, or logs it.
     fn refused(&mut self, error: &Error) {
         if let Some(waiting) = self.waiting.take() {
             let _ = waiting.send(Err(error.clone()));
@@ -325,19 +278,16 @@ impl Keep {
         }
     }
 
-    /// Waits for what is owed, then cuts the stream: afterwards nothing that it carried is done any more.
+    /// Waits for the missing answers, then cuts the stream. Afterwards no message of the stream has any effect.
     async fn close(&mut self) {
-        let Some(mut connection) = self.connection.take() else { return };
         let patience = self.patience();
-        let ended = async {
-            while !connection.owed.is_empty() {
-                match connection.answers.message().await {
-                    Ok(Some(_)) => drop(connection.owed.pop_front()),
-                    Ok(None) | Err(_) => return,
-                }
+        let answered = async {
+            while self.stream.is_open() && !self.unanswered.is_empty() && self.stream.next().await.is_ok() {
+                self.unanswered.pop_front();
             }
         };
-        // Late: the stream is cut instead.
-        let _ = tokio::time::timeout(patience, ended).await;
+        // After a timeout, the stream is cut anyway.
+        let _ = tokio::time::timeout(patience, answered).await;
+        self.disconnect();
     }
 }

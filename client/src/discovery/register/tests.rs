@@ -1,7 +1,7 @@
 //! Registrations against a fake registry of several members.
 //!
 //! Invariants:
-//! - Whatever the members do, callers see the instance come once and go once.
+//! - Whatever the members do, callers see the instance appear once and disappear once.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn it_stays_registered_while_members_come_and_go_and_nobody_sees_a_gap() {
     let client = client([&first, &second]);
     let registration = client.register(instance()).ttl(Duration::from_secs(1)).await.unwrap();
     let lease = registration.status().lease;
-    // One of them has the stream: after both were replaced in turn it must have moved.
+    // One of the members has the stream. After both were replaced in turn, the stream must have moved.
     drop(first);
     let beats = registry.heartbeats();
     registry.until(|registry| registry.heartbeats() > beats).await;
@@ -111,7 +111,11 @@ async fn a_program_that_was_killed_and_started_again_waits_for_its_earlier_self(
     let taken = client.register(instance()).deadline(Duration::from_millis(300)).await.unwrap_err();
     assert_eq!(taken.reason(), Some(Reason::InstanceExists));
 
-    let registering = tokio::spawn(client.register(instance()).into_future());
+    let register = client.register(instance());
+    let mut status = register.subscribe();
+    let registering = tokio::spawn(register.into_future());
+    let told = status.wait_for(|status| status.last_error.is_some()).await.unwrap().last_error.clone();
+    assert_eq!(told.unwrap().reason(), Some(Reason::InstanceExists), "it says what it waits for");
     let tries = registry.registers().len();
     registry.until(|registry| registry.registers().len() > tries).await;
     registry.remove("a");

@@ -1,4 +1,4 @@
-//! Damaged details of a refusal: an error all the same, and one that nobody takes for "did not happen" who was not told.
+//! Damaged details of a refusal. They still give an error, whose outcome is `No` only if the member said so.
 
 use quorate_state::testing::fuzz::fuzz;
 

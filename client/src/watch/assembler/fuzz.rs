@@ -1,4 +1,4 @@
-//! Damaged messages of a watch: an error, or whole transactions of growing revisions.
+//! Damaged messages of a watch. They give an error, or whole transactions of growing revisions.
 
 use prost::Message as _;
 use quorate_state::testing::fuzz::fuzz;
@@ -11,7 +11,7 @@ fn messages_of_watches() {
     fuzz("messages of watches", corpus, |input| {
         let mut assembler = Assembler::new(1);
         let mut last = 0;
-        // Messages one after another, each with its length before it.
+        // The input is a sequence of messages, each after its length.
         let mut rest = input;
         while let Some((length, after)) = rest.split_first() {
             let (message, after) = after.split_at(usize::from(*length).min(after.len()));

@@ -1,4 +1,4 @@
-//! Damaged cursors: as they are, and with both checksums put right.
+//! Damaged cursors, as they are and with corrected checksums.
 
 use super::*;
 use crate::fuzzing::fuzz;

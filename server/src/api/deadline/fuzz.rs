@@ -1,6 +1,7 @@
 //! Damaged `grpc-timeout` headers.
 
 use super::*;
+use crate::due::DEADLINE_MAX;
 use crate::fuzzing::fuzz;
 
 #[test]

@@ -1,14 +1,16 @@
-//! From what the state machine says to the wire's answers.
+//! Converts results of the state machine, and events of watches, to etcd's messages.
 //!
 //! Invariants:
-//! - Headers inside a transaction's answer carry a revision only: the one that the operation saw, which is the
-//!   transaction's own once something before it (or it) changed a key. That of a nested transaction is empty.
+//! - Headers inside a transaction's response carry only a revision: the one that the operation saw. After the first
+//!   change of a key, this is the revision of the transaction. The header of a nested transaction is empty.
 
-use quorate_proto::LeaseId;
+use quorate_proto::etcd::mvccpb::event::EventType;
 use quorate_proto::etcd::{etcdserverpb as pb, mvccpb};
-use quorate_state::outcome::{DeleteDone, KeyValue, PutDone, RangeDone, TxnDone, TxnResult};
+use quorate_proto::{LeaseId, Revision};
+use quorate_state::outcome::{Change, ChangeKind, DeleteDone, KeyValue, PutDone, RangeDone, TxnDone, TxnResult};
 
-/// A key with everything.
+use crate::api::convert::count;
+
 pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key.into_bytes(),
@@ -20,12 +22,21 @@ pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// A count.
-pub fn count(count: u64) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
+/// The event of a watch. `previous` is the key's value before the change, if the client asked for it. The event of a
+/// deletion has only the key and the revision of the deletion.
+pub fn event(change: &Change, revision: Revision, previous: Option<KeyValue>) -> mvccpb::Event {
+    let (kind, kv) = match &change.kind {
+        ChangeKind::Put { meta, value } => {
+            (EventType::Put, key_value(KeyValue { key: change.key.clone(), value: value.clone(), meta: *meta }))
+        }
+        ChangeKind::Delete { .. } => {
+            let (key, mod_revision) = (change.key.to_bytes(), revision.get());
+            (EventType::Delete, mvccpb::KeyValue { key, mod_revision, ..mvccpb::KeyValue::default() })
+        }
+    };
+    mvccpb::Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous.map(key_value) }
 }
 
-/// The answer to a range.
 pub fn range(done: RangeDone, header: pb::ResponseHeader) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
@@ -35,12 +46,10 @@ pub fn range(done: RangeDone, header: pb::ResponseHeader) -> pb::RangeResponse {
     }
 }
 
-/// The answer to a put.
 pub fn put(done: PutDone, header: pb::ResponseHeader) -> pb::PutResponse {
     pb::PutResponse { header: Some(header), prev_kv: done.previous.map(key_value) }
 }
 
-/// The answer to a delete.
 pub fn delete(done: DeleteDone, header: pb::ResponseHeader) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header),
@@ -49,7 +58,6 @@ pub fn delete(done: DeleteDone, header: pb::ResponseHeader) -> pb::DeleteRangeRe
     }
 }
 
-/// The answer to a transaction.
 pub fn txn(done: TxnDone, header: pb::ResponseHeader) -> pb::TxnResponse {
     let before = header.revision - i64::from(changes(&done));
     let mut seen = Seen { before, changed: false };
@@ -65,7 +73,7 @@ fn changes(done: &TxnDone) -> bool {
     })
 }
 
-/// Which revision the operations of a transaction see, one after another.
+/// The revision that each operation of a transaction sees, in their order.
 struct Seen {
     before: i64,
     changed: bool,

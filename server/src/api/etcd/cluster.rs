@@ -1,83 +1,85 @@
-//! `Cluster`: who belongs to it. Changes of membership go through `quorate member`.
+//! `Cluster`: the list of members. Changes of the membership need the command `quorate member`.
 //!
 //! Invariants:
-//! - Headers of this service carry no revision, as the wire has it.
+//! - Headers of this service have no revision, as in etcd.
 
 use std::sync::Arc;
 
 use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::cluster_server::Cluster;
+use quorate_state::accounts::Right;
+use quorate_state::command::Principal;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use super::errors::Refused;
-use super::{header, unary};
-use crate::api::rooms::Rooms;
-use crate::consensus::Member;
+use super::errors::EtcdError;
+use super::{header, unary_for, unserved};
+use crate::api::Reply;
+use crate::consensus::MemberRecord;
+use crate::member::Member;
+use crate::security::tls::Tls;
 
-/// The service.
-pub struct ClusterDoor(pub Arc<Rooms>);
+pub struct ClusterService(pub Arc<Member>);
 
 async fn member_list(
-    rooms: &Rooms,
+    member: &Member,
+    who: Principal,
     request: pb::MemberListRequest,
     deadline: Instant,
-) -> Result<pb::MemberListResponse, Refused> {
+) -> Result<pb::MemberListResponse, EtcdError> {
     if request.linearizable {
-        rooms.barrier(deadline).await?;
+        member.barrier(deadline).await?;
     }
-    let members = rooms.consensus.status().members.into_iter().map(member).collect();
-    Ok(pb::MemberListResponse { header: Some(header(rooms, Revision::ZERO)), members })
+    member.check(&who, Vec::new()).await?;
+    // Clients of etcd use TLS for an address only if its URL says so.
+    let scheme = |tls: &Tls| if tls.is_required() { "https" } else { "http" };
+    let schemes = (scheme(&member.tls.peers), scheme(&member.tls.clients));
+    let members = member.consensus.status().members.into_iter().map(|member| wire(member, schemes)).collect();
+    Ok(pb::MemberListResponse { header: Some(header(member, Revision::ZERO)), members })
 }
 
-fn member(member: Member) -> pb::Member {
-    let urls = |address: String| if address.is_empty() { Vec::new() } else { vec![format!("http://{address}")] };
+fn wire(member: MemberRecord, (peers, clients): (&str, &str)) -> pb::Member {
+    let urls = |scheme, address: String| match address.as_str() {
+        "" => Vec::new(),
+        address => vec![format!("{scheme}://{address}")],
+    };
     pb::Member {
         id: member.id.get(),
         name: member.name,
-        peer_ur_ls: urls(member.peer_address),
-        client_ur_ls: urls(member.client_address),
+        peer_ur_ls: urls(peers, member.peer_address),
+        client_ur_ls: urls(clients, member.client_address),
         is_learner: member.learner,
     }
 }
 
-/// A change of membership: a member's id and addresses are its own here, so it joins by itself.
-fn elsewhere(what: &str, verb: &str) -> Status {
-    Refused::unimplemented(what, &format!("use `quorate {verb}`")).into()
+impl ClusterService {
+    /// Refuses a change of the membership. Here, a member brings its own id and addresses, so it has to join by itself.
+    async fn elsewhere<Q, A>(&self, request: Request<Q>, what: &str, verb: &str) -> Reply<A> {
+        let refused = EtcdError::unimplemented(what, &format!("use `quorate {verb}`"));
+        unserved(&self.0, request, Right::Cluster, refused).await
+    }
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterDoor {
-    async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
-        Err(elsewhere("Cluster.MemberAdd", "serve --join"))
+impl Cluster for ClusterService {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Reply<pb::MemberAddResponse> {
+        self.elsewhere(request, "Cluster.MemberAdd", "serve --join").await
     }
 
-    async fn member_remove(
-        &self,
-        _: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        Err(elsewhere("Cluster.MemberRemove", "member remove"))
+    async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Reply<pb::MemberRemoveResponse> {
+        self.elsewhere(request, "Cluster.MemberRemove", "member remove").await
     }
 
-    async fn member_update(
-        &self,
-        _: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        Err(elsewhere("Cluster.MemberUpdate", "serve --peer-advertise"))
+    async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Reply<pb::MemberUpdateResponse> {
+        self.elsewhere(request, "Cluster.MemberUpdate", "serve --peer-advertise").await
     }
 
-    async fn member_list(
-        &self,
-        request: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
-        unary(&self.0, request, member_list).await
+    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Reply<pb::MemberListResponse> {
+        unary_for(&self.0, request, member_list).await
     }
 
-    async fn member_promote(
-        &self,
-        _: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        Err(elsewhere("Cluster.MemberPromote", "member promote"))
+    async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Reply<pb::MemberPromoteResponse> {
+        self.elsewhere(request, "Cluster.MemberPromote", "member promote").await
     }
 }

@@ -1,5 +1,5 @@
-//! Damaged requests of etcd's wire, transactions aside: refused, or what the log takes and gives back and the machine decides.
-//! The first byte of an input says which request it is.
+//! Damaged requests of the etcd API, except transactions. Each is refused, or can be encoded for the log and applied.
+//! The first byte of an input selects the request.
 
 use std::time::Duration;
 
@@ -8,32 +8,33 @@ use prost::Message;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::{v3electionpb, v3lockpb};
 use quorate_proto::{LeaseId, Revision};
+use quorate_state::accounts::AccountChange;
 use quorate_state::command::{Command, LeaseEnd};
 
-use super::errors::{self, Refused};
-use super::{election, lease, lock, requests, watch};
+use super::errors::{self, EtcdError};
+use super::{auth, election, lease, lock, requests, watch};
 use crate::config::Limits;
-use crate::fuzzing::{Decided, fuzz_requests};
-use crate::recipes::Name;
+use crate::fuzzing::{SmallStore, fuzz_requests};
+use crate::locks::Name;
 use crate::watch::Scope;
 
 #[test]
-fn requests_of_etcds_wire() {
+fn requests_of_the_etcd_api() {
     let corpus = include_str!("../../../../tests/corpus/requests-etcd.txt");
-    let (decided, limits) = (Decided::new(), Limits::default());
+    let (store, limits) = (SmallStore::new(), Limits::default());
     let target = |input: &[u8]| {
         let Some((which, message)) = input.split_first() else { return false };
         let passed = match which {
-            0 => passed(message, requests::range).map(|query| decided.read(&query)),
+            0 => passed(message, requests::range).map(|query| store.read(&query)),
             1 => watched(message),
-            _ => command(*which, message, &limits).map(|command| decided.decide(None, &command)),
+            _ => command(*which, message, &limits).map(|command| store.apply(None, &command)),
         };
         passed.is_some()
     };
-    fuzz_requests("requests of etcd's wire", corpus, target);
+    fuzz_requests("requests of the etcd API", corpus, target);
 }
 
-/// A watch, unless it is refused; its range has room for a key.
+/// Checks a watch. If it is accepted, its range is not empty.
 fn watched(message: &[u8]) -> Option<()> {
     match watch::spec(pb::WatchCreateRequest::decode(message).ok()?, Duration::from_mins(10)) {
         Ok(spec) => {
@@ -49,7 +50,7 @@ fn watched(message: &[u8]) -> Option<()> {
     }
 }
 
-fn passed<M: Message + Default, T>(message: &[u8], check: impl FnOnce(M) -> Result<T, Refused>) -> Option<T> {
+fn passed<M: Message + Default, T>(message: &[u8], check: impl FnOnce(M) -> Result<T, EtcdError>) -> Option<T> {
     match check(M::decode(message).ok()?) {
         Ok(passed) => Some(passed),
         Err(refused) => {
@@ -73,13 +74,21 @@ fn command(which: u8, message: &[u8], limits: &Limits) -> Option<Command> {
         }),
         7 => passed(message, |request: v3lockpb::LockRequest| {
             let (_, wanted) = lock::wanted(&Name::new(&request.name), request.lease, Bytes::new(), false)?;
-            Ok(Command::Put(wanted.bid.put))
+            Ok(Command::Put(wanted.put))
         }),
         8 => passed(message, |request: v3electionpb::CampaignRequest| {
             let (_, wanted) = lock::wanted(&Name::new(&request.name), request.lease, request.value, true)?;
-            Ok(Command::Put(wanted.bid.put))
+            Ok(Command::Put(wanted.put))
         }),
         9 => passed(message, |request: v3electionpb::ResignRequest| Ok(Command::Txn(election::resignation(request)?))),
+        10 => passed(message, |request: pb::AuthRoleGrantPermissionRequest| {
+            let right = auth::permissions::granted(request.perm.ok_or(errors::PERMISSION_NOT_GIVEN)?);
+            Ok(Command::Accounts(AccountChange::RoleGrant { name: request.name, right }))
+        }),
+        11 => passed(message, |request: pb::AuthRoleRevokePermissionRequest| {
+            let right = auth::permissions::revoked(request.key, request.range_end);
+            Ok(Command::Accounts(AccountChange::RoleRevoke { name: request.role, right }))
+        }),
         _ => None,
     }
 }

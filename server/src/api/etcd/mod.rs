@@ -1,19 +1,18 @@
-//! etcd's v3 wire: its clients speak to Quorate as they are.
+//! etcd's v3 API, for its existing clients.
 //!
-//! A request is translated to the commands and reads that the native API uses, on the same keys; what both mean by it
-//! is decided by `state`. What differs from etcd, and why, is in `docs/etcd-compatibility.md`.
+//! A request is translated to the commands and reads of the native API, on the same keys. The crate `quorate-state`
+//! decides what a request means. Differences from etcd, and their reasons, are in `docs/etcd-compatibility.md`.
 //!
 //! Invariants:
-//! - No rule is made here that the machine could make; what is checked here depends on the request alone.
-//! - Texts and codes of refusals are the wire's, from one table (`errors`).
-//! - The revision in a header is that of the store when the answer was formed, never one that was asked for.
+//! - Checks here depend only on the request. All other rules are in the state machine.
+//! - Texts and codes of errors are etcd's. They are in one table, `errors`.
+//! - The revision in a header is that of the store when the response was made, never the revision that was asked for.
 
-mod absent;
 mod answers;
+mod auth;
 mod cluster;
 mod election;
 mod errors;
-mod events;
 #[cfg(test)]
 mod fuzz;
 mod kv;
@@ -31,117 +30,171 @@ use futures::future::BoxFuture;
 use quorate_proto::Revision;
 use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use quorate_proto::v1;
+use quorate_state::accounts::Right;
+use quorate_state::command::Principal;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::RoutesBuilder;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::deadline;
-use super::limits::MESSAGE_EXTRA_BYTES;
-use super::rooms::Rooms;
+use super::limits::{ETCD_REQUEST_MAX, MESSAGE_EXTRA_BYTES};
 use super::watches::WatchService;
 use crate::consensus::Leadership;
-use crate::sync::watch::Receiver;
-use errors::Refused;
+use crate::error::RequestError;
+use crate::locks::Locks;
+use crate::member::Member;
+use crate::security::caller;
+use errors::{EtcdError, Result};
 
-/// Adds the wire's services to those of the client port.
-pub fn add_services(routes: &mut RoutesBuilder, rooms: &Arc<Rooms>) {
-    let bytes_max = rooms.limits.request_bytes_max + MESSAGE_EXTRA_BYTES;
-    let kv = pb::kv_server::KvServer::new(kv::KvDoor(Arc::clone(rooms))).max_decoding_message_size(bytes_max);
+/// The beginnings of the paths of this API.
+pub const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
+
+/// The refusal of a request that reaches no service.
+pub fn refusal(error: RequestError) -> Status {
+    EtcdError::from(error).into()
+}
+
+/// Adds the services of the etcd API to the client port.
+pub fn add_services(routes: &mut RoutesBuilder, locks: &Locks) {
+    let member = &locks.member;
+    let bytes_max = member.limits.request_bytes_max + MESSAGE_EXTRA_BYTES;
+    let kv = pb::kv_server::KvServer::new(kv::KvService(Arc::clone(member))).max_decoding_message_size(bytes_max);
     routes
         .add_service(kv)
-        .add_service(WatchService::<watch::Watches>::new(Arc::clone(rooms)))
-        .add_service(pb::lease_server::LeaseServer::new(lease::LeaseDoor(Arc::clone(rooms))))
-        .add_service(pb::cluster_server::ClusterServer::new(cluster::ClusterDoor(Arc::clone(rooms))))
-        .add_service(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceDoor(Arc::clone(rooms))))
-        .add_service(pb::auth_server::AuthServer::new(absent::AbsentDoor))
-        .add_service(v3lockpb::lock_server::LockServer::new(lock::LockDoor(Arc::clone(rooms))))
+        .add_service(WatchService::<watch::Watches>::new(Arc::clone(member)))
+        .add_service(pb::lease_server::LeaseServer::new(lease::LeaseService(Arc::clone(member))))
+        .add_service(pb::cluster_server::ClusterServer::new(cluster::ClusterService(Arc::clone(member))))
+        .add_service(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService(Arc::clone(
+            member,
+        ))))
+        .add_service(pb::auth_server::AuthServer::new(auth::AuthService(Arc::clone(member))))
+        .add_service(v3lockpb::lock_server::LockServer::new(lock::LockService(locks.clone())))
         .add_service(
-            v3electionpb::election_server::ElectionServer::new(election::ElectionDoor(Arc::clone(rooms)))
+            v3electionpb::election_server::ElectionServer::new(election::ElectionService(locks.clone()))
                 .max_decoding_message_size(bytes_max),
         );
 }
 
-/// Runs one request: says no at once where a leader is required and there is none, and gives it its deadline.
-async fn unary<'r, Q, A, F>(
-    rooms: &'r Rooms,
+/// The deadline of a request: that of its caller, but at most [`ETCD_REQUEST_MAX`].
+/// Unlike in the native API, no time is reserved for the way back. After a time-out before their own deadline, some
+/// clients repeat reads and lease calls.
+fn deadline_of(metadata: &MetadataMap) -> Result<Instant> {
+    let timeout = deadline::timeout(metadata)?.unwrap_or(ETCD_REQUEST_MAX);
+    Ok(Instant::now() + timeout.min(ETCD_REQUEST_MAX))
+}
+
+/// Handles one request for its caller, like [`unary`].
+async fn unary_for<'r, Q, A, F>(
+    member: &'r Member,
     request: Request<Q>,
-    run: impl FnOnce(&'r Rooms, Q, Instant) -> F,
+    run: impl FnOnce(&'r Member, Principal, Q, Instant) -> F,
 ) -> Result<Response<A>, Status>
 where
-    F: Future<Output = Result<A, Refused>>,
+    F: Future<Output = Result<A>>,
 {
-    let patient = !request.metadata().contains_key("grpc-timeout");
-    let deadline = deadline::of_request(request.metadata())?;
-    require_leader(rooms, request.metadata())?;
-    match run(rooms, request.into_inner(), deadline).await {
+    let who = caller(&request);
+    unary(member, request, |member, request, deadline| run(member, who, request, deadline)).await
+}
+
+/// Refuses a request that this API does not serve. As in etcd, a caller without the right does not learn that.
+async fn unserved<Q, A>(member: &Member, request: Request<Q>, right: Right, refused: EtcdError) -> Result<A, Status> {
+    let who = caller(&request);
+    member.check(&who, vec![right]).await.map_err(EtcdError::from)?;
+    Err(refused.into())
+}
+
+/// Handles one request. If the client requires a leader and there is none, the request is refused at once.
+async fn unary<'r, Q, A, F>(
+    member: &'r Member,
+    request: Request<Q>,
+    run: impl FnOnce(&'r Member, Q, Instant) -> F,
+) -> Result<Response<A>, Status>
+where
+    F: Future<Output = Result<A>>,
+{
+    let deadline = deadline_of(request.metadata())?;
+    require_leader(member, request.metadata())?;
+    match run(member, request.into_inner(), deadline).await {
         Ok(answer) => Ok(Response::new(answer)),
-        Err(refused) => Err(told(rooms, refused, patient).into()),
+        Err(refused) => Err(or_corrupt(member, refused).into()),
     }
 }
 
-/// The refusal as it is told: a deadline that was ours and not the caller's is a time-out, and a member that cannot serve
-/// because members differ says so.
-fn told(rooms: &Rooms, refused: Refused, patient: bool) -> Refused {
-    if patient && refused.code == Code::DeadlineExceeded {
-        errors::TIMED_OUT
-    } else if refused == errors::UNHEALTHY && rooms.consensus.diverged().is_some() {
-        errors::CORRUPT
-    } else {
-        refused
-    }
+/// Replaces `UNHEALTHY` by `CORRUPT` if this member cannot serve because members have different digests.
+fn or_corrupt(member: &Member, refused: EtcdError) -> EtcdError {
+    let differs = refused == errors::UNHEALTHY && member.consensus.diverged().is_some();
+    if differs { errors::CORRUPT } else { refused }
 }
 
-/// Whether the client would rather be refused than wait where there is no leader.
+/// Whether a request was refused because its client has not logged in. The code of etcd's error does not say so.
+pub fn asks_for_login(status: &Status) -> bool {
+    status.message() == errors::USER_EMPTY.text
+}
+
+/// Whether the client prefers an error to waiting for a leader.
 fn wants_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// Refuses the request if it would rather be refused than wait, and there is no leader.
-fn require_leader(rooms: &Rooms, metadata: &MetadataMap) -> Result<(), Status> {
-    if wants_leader(metadata) && !has_leader(rooms) { Err(errors::NO_LEADER.into()) } else { Ok(()) }
+/// Refuses the request if the client requires a leader and there is none.
+fn require_leader(member: &Member, metadata: &MetadataMap) -> Result<(), Status> {
+    if wants_leader(metadata) && !has_leader(member) { Err(errors::NO_LEADER.into()) } else { Ok(()) }
 }
 
-/// Completes when a stream is to end, with what is said then: this member stops, or has lost contact with the leader, and
-/// the client would rather be refused than wait.
-fn stream_over(rooms: &Arc<Rooms>, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
-    let closing = rooms.until_closing();
-    let mut contact_lost = wants_leader(metadata).then(|| rooms.hub.contact_lost());
+/// Completes when a stream has to end, with the status for the client. Reasons: this member stops, or the client
+/// requires a leader and contact with it is lost.
+fn stream_over(member: &Arc<Member>, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
+    let (closing, needs_leader) = (member.until_closing(), wants_leader(metadata));
+    let mut contact = member.hub.contact_lost();
     Box::pin(async move {
         tokio::select! {
             biased;
             () = closing => errors::STOPPED.into(),
-            () = cut_off(contact_lost.as_mut()) => errors::NO_LEADER.into(),
+            // An error means that the hub has ended, and with it this member.
+            _ = contact.wait_for(|lost| *lost), if needs_leader => errors::NO_LEADER.into(),
         }
     })
 }
 
-/// Completes when contact with the leader is lost, for those who asked.
-async fn cut_off(contact_lost: Option<&mut Receiver<bool>>) {
-    match contact_lost {
-        // Its sender lives as long as the hub; without it nothing can be said.
-        Some(lost) => drop(lost.wait_for(|lost| *lost).await.is_ok()),
-        None => std::future::pending().await,
-    }
+/// Whether this member knows a leader, and has recently heard from it.
+fn has_leader(member: &Member) -> bool {
+    let known = !matches!(*member.consensus.leadership().borrow(), Leadership::Following { leader: None });
+    known && !*member.hub.contact_lost().borrow()
 }
 
-/// Whether this member knows a leader, and has heard of it lately.
-fn has_leader(rooms: &Rooms) -> bool {
-    let known = !matches!(*rooms.consensus.leadership().borrow(), Leadership::Following { leader: None });
-    known && !*rooms.hub.contact_lost().borrow()
+/// The header of a response that reflects `revision`.
+fn header(member: &Member, revision: Revision) -> pb::ResponseHeader {
+    etcd_header(member.header(revision))
 }
 
-/// The header of an answer that reflects `revision`.
-fn header(rooms: &Rooms, revision: Revision) -> pb::ResponseHeader {
-    same_header(rooms.header(revision))
-}
-
-/// The native header, whose fields are the wire's.
-fn same_header(header: v1::Header) -> pb::ResponseHeader {
+/// The native header has the same fields.
+fn etcd_header(header: v1::Header) -> pb::ResponseHeader {
     pb::ResponseHeader {
         cluster_id: header.cluster_id,
         member_id: header.member_id,
         revision: header.revision,
         raft_term: header.raft_term,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// After a time-out before its own deadline, etcd's Go client repeats reads and lease calls.
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_is_answered_at_its_deadline_and_not_before() {
+        let left = |timeout: Option<&str>| {
+            let mut metadata = MetadataMap::new();
+            timeout.map(|timeout| metadata.insert("grpc-timeout", timeout.parse().unwrap()));
+            deadline_of(&metadata).map(|deadline| deadline - Instant::now())
+        };
+        assert_eq!(left(Some("200m")), Ok(Duration::from_millis(200)));
+        assert_eq!(left(Some("300S")), Ok(Duration::from_secs(7)));
+        assert_eq!(left(None), Ok(Duration::from_secs(7)));
+        assert_eq!(left(Some("soon")).unwrap_err().code, tonic::Code::InvalidArgument);
     }
 }

@@ -1,11 +1,12 @@
-//! Keys that a transaction would change twice, as far as the request shows it; what only apply sees, apply refuses.
+//! Finds keys that a transaction would change twice, as far as the request shows it. Apply checks the rest.
 //!
 //! Invariants:
-//! - A put meets no put of its key and no delete that holds it, in its own branch or in transactions nested in it; the
-//!   two branches of one nested transaction exclude each other, so their puts may meet.
-//! - Deletes may meet each other, and reads may meet anything.
+//! - In one branch, including its nested transactions, a key must not be put twice, or be put and deleted. The two
+//!   branches of a nested transaction exclude each other, so both may put the same key.
+//! - Deletes may overlap each other, and reads may overlap anything.
 //!
-//! Example: `delete [a, c)`, then a nested transaction that puts `b` in one branch: refused, whichever branch will run.
+//! Example: `delete [a, c)` and a nested transaction that puts `b` in one branch. This is refused, whichever branch
+//! runs.
 
 use std::collections::HashSet;
 
@@ -14,9 +15,9 @@ use quorate_proto::Key;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::request_op::Request;
 
-use super::errors::{self, Refused};
+use super::errors::{self, Result};
 
-/// Deleted keys: `[start, end)`, open when `None`.
+/// Deleted keys: `[start, end)`. An `end` of `None` means all keys from `start` on.
 struct Deleted<'a> {
     start: &'a Bytes,
     end: Option<Bytes>,
@@ -44,8 +45,8 @@ struct Changed<'a> {
 }
 
 impl<'a> Changed<'a> {
-    /// A key is put; `twice` says that it was put before where that matters.
-    fn put(&mut self, key: &'a Bytes, twice: bool) -> Result<(), Refused> {
+    /// Adds a put. `twice` means that it conflicts with an earlier put.
+    fn put(&mut self, key: &'a Bytes, twice: bool) -> Result<()> {
         if twice || self.deleted.iter().any(|deleted| deleted.holds(key)) {
             return Err(errors::DUPLICATE_KEY);
         }
@@ -55,12 +56,12 @@ impl<'a> Changed<'a> {
 }
 
 /// Refuses a branch that would change a key twice.
-pub fn check(branch: &[pb::RequestOp]) -> Result<(), Refused> {
+pub fn check(branch: &[pb::RequestOp]) -> Result<()> {
     changed(branch).map(drop)
 }
 
-/// What a branch changes: its deletes count first, then what is nested in it, then its own puts.
-fn changed(branch: &[pb::RequestOp]) -> Result<Changed<'_>, Refused> {
+/// The changes of a branch: first its own deletes, then nested transactions, then its own puts.
+fn changed(branch: &[pb::RequestOp]) -> Result<Changed<'_>> {
     let mut all = Changed::default();
     for op in branch {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_excludes_itself_or_is_no_put_may_meet() {
+    fn other_overlaps_are_allowed() {
         let allowed = [
             vec![put("a"), put("b"), delete("c", "d")],
             vec![delete("a", "c"), delete("b", "d"), delete("a", "")],

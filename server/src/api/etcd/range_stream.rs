@@ -1,72 +1,93 @@
 //! `RangeStream`: a range in chunks, all of one revision.
 //!
 //! Invariants:
-//! - The chunks merged are the answer that `Range` would have given at the revision of the first: header, `more` and
-//!   count stand in the last one only.
-//! - One chunk is read at a time, when the client has taken the one before; a compaction between two ends the stream.
+//! - The merged chunks equal the response of `Range` at the revision of the first chunk. Only the last chunk has a
+//!   header, `more` and the count.
+//! - One chunk is read at a time, when the client has taken the one before. If the revision is compacted meanwhile, the
+//!   stream ends with an error. Only a range that is not sorted by key is read at once.
+//! - The caller needs the right to read the whole range for each chunk.
 
-use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::stream::Stream;
+use futures::stream::{self, StreamExt as _};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::{Key, Revision};
-use quorate_state::command::{RangeQuery, Refine, Span};
+use quorate_state::command::{Principal, RangeQuery, Refine, Span};
 use quorate_state::outcome::RangeDone;
 use tokio::time::Instant;
-use tonic::Status;
 
-use super::errors::Refused;
+use super::errors::EtcdError;
 use super::{answers, header, kv, requests};
-use crate::api::errors::Trouble;
-use crate::api::rooms::{Rooms, Weight};
+use crate::api::ReplyStream;
+use crate::error::RequestError;
+use crate::member::{Member, Weight};
 
-/// Keys of the first chunk, and bytes that a chunk is to have about.
+/// The number of keys in the first chunk. The next chunks approach [`CHUNK_BYTES`].
 const FIRST_KEYS: usize = 10;
 const CHUNK_BYTES: usize = 1_572_864;
 
-type Chunks = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
+type Chunks = ReplyStream<pb::RangeStreamResponse>;
 
-/// Checks the request and reads what the stream begins with.
-pub async fn open(rooms: Arc<Rooms>, request: pb::RangeRequest, deadline: Instant) -> Result<Chunks, Refused> {
+/// Checks the request and reads the first chunk.
+pub async fn open(
+    member: Arc<Member>,
+    who: Principal,
+    request: pb::RangeRequest,
+    deadline: Instant,
+) -> Result<Chunks, EtcdError> {
     let (serializable, order, target) = (request.serializable, request.sort_order, request.sort_target);
-    let mut query = requests::range(request)?;
-    if order == SortOrder::None as i32 {
-        // Without an order the target does not matter here, other than in `Range`.
-        (query.refine.sort, query.refine.window_first) = (None, false);
-    } else if order != SortOrder::Ascend as i32 || target != SortTarget::Key as i32 {
-        return Err(Refused::not_streamed("custom sort orders"));
+    let query = requests::range(request)?;
+    let is_by_key = order == SortOrder::Ascend as i32 && target == SortTarget::Key as i32;
+    if order != SortOrder::None as i32 && !is_by_key {
+        return Err(EtcdError::not_streamed("custom sort orders"));
     }
-    if query.refine != Refine::default() {
-        return Err(Refused::not_streamed("revision filters"));
+    if (Refine { sort: None, window_first: false, ..query.refine }) != Refine::default() {
+        return Err(EtcdError::not_streamed("revision filters"));
     }
     if !serializable {
-        rooms.barrier(deadline).await?;
+        member.barrier(deadline).await?;
     }
-    let reader = Reader { rooms, query, chunk_keys: FIRST_KEYS, revision: None, sent: 0, over: false };
-    let mut first = VecDeque::new();
-    let mut reader = Some(reader);
-    if let Some(reader) = &mut reader {
-        // Refusals of the request itself are the call's, not the stream's.
-        first.push_back(Ok(reader.next().await?));
+    if query.refine.sort.is_some() {
+        let (done, revision) = kv::read(&member, &who, query).await?;
+        return Ok(cut(answers::range(done, header(&member, revision))));
     }
-    Ok(Box::pin(futures::stream::unfold((first, reader), |(mut first, reader)| async move {
-        if let Some(chunk) = first.pop_front() {
-            return Some((chunk, (first, reader)));
-        }
+    let asked = query.span.clone();
+    let mut reader = Reader { member, who, asked, query, chunk_keys: FIRST_KEYS, revision: None, sent: 0, over: false };
+    // An error in the request refuses the call itself, before a stream begins.
+    let first = reader.next().await?;
+    let others = stream::unfold(Some(reader), |reader| async {
         let mut reader = reader.filter(|reader| !reader.over)?;
         match reader.next().await {
-            Ok(chunk) => Some((Ok(chunk), (first, Some(reader)))),
-            Err(trouble) => Some((Err(Refused::from(trouble).into()), (first, None))),
+            Ok(chunk) => Some((Ok(chunk), Some(reader))),
+            Err(error) => Some((Err(EtcdError::from(error).into()), None)),
         }
-    })))
+    });
+    Ok(Box::pin(stream::once(async { Ok(first) }).chain(others)))
 }
 
-/// What of the range is still to come.
+/// Splits a response into chunks.
+fn cut(mut answer: pb::RangeResponse) -> Chunks {
+    let (mut chunks, mut kvs, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for kv in std::mem::take(&mut answer.kvs) {
+        if bytes >= CHUNK_BYTES {
+            chunks.push(pb::RangeResponse { kvs: std::mem::take(&mut kvs), ..pb::RangeResponse::default() });
+            bytes = 0;
+        }
+        bytes += kv.key.len() + kv.value.len();
+        kvs.push(kv);
+    }
+    chunks.push(pb::RangeResponse { kvs, ..answer });
+    let chunk = |response| Ok(pb::RangeStreamResponse { range_response: Some(response) });
+    Box::pin(stream::iter(chunks.into_iter().map(chunk)))
+}
+
+/// The part of a range that is still to be read.
 struct Reader {
-    rooms: Arc<Rooms>,
+    member: Arc<Member>,
+    who: Principal,
+    /// The whole range of the request. `query` has the part that is left.
+    asked: Span,
     query: RangeQuery,
     chunk_keys: usize,
     revision: Option<Revision>,
@@ -75,13 +96,16 @@ struct Reader {
 }
 
 impl Reader {
-    async fn next(&mut self) -> Result<pb::RangeStreamResponse, Trouble> {
+    async fn next(&mut self) -> Result<pb::RangeStreamResponse, RequestError> {
         let limit = self.query.limit.map_or(self.chunk_keys, |limit| limit.min(self.chunk_keys));
         let chunk = RangeQuery { limit: Some(limit), count_all: false, ..self.query.clone() };
         let (mut done, revision) = if self.query.count_only {
-            kv::read(&self.rooms, self.query.clone()).await?
+            kv::read(&self.member, &self.who, self.query.clone()).await?
         } else {
-            self.rooms.read(Weight::Heavy, move |view| Ok((view.range(&chunk)?, view.revision()))).await?
+            let read = self.member.read_keys(&self.who, self.asked.clone(), Weight::Heavy, move |view| {
+                Ok((view.range(&chunk)?, view.revision()))
+            });
+            read.await?
         };
         let pinned = *self.revision.get_or_insert(revision);
         self.query.revision.get_or_insert(pinned);
@@ -95,9 +119,9 @@ impl Reader {
             return Ok(pb::RangeStreamResponse { range_response: Some(response) });
         }
         if !self.query.count_only {
-            done.count = self.sent + if done.more { self.rest(&done).await? } else { 0 };
+            done.count = if done.more { self.count_all().await? } else { self.sent };
         }
-        let response = answers::range(done, header(&self.rooms, pinned));
+        let response = answers::range(done, header(&self.member, pinned));
         Ok(pb::RangeStreamResponse { range_response: Some(response) })
     }
 
@@ -112,7 +136,7 @@ impl Reader {
         self.query.limit = left;
     }
 
-    /// What of the span comes after the last key read.
+    /// The part of the range after the last key that was read.
     fn after(&self, done: &RangeDone) -> Span {
         match (&self.query.span, done.kvs.last()) {
             (Span::Range { end, .. }, Some(last)) => {
@@ -122,9 +146,9 @@ impl Reader {
         }
     }
 
-    /// How many keys the limit has cut off.
-    async fn rest(&self, done: &RangeDone) -> Result<u64, Trouble> {
-        let query = RangeQuery { span: self.after(done), limit: None, count_only: true, ..self.query.clone() };
-        Ok(kv::read(&self.rooms, query).await?.0.count)
+    /// The number of keys, including those beyond the limit.
+    async fn count_all(&self) -> Result<u64, RequestError> {
+        let query = RangeQuery { span: self.asked.clone(), limit: None, count_only: true, ..self.query.clone() };
+        Ok(kv::read(&self.member, &self.who, query).await?.0.count)
     }
 }

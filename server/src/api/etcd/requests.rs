@@ -1,10 +1,10 @@
-//! From the wire's requests to commands and queries, with the checks that depend on the request alone.
+//! Translates etcd's requests to commands and queries, and makes all checks that need only the request.
 //!
 //! Invariants:
-//! - The order of checks is the wire's, so that a request with two faults gets the same answer.
+//! - The order of the checks is etcd's, so that a request with two errors gets the same answer.
 //!
-//! Example: a Range of `a` to `\0` sorted by VERSION without an order, limit 2, is a query of the span `a..` that sorts
-//! the first three keys only (`window_first`), as the wire has it.
+//! Example: a Range from `a` to `\0` is sorted by VERSION, without an order, and has the limit 2. As in etcd, the query
+//! sorts only the first three keys of `a..` (`window_first`).
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,15 +15,15 @@ use quorate_state::command::{
     Compare, Delete, Expect, Owner, Put, RangeQuery, Refine, Relation, SortBy, Span, Target, Txn, TxnOp,
 };
 
-use super::errors::{self, Refused};
+use super::errors::{self, EtcdError, Result};
 use super::overlaps;
 use crate::config::Limits;
 
-/// How deep transactions may stand in each other: what a log entry can hold.
+/// Levels of nested transactions. A log entry cannot hold more.
 const TXN_DEPTH_MAX: usize = 32;
 
-/// One key, a range, or everything from a key on (`end` is one zero byte).
-pub fn span(key: Bytes, end: Bytes) -> Result<Span, Refused> {
+/// One key, a range, or all keys from `key` on (if `end` is one zero byte).
+pub fn span(key: Bytes, end: Bytes) -> Result<Span> {
     if key.is_empty() {
         return Err(errors::EMPTY_KEY);
     }
@@ -34,7 +34,7 @@ pub fn span(key: Bytes, end: Bytes) -> Result<Span, Refused> {
     })
 }
 
-fn check_range(request: &pb::RangeRequest) -> Result<(SortOrder, SortTarget), Refused> {
+fn check_range(request: &pb::RangeRequest) -> Result<(SortOrder, SortTarget)> {
     if request.key.is_empty() {
         return Err(errors::EMPTY_KEY);
     }
@@ -43,8 +43,7 @@ fn check_range(request: &pb::RangeRequest) -> Result<(SortOrder, SortTarget), Re
     Ok((order, target))
 }
 
-/// A read.
-pub fn range(request: pb::RangeRequest) -> Result<RangeQuery, Refused> {
+pub fn range(request: pb::RangeRequest) -> Result<RangeQuery> {
     let (order, target) = check_range(&request)?;
     let span = span(request.key, request.range_end)?;
     let bound = |revision: i64| (revision != 0).then_some(Revision(revision));
@@ -77,8 +76,7 @@ pub fn range(request: pb::RangeRequest) -> Result<RangeQuery, Refused> {
     })
 }
 
-/// A write of one key.
-pub fn put(request: pb::PutRequest, limits: &Limits) -> Result<Put, Refused> {
+pub fn put(request: pb::PutRequest, limits: &Limits) -> Result<Put> {
     check_put(&request)?;
     if request.encoded_len() > limits.value_bytes_max {
         return Err(errors::TOO_LARGE);
@@ -98,7 +96,7 @@ pub fn put(request: pb::PutRequest, limits: &Limits) -> Result<Put, Refused> {
     })
 }
 
-fn check_put(request: &pb::PutRequest) -> Result<(), Refused> {
+fn check_put(request: &pb::PutRequest) -> Result<()> {
     if request.key.is_empty() {
         return Err(errors::EMPTY_KEY);
     }
@@ -111,8 +109,8 @@ fn check_put(request: &pb::PutRequest) -> Result<(), Refused> {
     Ok(())
 }
 
-/// A delete, of however many keys.
-pub fn delete(request: pb::DeleteRangeRequest) -> Result<Delete, Refused> {
+/// A delete. The number of keys has no limit.
+pub fn delete(request: pb::DeleteRangeRequest) -> Result<Delete> {
     Ok(Delete {
         span: span(request.key, request.range_end)?,
         expect: Expect::Anything,
@@ -122,16 +120,16 @@ pub fn delete(request: pb::DeleteRangeRequest) -> Result<Delete, Refused> {
     })
 }
 
-/// A transaction.
-pub fn txn(request: pb::TxnRequest, limits: &Limits) -> Result<Txn, Refused> {
+pub fn txn(request: pb::TxnRequest, limits: &Limits) -> Result<Txn> {
     check(&request, limits.txn_ops_max, TXN_DEPTH_MAX)?;
     overlaps::check(&request.success)?;
     overlaps::check(&request.failure)?;
     translate(request, limits)
 }
 
-/// Each operation in order, those of `success` first, and bounds from the outside in: what one level uses is no longer there for those inside it.
-fn check(request: &pb::TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), Refused> {
+/// Checks the operations in their order, those of `success` first. Each level uses up a part of the limits, and nested
+/// transactions share what is left.
+fn check(request: &pb::TxnRequest, ops_max: usize, depth_max: usize) -> Result<()> {
     use pb::request_op::Request;
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     if ops > ops_max || depth_max == 0 {
@@ -155,7 +153,7 @@ fn check(request: &pb::TxnRequest, ops_max: usize, depth_max: usize) -> Result<(
     Ok(())
 }
 
-fn translate(request: pb::TxnRequest, limits: &Limits) -> Result<Txn, Refused> {
+fn translate(request: pb::TxnRequest, limits: &Limits) -> Result<Txn> {
     let branch = |ops: Vec<pb::RequestOp>| ops.into_iter().map(|op| self::op(op, limits)).collect::<Result<_, _>>();
     Ok(Txn {
         compares: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
@@ -164,7 +162,7 @@ fn translate(request: pb::TxnRequest, limits: &Limits) -> Result<Txn, Refused> {
     })
 }
 
-fn op(op: pb::RequestOp, limits: &Limits) -> Result<TxnOp, Refused> {
+fn op(op: pb::RequestOp, limits: &Limits) -> Result<TxnOp> {
     use pb::request_op::Request;
     Ok(match op.request.ok_or(errors::KEY_NOT_FOUND)? {
         Request::RequestRange(op) => TxnOp::Range(range(op)?),
@@ -174,15 +172,15 @@ fn op(op: pb::RequestOp, limits: &Limits) -> Result<TxnOp, Refused> {
     })
 }
 
-/// A compare. What it compares with is zero, or empty, where the request says nothing of the right kind.
-fn compare(request: pb::Compare) -> Result<Compare, Refused> {
+/// If the request has no value of the right type, the compare uses 0 or an empty value.
+fn compare(request: pb::Compare) -> Result<Compare> {
     use pb::compare::{CompareResult, CompareTarget, TargetUnion};
     let relation = match CompareResult::try_from(request.result) {
         Ok(CompareResult::Equal) => Relation::Equal,
         Ok(CompareResult::NotEqual) => Relation::NotEqual,
         Ok(CompareResult::Greater) => Relation::Greater,
         Ok(CompareResult::Less) => Relation::Less,
-        Err(_) => return Err(Refused::invalid("the result of a compare is not known")),
+        Err(_) => return Err(EtcdError::invalid("the result of a compare is not known")),
     };
     let union = request.target_union;
     let target = match (CompareTarget::try_from(request.target), union) {
@@ -196,12 +194,12 @@ fn compare(request: pb::Compare) -> Result<Compare, Refused> {
         (Ok(CompareTarget::Value), _) => Target::Value(Bytes::new()),
         (Ok(CompareTarget::Lease), Some(TargetUnion::Lease(lease))) => Target::Lease(LeaseId::new(lease)),
         (Ok(CompareTarget::Lease), _) => Target::Lease(None),
-        (Err(_), _) => return Err(Refused::invalid("the target of a compare is not known")),
+        (Err(_), _) => return Err(EtcdError::invalid("the target of a compare is not known")),
     };
     Ok(Compare { span: span(request.key, request.range_end)?, empty_as_missing: true, relation, target })
 }
 
-/// Whether no branch of a transaction writes.
+/// Whether no branch of the transaction writes.
 pub fn only_reads(txn: &Txn) -> bool {
     txn.then.iter().chain(&txn.otherwise).all(|op| match op {
         TxnOp::Range(_) => true,
@@ -210,7 +208,7 @@ pub fn only_reads(txn: &Txn) -> bool {
     })
 }
 
-/// Whether a transaction looks at single keys only.
+/// Whether the transaction reads only single keys.
 pub fn reads_keys(txn: &Txn) -> bool {
     let one = |span: &Span| matches!(span, Span::Key(_));
     txn.compares.iter().all(|compare| one(&compare.span))
@@ -221,7 +219,7 @@ pub fn reads_keys(txn: &Txn) -> bool {
         })
 }
 
-/// Whether the answer to a transaction may hold values read, which a remembered outcome does not.
+/// Whether the response may contain values. A remembered result does not have them.
 pub fn gives_values(txn: &Txn) -> bool {
     txn.then.iter().chain(&txn.otherwise).any(|op| match op {
         TxnOp::Range(query) => !query.count_only,
@@ -231,7 +229,7 @@ pub fn gives_values(txn: &Txn) -> bool {
     })
 }
 
-/// Whether a transaction may be answered from what this member has: it reads, and every read says so.
+/// Whether this member may answer from its own store: the transaction only reads, and all its reads are serializable.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     use pb::request_op::Request;
     let mut ops = request.success.iter().chain(&request.failure).peekable();

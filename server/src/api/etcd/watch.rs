@@ -1,10 +1,12 @@
-//! `Watch`: one stream, many watches.
+//! `Watch` in etcd's messages: one stream with many watches.
 //!
 //! Invariants:
-//! - `created` comes before the first event of a watch; events of one revision stand in one message, unless the watch
-//!   asked for fragments, and then nothing comes between the fragments.
-//! - The header of a message says no later revision than what the watch was given up to, except as the wire has it: one
-//!   that catches up hears the store's, and none hears an earlier one than before.
+//! - A watch gets `created` before its first event. Events of one revision are in one message, unless the watch asked
+//!   for fragments. Then no other message comes between the fragments.
+//! - The header of a message has a revision up to which the watch was given all events. There are two exceptions, as in
+//!   etcd: a watch that reads history gets the store's revision, and the revision never goes back.
+//! - A watch whose client loses the right is cancelled. If its credentials are void, the stream ends instead: clients
+//!   then log in again and resume all watches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,34 +17,38 @@ use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcd::mvccpb;
 use quorate_proto::{Key, Revision};
-use quorate_state::outcome::{Change, KeyValue};
-use tonic::Status;
+use quorate_state::command::Principal;
+use quorate_state::outcome::{AccessError, Change, KeyValue};
 use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 
-use super::{errors, events, header, require_leader, stream_over};
+use super::errors::{self, EtcdError};
+use super::{answers, header, require_leader, stream_over};
 use crate::api::limits::ETCD_WATCHES_MAX;
-use crate::api::rooms::Rooms;
-use crate::api::watches::{Dialect, Frames, Opened, field_of_messages, frame, pack};
+use crate::api::watches::{Frames, OpenedStream, WatchApi, field_of_messages, frame, pack};
+use crate::member::Member;
+use crate::security::call::OpenWatches;
 use crate::watch::{Interest, OnContactLoss, Scope, Session, WatchNotice, WatchOver, WatchSpec, Wire};
 
-/// Stands for no watch, or for all of a stream.
+/// Means no watch, or all watches of a stream.
 const NO_WATCH: i64 = -1;
 
-/// What the stream knows of an open watch beside what the session does.
+/// Properties of an open watch that the session does not know.
 struct Open {
     fragments: bool,
-    /// The revision of the last header.
+    /// The revision in the last header.
     said: Revision,
 }
 
-/// The watches of one stream. The session's tag of a watch is its id, taken as unsigned.
+/// The watches of one stream. The session's tag of a watch is its id as an unsigned number.
 pub struct Watches {
-    rooms: Arc<Rooms>,
+    member: Arc<Member>,
     open: HashMap<i64, Open>,
+    counted: OpenWatches,
     next_id: i64,
 }
 
-impl Dialect for Watches {
+impl WatchApi for Watches {
     type Request = pb::WatchRequest;
     type Response = pb::WatchResponse;
     type Event = mvccpb::Event;
@@ -50,12 +56,17 @@ impl Dialect for Watches {
     const WIRE: Wire = Wire::Etcd;
     const EVENTS_FIELD: u8 = field_of_messages(11);
 
-    fn open(rooms: &Arc<Rooms>, metadata: &MetadataMap) -> Result<Opened<Self>, Status> {
-        require_leader(rooms, metadata)?;
-        Ok(Opened {
-            dialect: Self { rooms: Arc::clone(rooms), open: HashMap::new(), next_id: 0 },
-            session: rooms.watches(OnContactLoss::Wait),
-            over: stream_over(rooms, metadata),
+    fn open(member: &Arc<Member>, who: &Principal, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
+        require_leader(member, metadata)?;
+        Ok(OpenedStream {
+            api: Self {
+                member: Arc::clone(member),
+                open: HashMap::new(),
+                counted: OpenWatches::of_current_call(),
+                next_id: 0,
+            },
+            session: member.watches(who, OnContactLoss::Wait),
+            over: stream_over(member, metadata),
         })
     }
 
@@ -63,33 +74,29 @@ impl Dialect for Watches {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 if let Err(reason) = self.create(create, session) {
-                    let header = Some(header(&self.rooms, self.rooms.hub.revision()));
-                    frames.push_back(frame(&pb::WatchResponse {
-                        header,
-                        watch_id: NO_WATCH,
-                        created: true,
-                        canceled: true,
-                        cancel_reason: reason,
-                        ..pb::WatchResponse::default()
-                    }));
+                    frames.push_back(frame(&self.not_created(reason)));
                 }
             }
-            // An id that is not known is passed over.
+            // An unknown id is ignored.
             Some(RequestUnion::CancelRequest(cancel)) => drop(session.cancel(tag(cancel.watch_id))),
             Some(RequestUnion::ProgressRequest(_)) => session.ask_session_mark(),
             None => {}
         }
     }
 
-    /// An error ends the stream: its clients open another, which they do not do for a watch that was cancelled.
+    /// An error ends the stream. Clients then open another stream, but they would not repeat a watch that was
+    /// cancelled.
     fn notice(&mut self, notice: WatchNotice, session: &Session, frames: &mut Frames) -> Result<(), Status> {
+        if matches!(notice, WatchNotice::Ended { .. }) {
+            self.counted.remove();
+        }
         let response = match notice {
             WatchNotice::Created { tag, revision } => {
                 pb::WatchResponse { created: true, ..self.response(tag, revision) }
             }
             WatchNotice::Mark { tag, revision } => self.response(tag, revision),
             WatchNotice::SessionMark { revision } => {
-                let header = Some(header(&self.rooms, revision));
+                let header = Some(header(&self.member, revision));
                 pb::WatchResponse { header, watch_id: NO_WATCH, ..pb::WatchResponse::default() }
             }
             WatchNotice::Events { tag, items } => {
@@ -98,15 +105,17 @@ impl Dialect for Watches {
                 return Ok(());
             }
             WatchNotice::Ended { tag, over } => {
-                let response = self.response(tag, self.rooms.hub.revision());
-                // Another watch may have its id by now.
+                let is_created = self.open.get(&id(tag)).is_some_and(|open| open.said > Revision::ZERO);
+                let response = self.response(tag, self.member.hub.revision());
+                // Another watch may already have this id.
                 if !session.contains(tag) {
                     self.open.remove(&id(tag));
                 }
                 match over {
+                    WatchOver::Refused(error) => self.refused(error, is_created, response)?,
                     WatchOver::Cancelled => pb::WatchResponse { canceled: true, ..response },
                     WatchOver::Compacted { compacted } => pb::WatchResponse {
-                        header: Some(header(&self.rooms, Revision::ZERO)),
+                        header: Some(header(&self.member, Revision::ZERO)),
                         canceled: true,
                         compact_revision: compacted.get(),
                         ..response
@@ -122,8 +131,8 @@ impl Dialect for Watches {
         Ok(())
     }
 
-    /// Goes forward only.
-    fn says(&mut self, tag: u64, last: Revision) -> Revision {
+    /// The revision of the headers never goes back.
+    fn header_revision(&mut self, tag: u64, last: Revision) -> Revision {
         self.open.get_mut(&id(tag)).map_or(last, |open| {
             open.said = open.said.max(last);
             open.said
@@ -131,23 +140,23 @@ impl Dialect for Watches {
     }
 
     fn head(&self, tag: u64, revision: Revision, fragment: bool) -> pb::WatchResponse {
-        let header = Some(header(&self.rooms, revision));
+        let header = Some(header(&self.member, revision));
         pb::WatchResponse { header, watch_id: id(tag), fragment, ..pb::WatchResponse::default() }
     }
 
     fn event(change: &Change, revision: Revision, previous: Option<KeyValue>) -> mvccpb::Event {
-        events::event(change, revision, previous)
+        answers::event(change, revision, previous)
     }
 }
 
 impl Watches {
-    /// Opens a watch, or says why not.
+    /// Opens a watch, or returns the reason for refusing it.
     fn create(&mut self, create: pb::WatchCreateRequest, session: &mut Session) -> Result<(), String> {
         if create.start_revision < 0 {
             return Err(errors::COMPACTED.text.into_owned());
         }
         let (id, fragments) = (create.watch_id, create.fragment);
-        let spec = spec(create, self.rooms.limits.watch_progress)?;
+        let spec = spec(create, self.member.limits.watch_progress)?;
         let id = match id {
             0 => self.free_id(session),
             id if session.contains(tag(id)) => {
@@ -158,12 +167,48 @@ impl Watches {
         if session.len() >= ETCD_WATCHES_MAX {
             return Err(format!("quorate: a stream has at most {ETCD_WATCHES_MAX} watches; open another"));
         }
+        let counted = self.counted.add(|| spec.interest.scope.spans());
+        counted.map_err(|reached| errors::EtcdError::from(reached).text.into_owned())?;
         self.open.insert(id, Open { fragments, said: Revision::ZERO });
         session.create(tag(id), spec);
         Ok(())
     }
 
-    /// 0, 1, 2, …, without those that clients chose themselves.
+    /// The response to a request for a watch that is refused.
+    fn not_created(&self, reason: String) -> pb::WatchResponse {
+        pb::WatchResponse {
+            header: Some(header(&self.member, self.member.hub.revision())),
+            watch_id: NO_WATCH,
+            created: true,
+            canceled: true,
+            cancel_reason: reason,
+            ..pb::WatchResponse::default()
+        }
+    }
+
+    /// The answer for a watch to which the client has no right, or not any longer. `response` is without events.
+    fn refused(
+        &self,
+        error: AccessError,
+        is_created: bool,
+        response: pb::WatchResponse,
+    ) -> Result<pb::WatchResponse, EtcdError> {
+        let asks_for_login = error.asks_for_login();
+        self.counted.refused(&error.to_string());
+        let refused = EtcdError::from(error);
+        // As etcd's own program writes an error.
+        let reason = format!("rpc error: code = {:?} desc = {}", refused.code, refused.text);
+        if is_created && asks_for_login {
+            // With this code, clients log in again, open another stream, and resume.
+            Err(EtcdError { code: Code::Unavailable, ..refused })
+        } else if is_created {
+            Ok(pb::WatchResponse { canceled: true, cancel_reason: reason, ..response })
+        } else {
+            Ok(self.not_created(reason))
+        }
+    }
+
+    /// The next of 0, 1, 2, … that no client has chosen itself.
     fn free_id(&mut self, session: &Session) -> i64 {
         loop {
             let id = self.next_id;
@@ -174,9 +219,9 @@ impl Watches {
         }
     }
 
-    /// A message of a watch without events.
+    /// A message without events.
     fn response(&mut self, tag: u64, revision: Revision) -> pb::WatchResponse {
-        let revision = self.says(tag, revision);
+        let revision = self.header_revision(tag, revision);
         self.head(tag, revision, false)
     }
 }
@@ -189,7 +234,7 @@ fn id(tag: u64) -> i64 {
     tag.cast_signed()
 }
 
-/// What a watch is to do, or why it is not one.
+/// Checks what a watch is to do. The error is the reason for refusing it.
 pub fn spec(create: pb::WatchCreateRequest, progress: Duration) -> Result<WatchSpec, String> {
     use pb::watch_create_request::FilterType;
     let start = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key };

@@ -1,9 +1,9 @@
-//! The stream of `Admin.Snapshot`: a fresh checkpoint, packed as it is read.
+//! The stream of `Admin.Snapshot`: a new checkpoint, packed while it is sent.
 //!
 //! Invariants:
-//! - The checkpoint's directory goes when the stream does, read to its end or not; after a crash the next start
-//!   removes it with other leftovers beside the store.
-//! - Packing goes only as fast as the client reads, with a few chunks ahead.
+//! - The directory of the checkpoint is removed when the stream ends, complete or not. After a crash, the next start
+//!   removes it.
+//! - Packing is as fast as the client reads, with a few chunks ahead.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,41 +18,36 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::api::errors::Refusal;
-use crate::api::rooms::Rooms;
+use crate::api::errors::{Refusal, Result};
 use crate::archive::Packer;
 use crate::consensus::Consensus;
-use crate::store_rocks::RocksStore;
+use crate::consensus::store::rocks::RocksStore;
+use crate::member::Member;
 
 /// Chunks packed ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Block cache for one look at a checkpoint.
+/// The block cache for one read of a checkpoint.
 const CACHE_BYTES: usize = 1 << 20;
 
 type Chunk = Result<v1::SnapshotChunk, Status>;
 
-/// Free bytes of the disk that holds `path`; 0 when that cannot be told.
-pub fn free_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
-}
-
-/// Takes a checkpoint and begins to pack it.
-pub fn open(rooms: &Rooms) -> impl Stream<Item = Chunk> + use<> {
-    let consensus = Arc::clone(&rooms.consensus);
-    let identity = rooms.identity;
+/// Takes a checkpoint and starts to pack it.
+pub fn open(member: &Member) -> impl Stream<Item = Chunk> + use<> {
+    let consensus = Arc::clone(&member.consensus);
+    let identity = member.identity;
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         let packed = pack(&consensus, identity.cluster_id, &sender);
         if let Err(refusal) = packed {
-            // Nobody listens any more: nobody misses it.
+            // An error means that the client has gone.
             let _ = sender.blocking_send(Err(refusal.into()));
         }
     });
     ReceiverStream::new(chunks)
 }
 
-fn pack(consensus: &Consensus, cluster_id: u64, sender: &mpsc::Sender<Chunk>) -> Result<(), Refusal> {
+fn pack(consensus: &Consensus, cluster_id: u64, sender: &mpsc::Sender<Chunk>) -> Result<()> {
     let store = consensus.store();
     let beside = store.path().parent().unwrap_or(store.path());
     let directory = TempDir::with_prefix_in("export-", beside).map_err(|error| failed(&error))?;
@@ -73,8 +68,8 @@ fn pack(consensus: &Consensus, cluster_id: u64, sender: &mpsc::Sender<Chunk>) ->
     Ok(())
 }
 
-/// The revision that a checkpoint holds, from the checkpoint itself.
-fn revision_of(checkpoint: &Path) -> Result<Revision, Refusal> {
+/// The revision of a checkpoint, read from the checkpoint itself.
+fn revision_of(checkpoint: &Path) -> Result<Revision> {
     let cache = rocksdb::Cache::new_lru_cache(CACHE_BYTES);
     let store = RocksStore::open_read_only(checkpoint, &cache).map_err(|error| failed(&error))?;
     let view = View::new(store.snapshot()).map_err(|error| failed(&error))?;

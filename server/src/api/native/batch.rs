@@ -1,36 +1,41 @@
-//! `Batch`: one stream that carries many requests a message.
+//! `Batch`: one stream that carries many requests in each message.
 //!
 //! Invariants:
-//! - At most [`BATCH_ITEMS_MAX`] items are under way; beyond that the stream is not read, so the client waits.
-//! - Every item taken has exactly one answer. When the client ends its side, the rest is answered before the stream ends.
+//! - At most [`BATCH_ITEMS_MAX`] items are in progress. Beyond that, the member does not read the stream, so the client
+//!   waits.
+//! - Every accepted item gets exactly one answer. When the client ends its side, the remaining items are answered
+//!   before the stream ends.
+//! - Each item has the rights that the caller has when it arrives, because a stream may stay open for days.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, Stream, StreamExt as _};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
 use quorate_proto::v1;
 use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_server::Batch;
+use quorate_state::command::Principal;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{kv, reads};
-use crate::api::deadline;
+use super::{Caller, kv, reads};
+use crate::api::ReplyStream;
 use crate::api::errors::Refusal;
-use crate::api::limits::{BATCH_ANSWER_BYTES_MAX, BATCH_ITEMS_MAX, DEADLINE_DEFAULT};
-use crate::api::rooms::Rooms;
+use crate::api::limits::{BATCH_ANSWER_BYTES_MAX, BATCH_ITEMS_MAX};
 use crate::api::streams::next_request;
+use crate::due;
+use crate::member::Member;
+use crate::security::call::{self, Call};
+use crate::security::caller;
 
-/// The service.
-pub struct BatchDoor(pub Arc<Rooms>);
+pub struct BatchService(pub Arc<Member>);
 
 #[tonic::async_trait]
-impl Batch for BatchDoor {
-    type ExecuteStream = Pin<Box<dyn Stream<Item = Result<v1::BatchResponse, Status>> + Send>>;
+impl Batch for BatchService {
+    type ExecuteStream = ReplyStream<v1::BatchResponse>;
 
     async fn execute(
         &self,
@@ -38,9 +43,11 @@ impl Batch for BatchDoor {
     ) -> Result<Response<Self::ExecuteStream>, Status> {
         let pipeline = Pipeline {
             closing: self.0.until_closing(),
-            rooms: Arc::clone(&self.0),
+            member: Arc::clone(&self.0),
+            who: Arc::new(caller(&request)),
+            call: call::current(),
             requests: Some(request.into_inner()),
-            under_way: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
         };
         let answers = futures::stream::unfold(pipeline, |mut pipeline| async move {
             let answer = pipeline.next().await?;
@@ -52,23 +59,26 @@ impl Batch for BatchDoor {
 
 struct Pipeline {
     closing: BoxFuture<'static, ()>,
-    rooms: Arc<Rooms>,
+    member: Arc<Member>,
+    who: Arc<Principal>,
+    /// The call of this stream. Each item is a call of its own.
+    call: Option<Arc<Call>>,
     /// `None` once the client has ended its side.
     requests: Option<Streaming<v1::BatchRequest>>,
-    under_way: FuturesUnordered<BoxFuture<'static, v1::BatchAnswer>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, v1::BatchAnswer>>,
 }
 
 impl Pipeline {
     /// The answers that are ready; `None` at the end of the stream.
     async fn next(&mut self) -> Option<Result<v1::BatchResponse, Status>> {
         loop {
-            let room = self.under_way.len() < BATCH_ITEMS_MAX;
+            let room = self.in_flight.len() < BATCH_ITEMS_MAX;
             tokio::select! {
                 biased;
-                Some(first) = self.under_way.next(), if !self.under_way.is_empty() => {
+                Some(first) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     return Some(Ok(self.gather(first)));
                 }
-                // What is under way is answered first; what was not read yet is not begun.
+                // Items in progress are still answered. Messages that were not read yet are ignored.
                 () = &mut self.closing, if self.requests.is_some() => self.requests = None,
                 message = next_request(&mut self.requests), if room && self.requests.is_some() => match message {
                     Ok(Some(message)) => self.begin(message),
@@ -82,16 +92,18 @@ impl Pipeline {
 
     fn begin(&mut self, message: v1::BatchRequest) {
         for item in message.items {
-            self.under_way.push(answer(Arc::clone(&self.rooms), item).boxed());
+            let call = self.call.as_ref().map(|stream| stream.request());
+            let answer = answer(Arc::clone(&self.member), Arc::clone(&self.who), call.clone(), item);
+            self.in_flight.push(call::within(call, answer).boxed());
         }
     }
 
-    /// The first answer and all others that are ready now, up to a bound.
+    /// The first answer, with all others that are ready, up to a limit.
     fn gather(&mut self, first: v1::BatchAnswer) -> v1::BatchResponse {
         let mut bytes = first.encoded_len();
         let mut answers = vec![first];
         while bytes < BATCH_ANSWER_BYTES_MAX {
-            let Some(Some(answer)) = self.under_way.next().now_or_never() else { break };
+            let Some(Some(answer)) = self.in_flight.next().now_or_never() else { break };
             bytes += answer.encoded_len();
             answers.push(answer);
         }
@@ -99,9 +111,24 @@ impl Pipeline {
     }
 }
 
-async fn answer(rooms: Arc<Rooms>, item: v1::BatchItem) -> v1::BatchAnswer {
-    let timeout = if item.timeout_ms == 0 { DEADLINE_DEFAULT } else { Duration::from_millis(item.timeout_ms) };
-    let answer = execute(&rooms, item.request, deadline::after(timeout)).await;
+async fn answer(
+    member: Arc<Member>,
+    who: Arc<Principal>,
+    call: Option<Arc<Call>>,
+    item: v1::BatchItem,
+) -> v1::BatchAnswer {
+    let timeout = if item.timeout_ms == 0 { due::DEADLINE_DEFAULT } else { Duration::from_millis(item.timeout_ms) };
+    let counted = call.as_ref().map_or(Ok(()), |call| call.begin_request(item.encoded_len()));
+    let answer = match counted {
+        Ok(()) => execute(&member, &who, due::after(timeout), item.request).await,
+        Err(reached) => Err(reached.into()),
+    };
+    if let Some(call) = call {
+        match &answer {
+            Ok(_) => call.succeeded(),
+            Err(refusal) => call.failed(refusal.code, &refusal.message),
+        }
+    }
     v1::BatchAnswer {
         tag: item.tag,
         answer: Some(answer.unwrap_or_else(|refusal| Answer::Error(refusal.into_batch_error()))),
@@ -109,17 +136,19 @@ async fn answer(rooms: Arc<Rooms>, item: v1::BatchItem) -> v1::BatchAnswer {
 }
 
 async fn execute(
-    rooms: &Rooms,
-    request: Option<v1::batch_item::Request>,
+    member: &Member,
+    who: &Principal,
     deadline: Instant,
+    request: Option<v1::batch_item::Request>,
 ) -> Result<Answer, Refusal> {
     use v1::batch_item::Request;
+    let caller = Caller { who: member.current(who).await?, deadline };
     Ok(match request {
         None => return Err(Refusal::invalid("an item of the batch is empty")),
-        Some(Request::Get(request)) => Answer::Get(reads::get(rooms, request, deadline).await?),
-        Some(Request::Put(request)) => Answer::Put(kv::put(rooms, request, deadline).await?),
-        Some(Request::Delete(request)) => Answer::Delete(kv::delete(rooms, request, deadline).await?),
-        Some(Request::Range(request)) => Answer::Range(reads::range(rooms, request, deadline).await?),
-        Some(Request::Txn(request)) => Answer::Txn(kv::txn(rooms, request, deadline).await?),
+        Some(Request::Get(request)) => Answer::Get(reads::get(member, caller, request).await?),
+        Some(Request::Put(request)) => Answer::Put(kv::put(member, caller, request).await?),
+        Some(Request::Delete(request)) => Answer::Delete(kv::delete(member, caller, request).await?),
+        Some(Request::Range(request)) => Answer::Range(reads::range(member, caller, request).await?),
+        Some(Request::Txn(request)) => Answer::Txn(kv::txn(member, caller, request).await?),
     })
 }

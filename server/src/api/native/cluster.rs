@@ -1,31 +1,35 @@
-//! `Cluster`: who belongs to it.
+//! `Cluster`: the list of members, and changes of it.
 //!
 //! Invariants:
-//! - Rules of membership are the consensus room's; here only the form of a request is checked.
+//! - Consensus decides whether a change is possible. Only the right of the caller and the form of its request are
+//!   checked here.
 
 use std::sync::Arc;
 
 use quorate_proto::MemberId;
 use quorate_proto::v1;
 use quorate_proto::v1::cluster_server::Cluster;
+use quorate_state::accounts::Right;
+use quorate_state::command::Principal;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use crate::api::errors::Refusal;
+use crate::api::errors::{Refusal, Result};
 use crate::api::limits::MEMBERSHIP_DEADLINE;
-use crate::api::rooms::Rooms;
-use crate::api::{convert, deadline};
-use crate::consensus::Member;
+use crate::api::{Reply, convert, deadline};
+use crate::consensus::MemberRecord;
+use crate::due;
+use crate::member::Member;
+use crate::security::caller;
 
-/// The service.
-pub struct ClusterDoor(pub Arc<Rooms>);
+pub struct ClusterService(pub Arc<Member>);
 
-fn member_id(id: u64) -> Result<MemberId, Refusal> {
+fn member_id(id: u64) -> Result<MemberId> {
     MemberId::new(id).ok_or_else(|| Refusal::invalid("the member's id is 0; `quorate status` lists the ids"))
 }
 
-fn new_member(member: Option<v1::Member>) -> Result<Member, Refusal> {
+fn new_member(member: Option<v1::Member>) -> Result<MemberRecord> {
     let member = member.ok_or_else(|| Refusal::invalid("no member is given"))?;
     for (what, text) in [("peer_address", &member.peer_address), ("client_address", &member.client_address)] {
         if !text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
@@ -35,7 +39,7 @@ fn new_member(member: Option<v1::Member>) -> Result<Member, Refusal> {
     if member.name.is_empty() || member.name.len() > 255 {
         return Err(Refusal::invalid("the member's name has 1 to 255 bytes"));
     }
-    Ok(Member {
+    Ok(MemberRecord {
         id: member_id(member.id)?,
         name: member.name,
         peer_address: member.peer_address,
@@ -44,33 +48,32 @@ fn new_member(member: Option<v1::Member>) -> Result<Member, Refusal> {
     })
 }
 
-/// Changes of membership take their time: their default deadline is longer.
-fn patient(metadata: &MetadataMap) -> Result<Instant, Refusal> {
-    if metadata.contains_key("grpc-timeout") {
-        deadline::of_request(metadata)
-    } else {
-        Ok(deadline::after(MEMBERSHIP_DEADLINE))
-    }
+/// The deadline of a change of the membership. Its default is longer than for other requests.
+fn change_deadline(metadata: &MetadataMap) -> Result<Instant> {
+    Ok(due::after(deadline::timeout(metadata)?.unwrap_or(MEMBERSHIP_DEADLINE)))
 }
 
-fn wire(members: Vec<Member>) -> Vec<v1::Member> {
+fn wire(members: Vec<MemberRecord>) -> Vec<v1::Member> {
     members.into_iter().map(convert::member).collect()
 }
 
-impl ClusterDoor {
+impl ClusterService {
     fn header(&self) -> v1::Header {
         self.0.header(self.0.hub.revision())
+    }
+
+    /// Refuses a caller that may not change the cluster.
+    async fn authorise(&self, who: Principal, deadline: Instant) -> Result<()> {
+        Ok(self.0.authorise(&who, Right::Cluster, deadline).await?)
     }
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterDoor {
-    async fn member_list(
-        &self,
-        request: Request<v1::MemberListRequest>,
-    ) -> Result<Response<v1::MemberListResponse>, Status> {
-        let deadline = deadline::of_request(request.metadata())?;
-        self.0.fresh(request.into_inner().read.as_ref(), deadline).await?;
+impl Cluster for ClusterService {
+    async fn member_list(&self, request: Request<v1::MemberListRequest>) -> Reply<v1::MemberListResponse> {
+        let (who, deadline) = (caller(&request), deadline::of_request(request.metadata())?);
+        self.0.wait_until_fresh(request.into_inner().read.as_ref(), deadline).await.map_err(Refusal::from)?;
+        self.0.check(&who, Vec::new()).await.map_err(Refusal::from)?;
         let status = self.0.consensus.status();
         Ok(Response::new(v1::MemberListResponse {
             header: Some(self.header()),
@@ -79,43 +82,35 @@ impl Cluster for ClusterDoor {
         }))
     }
 
-    async fn member_add(
-        &self,
-        request: Request<v1::MemberAddRequest>,
-    ) -> Result<Response<v1::MemberAddResponse>, Status> {
-        let deadline = patient(request.metadata())?;
+    async fn member_add(&self, request: Request<v1::MemberAddRequest>) -> Reply<v1::MemberAddResponse> {
+        let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
         let v1::MemberAddRequest { member, state_version_max } = request.into_inner();
         let member = new_member(member)?;
+        self.authorise(who, deadline).await?;
         let members = self.0.consensus.add_learner(member, state_version_max, deadline).await.map_err(Refusal::from)?;
         Ok(Response::new(v1::MemberAddResponse { header: Some(self.header()), members: wire(members) }))
     }
 
-    async fn member_promote(
-        &self,
-        request: Request<v1::MemberPromoteRequest>,
-    ) -> Result<Response<v1::MemberPromoteResponse>, Status> {
-        let deadline = patient(request.metadata())?;
+    async fn member_promote(&self, request: Request<v1::MemberPromoteRequest>) -> Reply<v1::MemberPromoteResponse> {
+        let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
         let id = member_id(request.into_inner().id)?;
+        self.authorise(who, deadline).await?;
         let members = self.0.consensus.promote(id, deadline).await.map_err(Refusal::from)?;
         Ok(Response::new(v1::MemberPromoteResponse { header: Some(self.header()), members: wire(members) }))
     }
 
-    async fn member_remove(
-        &self,
-        request: Request<v1::MemberRemoveRequest>,
-    ) -> Result<Response<v1::MemberRemoveResponse>, Status> {
-        let deadline = patient(request.metadata())?;
+    async fn member_remove(&self, request: Request<v1::MemberRemoveRequest>) -> Reply<v1::MemberRemoveResponse> {
+        let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
         let id = member_id(request.into_inner().id)?;
+        self.authorise(who, deadline).await?;
         let members = self.0.consensus.remove(id, deadline).await.map_err(Refusal::from)?;
         Ok(Response::new(v1::MemberRemoveResponse { header: Some(self.header()), members: wire(members) }))
     }
 
-    async fn transfer_leader(
-        &self,
-        request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        let deadline = deadline::of_request(request.metadata())?;
+    async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderResponse> {
+        let (who, deadline) = (caller(&request), deadline::of_request(request.metadata())?);
         let to = MemberId::new(request.into_inner().to);
+        self.authorise(who, deadline).await?;
         let leader = self.0.consensus.transfer_leader(to, deadline).await.map_err(Refusal::from)?;
         Ok(Response::new(v1::TransferLeaderResponse { header: Some(self.header()), leader_id: leader.get() }))
     }

@@ -1,8 +1,8 @@
-//! What the requests of locks and elections have in common: names, leases, what is put.
+//! Parts that the requests of locks and elections have in common: names, ids, leases.
 //!
 //! Invariants:
-//! - A contender whose caller has no lease is put with one of its own, whose id follows from the name and the acquire:
-//!   so that the same request finds it again.
+//! - If the caller has no lease, its contender gets one. The lease id is computed from the name and the acquire id, so
+//!   a repeated request finds the same lease.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use bytes::Bytes;
 use quorate_proto::{LeaseId, Revision};
 use quorate_state::command::Owner;
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
+use tonic::Request;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::api::errors::Refusal;
+use crate::api::errors::{Refusal, Result};
 use crate::api::limits::CONTENDER_TTL_MS;
-use crate::api::rooms::Rooms;
 use crate::api::{deadline, validate};
 use crate::connection::Connection;
-use crate::recipes::Call;
+use crate::locks::Call;
+use crate::member::{self, Member};
 
-/// The name of a lock or election.
-pub fn name(name: &Bytes) -> Result<(), Refusal> {
+/// Checks the name of a lock or election.
+pub fn name(name: &Bytes) -> Result<()> {
     if name.is_empty() {
         return Err(Refusal::invalid("name is empty; a lock or election has a name of 1 byte or more"));
     }
@@ -31,16 +31,16 @@ pub fn name(name: &Bytes) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The id of an acquire or a campaign.
-pub fn id(field: &str, id: u64) -> Result<u64, Refusal> {
+/// Checks the id of an acquire or a campaign.
+pub fn id(field: &str, id: u64) -> Result<u64> {
     if id == 0 {
         return Err(Refusal::invalid(format!("{field} is 0; choose a random one, the same in each attempt")));
     }
     Ok(id)
 }
 
-/// Whose lease the contender has: the caller's, or one of its own.
-pub fn owner(name: &[u8], id: u64, lease_id: i64, ttl_ms: u64) -> Result<(LeaseId, Owner), Refusal> {
+/// The lease of a new contender: the caller's lease, or one of its own.
+pub fn owner(name: &[u8], id: u64, lease_id: i64, ttl_ms: u64) -> Result<(LeaseId, Owner)> {
     match LeaseId::new(lease_id) {
         Some(_) if ttl_ms != 0 => Err(Refusal::invalid("ttl_ms is for a lease_id of 0; the lease named has its own")),
         Some(lease) => Ok((lease, Owner::Lease(lease))),
@@ -52,7 +52,7 @@ pub fn owner(name: &[u8], id: u64, lease_id: i64, ttl_ms: u64) -> Result<(LeaseI
     }
 }
 
-/// The lease of a contender: the one named, or its own.
+/// The lease of an existing contender: the caller's lease, or its own.
 pub fn lease(name: &[u8], id: u64, lease_id: i64) -> LeaseId {
     LeaseId::new(lease_id).unwrap_or_else(|| own_lease(name, id))
 }
@@ -62,20 +62,20 @@ fn own_lease(name: &[u8], id: u64) -> LeaseId {
     hash.update(&id.to_be_bytes());
     hash.update(name);
     let lease = LeaseId::new(hash.digest().cast_signed() & i64::MAX);
-    lease.unwrap_or_else(validate::mint_lease)
+    lease.unwrap_or_else(member::new_lease_id)
 }
 
-/// A token or a term; 0 for any.
-pub fn token(field: &str, token: i64) -> Result<Revision, Refusal> {
+/// A token or a term. 0 means any.
+pub fn token(field: &str, token: i64) -> Result<Revision> {
     if token < 0 {
         return Err(Refusal::invalid(format!("{field} is negative")));
     }
     Ok(Revision(token))
 }
 
-/// A call that may wait.
-pub fn call(rooms: &Rooms, metadata: &MetadataMap, connection: Connection, wait_ms: u64) -> Result<Call, Refusal> {
-    let mut call = Call::new(rooms, connection, deadline::of_wait(metadata)?);
+/// A call that may wait for its turn.
+pub fn call<T>(member: &Member, request: &Request<T>, wait_ms: u64) -> Result<Call> {
+    let mut call = Call::new(member, Connection::of(request), deadline::of_wait(request.metadata())?);
     if wait_ms > 0 {
         call.wait_until = Instant::now().checked_add(Duration::from_millis(wait_ms));
     }

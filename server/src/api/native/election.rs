@@ -1,33 +1,31 @@
-//! `Election`: campaign, proclaim, resign, who leads.
+//! `Election`: campaign, proclaim, resign, leader, observe.
 //!
 //! Invariants:
-//! - A leader's value is changed in its own term only.
+//! - A leader can change its value only in its own term.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::stream::Stream;
+use futures::stream::StreamExt as _;
 use quorate_proto::v1;
 use quorate_proto::v1::election_server::Election;
 use quorate_proto::{Key, LeaseId, Revision};
-use quorate_state::command::Put;
+use quorate_state::command::{Principal, Put};
 use quorate_state::outcome::KeyValue;
-use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::contenders;
-use crate::api::errors::Refusal;
-use crate::api::rooms::Rooms;
-use crate::api::{deadline, validate};
+use super::{Caller, contenders, unary_for};
+use crate::api::errors::{Refusal, Result};
+use crate::api::streams::leaders;
+use crate::api::{Reply, ReplyStream, validate};
 use crate::config::Limits;
-use crate::connection::Connection;
-use crate::recipes::{self, Bid, Call, Claim, Contest, Name, Observed, Observer, RecipeError, Wanted};
+use crate::locks::{self, AcquireSpec, Call, LockError, Locks, Name, Observed, Observer};
+use crate::member::Member;
+use crate::security::caller;
 
-/// The service.
-pub struct ElectionDoor(pub Arc<Rooms>);
+pub struct ElectionService(pub Locks);
 
-/// What a candidate puts, and the lease that it has: a campaign, checked.
-pub fn candidate(request: v1::CampaignRequest, limits: &Limits) -> Result<(Put, LeaseId), Refusal> {
+/// Checks a campaign. Returns the put of the contender key, and its lease.
+pub fn candidate(request: v1::CampaignRequest, limits: &Limits) -> Result<(Put, LeaseId)> {
     contenders::name(&request.name)?;
     let campaign = contenders::id("campaign_id", request.campaign_id)?;
     check_value(limits, &request.value)?;
@@ -35,8 +33,8 @@ pub fn candidate(request: v1::CampaignRequest, limits: &Limits) -> Result<(Put, 
     Ok((Put::new(Name::new(&request.name).key(lease, Some(campaign))?, request.value, owner), lease))
 }
 
-/// The key and the term of a leadership that has something to say: a proclamation, checked.
-pub fn leadership(request: &v1::ProclaimRequest, limits: &Limits) -> Result<(Key, Revision), Refusal> {
+/// Checks a proclamation. Returns the key and the term of the leader.
+pub fn leadership(request: &v1::ProclaimRequest, limits: &Limits) -> Result<(Key, Revision)> {
     contenders::name(&request.name)?;
     let campaign = contenders::id("campaign_id", request.campaign_id)?;
     check_value(limits, &request.value)?;
@@ -49,26 +47,25 @@ pub fn leadership(request: &v1::ProclaimRequest, limits: &Limits) -> Result<(Key
 }
 
 async fn campaign(
-    rooms: &Arc<Rooms>,
+    locks: &Locks,
+    who: Principal,
     call: Call,
     request: v1::CampaignRequest,
-) -> Result<v1::CampaignResponse, Refusal> {
-    let contest = Contest::election(rooms, &request.name);
+) -> Result<v1::CampaignResponse> {
+    let handle = locks.election(&who, &request.name);
     let acquire = request.campaign_id;
-    let (put, lease) = candidate(request, &rooms.limits)?;
+    let (put, lease) = candidate(request, &locks.member.limits)?;
     // An attempt that comes late must not say what its leader has replaced since.
-    let bid = Bid { put, companion: None, renews_value: false };
-    let wanted = Wanted { bid, acquire, claim: Claim::Exclusive, try_only: false, reentrant: None };
-    let held = recipes::acquire(&contest, call, &wanted).await?;
+    let held = locks::acquire(&handle, call, &AcquireSpec::exclusive(put, acquire)).await?;
     Ok(v1::CampaignResponse {
-        header: Some(rooms.header(held.revision)),
+        header: Some(locks.member.header(held.revision)),
         key: held.key.into_bytes(),
         term: held.token.get(),
         lease_id: lease.get(),
     })
 }
 
-fn check_value(limits: &Limits, value: &[u8]) -> Result<(), Refusal> {
+fn check_value(limits: &Limits, value: &[u8]) -> Result<()> {
     let bytes_max = limits.value_bytes_max;
     if value.len() > bytes_max {
         return Err(Refusal::too_large(format!(
@@ -79,98 +76,78 @@ fn check_value(limits: &Limits, value: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-async fn proclaim(
-    rooms: &Arc<Rooms>,
-    request: v1::ProclaimRequest,
-    end: Instant,
-) -> Result<v1::ProclaimResponse, Refusal> {
-    let (key, term) = leadership(&request, &rooms.limits)?;
-    let contest = Contest::election(rooms, &request.name);
-    match recipes::proclaim(&contest, &key, term, request.value, false, end).await? {
+async fn proclaim(locks: &Locks, caller: Caller, request: v1::ProclaimRequest) -> Result<v1::ProclaimResponse> {
+    let (key, term) = leadership(&request, &locks.member.limits)?;
+    let handle = locks.election(&caller.who, &request.name);
+    match locks::proclaim(&handle, &key, term, request.value, false, caller.deadline).await? {
         Some(written) => Ok(v1::ProclaimResponse { header: Some(written.header) }),
-        None => Err(RecipeError::Lost { what: "the leadership", name: contest.name.to_string() }.into()),
+        None => Err(LockError::Lost { what: "the leadership", name: handle.name.to_string() }.into()),
     }
 }
 
-async fn resign(rooms: &Arc<Rooms>, request: v1::ResignRequest, end: Instant) -> Result<v1::ResignResponse, Refusal> {
+async fn resign(locks: &Locks, caller: Caller, request: v1::ResignRequest) -> Result<v1::ResignResponse> {
     contenders::name(&request.name)?;
     let acquire = contenders::id("campaign_id", request.campaign_id)?;
     let term = contenders::token("term", request.term)?;
     let lease = contenders::lease(&request.name, acquire, request.lease_id);
-    let contest = Contest::election(rooms, &request.name);
-    let (revision, resigned) = recipes::release(&contest, lease, acquire, term, end).await?;
-    Ok(v1::ResignResponse { header: Some(rooms.header(revision)), resigned })
+    let handle = locks.election(&caller.who, &request.name);
+    let (revision, resigned) = locks::release(&handle, lease, acquire, term, caller.deadline).await?;
+    Ok(v1::ResignResponse { header: Some(locks.member.header(revision)), resigned })
 }
 
-async fn leader(rooms: &Arc<Rooms>, request: v1::LeaderRequest, end: Instant) -> Result<v1::LeaderResponse, Refusal> {
+async fn leader(locks: &Locks, caller: Caller, request: v1::LeaderRequest) -> Result<v1::LeaderResponse> {
     contenders::name(&request.name)?;
-    rooms.fresh(request.read.as_ref(), end).await?;
-    let (leader, revision) = Contest::election(rooms, &request.name).leader().await?;
-    Ok(response(rooms, Observed { revision, leader }))
+    locks.member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let (leader, revision) = locks.election(&caller.who, &request.name).leader().await?;
+    Ok(response(&locks.member, Observed { revision, leader }))
 }
 
-fn response(rooms: &Rooms, observed: Observed) -> v1::LeaderResponse {
+fn response(member: &Member, observed: Observed) -> v1::LeaderResponse {
     let leader = |kv: KeyValue| v1::Leader {
         key: kv.key.into_bytes(),
         lease_id: LeaseId::wire(kv.meta.lease),
         term: kv.meta.create_revision.get(),
         value: kv.value,
     };
-    v1::LeaderResponse { header: Some(rooms.header(observed.revision)), leader: observed.leader.map(leader) }
+    v1::LeaderResponse { header: Some(member.header(observed.revision)), leader: observed.leader.map(leader) }
 }
 
-type Leaders = Pin<Box<dyn Stream<Item = Result<v1::LeaderResponse, Status>> + Send>>;
+type Leaders = ReplyStream<v1::LeaderResponse>;
 
-async fn observe(rooms: &Arc<Rooms>, request: v1::ObserveRequest, end: Instant) -> Result<Leaders, Refusal> {
+async fn observe(locks: &Locks, caller: Caller, request: v1::ObserveRequest) -> Result<Leaders> {
     contenders::name(&request.name)?;
     let min_revision = validate::at_revision(request.min_revision)?;
-    let contest = Contest::election(rooms, &request.name);
-    let (observer, first) = Observer::begin(contest, min_revision, true, end).await?;
-    let rooms = Arc::clone(rooms);
-    let stream = futures::stream::unfold((Some(observer), Some(first)), move |(observer, first)| {
-        let rooms = Arc::clone(&rooms);
-        async move {
-            let mut observer = observer?;
-            let next = match first {
-                Some(first) => Ok(first),
-                None => observer.next().await.unwrap_or_else(|| Err(RecipeError::stopping())),
-            };
-            match next {
-                Ok(leader) => Some((Ok(response(&rooms, leader)), (Some(observer), None))),
-                Err(error) => Some((Err(Refusal::from(error).into()), (None, None))),
-            }
-        }
-    });
-    Ok(Box::pin(stream))
+    let handle = locks.election(&caller.who, &request.name);
+    let (observer, first) = Observer::begin(handle, min_revision, true, caller.deadline).await?;
+    let member = Arc::clone(&locks.member);
+    Ok(Box::pin(leaders(observer, first).map(move |next| match next {
+        Ok(leader) => Ok(response(&member, leader)),
+        Err(error) => Err(Refusal::from(error.unwrap_or_else(LockError::stopping)).into()),
+    })))
 }
 
 #[tonic::async_trait]
-impl Election for ElectionDoor {
+impl Election for ElectionService {
     type ObserveStream = Leaders;
 
-    async fn campaign(&self, request: Request<v1::CampaignRequest>) -> Result<Response<v1::CampaignResponse>, Status> {
-        let connection = Connection::of(&request);
-        let call = contenders::call(&self.0, request.metadata(), connection, request.get_ref().wait_ms)?;
-        Ok(Response::new(campaign(&self.0, call, request.into_inner()).await?))
+    async fn campaign(&self, request: Request<v1::CampaignRequest>) -> Reply<v1::CampaignResponse> {
+        let (who, call) = (caller(&request), contenders::call(&self.0.member, &request, request.get_ref().wait_ms)?);
+        Ok(Response::new(campaign(&self.0, who, call, request.into_inner()).await?))
     }
 
-    async fn proclaim(&self, request: Request<v1::ProclaimRequest>) -> Result<Response<v1::ProclaimResponse>, Status> {
-        let end = deadline::of_request(request.metadata())?;
-        Ok(Response::new(proclaim(&self.0, request.into_inner(), end).await?))
+    async fn proclaim(&self, request: Request<v1::ProclaimRequest>) -> Reply<v1::ProclaimResponse> {
+        unary_for(&self.0, request, proclaim).await
     }
 
-    async fn resign(&self, request: Request<v1::ResignRequest>) -> Result<Response<v1::ResignResponse>, Status> {
-        let end = deadline::of_request(request.metadata())?;
-        Ok(Response::new(resign(&self.0, request.into_inner(), end).await?))
+    async fn resign(&self, request: Request<v1::ResignRequest>) -> Reply<v1::ResignResponse> {
+        unary_for(&self.0, request, resign).await
     }
 
-    async fn leader(&self, request: Request<v1::LeaderRequest>) -> Result<Response<v1::LeaderResponse>, Status> {
-        let end = deadline::of_request(request.metadata())?;
-        Ok(Response::new(leader(&self.0, request.into_inner(), end).await?))
+    async fn leader(&self, request: Request<v1::LeaderRequest>) -> Reply<v1::LeaderResponse> {
+        unary_for(&self.0, request, leader).await
     }
 
-    async fn observe(&self, request: Request<v1::ObserveRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let end = deadline::of_request(request.metadata())?;
-        Ok(Response::new(observe(&self.0, request.into_inner(), end).await?))
+    async fn observe(&self, request: Request<v1::ObserveRequest>) -> Reply<Self::ObserveStream> {
+        unary_for(&self.0, request, observe).await
     }
 }

@@ -1,5 +1,5 @@
-//! Damaged requests of the native door, transactions aside: refused, or what the log takes and gives back, the machine
-//! decides, and others understand. The first byte of an input says which request it is.
+//! Damaged requests of the native API, except transactions. Each is refused, or can be encoded for the log, applied,
+//! and read by others. The first byte of an input selects the request.
 
 use prost::Message;
 use quorate_proto::v1;
@@ -13,28 +13,28 @@ use crate::api::errors::Refusal;
 use crate::api::limits::PAGE_MAX;
 use crate::api::validate;
 use crate::config::Limits;
-use crate::fuzzing::{Decided, fuzz_requests};
-use crate::recipes::discovery::{Filter, InstanceName, Registration, instance_at, maintenance, reported};
-use crate::recipes::{Document, Kind, Name};
+use crate::discovery::{Filter, InstanceName, Registration, instance_at, maintenance, reported};
+use crate::fuzzing::{SmallStore, fuzz_requests};
+use crate::locks::{Kind, LockDocument, Name};
 
 #[test]
-fn requests_of_the_native_door() {
+fn requests_of_the_native_api() {
     let corpus = include_str!("../../../../tests/corpus/requests.txt");
-    let (decided, limits) = (Decided::new(), Limits::default());
+    let (store, limits) = (SmallStore::new(), Limits::default());
     let target = |input: &[u8]| {
         let Some((which, message)) = input.split_first() else { return false };
         let passed = match which {
-            0..=4 => write(&decided, &limits, *which, message),
-            5..=7 => read(&decided, *which, message),
-            8..=12 => contend(&decided, &limits, *which, message),
+            0..=4 => write(&store, &limits, *which, message),
+            5..=7 => read(&store, *which, message),
+            8..=12 => contend(&store, &limits, *which, message),
             _ => discover(*which, message),
         };
         passed.is_some()
     };
-    fuzz_requests("requests of the native door", corpus, target);
+    fuzz_requests("requests of the native API", corpus, target);
 }
 
-/// A request, unless its bytes are none, or it is refused; a refusal says why.
+/// Decodes and checks a request. A refusal must have a reason.
 fn passed<M: Message + Default, T>(message: &[u8], check: impl FnOnce(M) -> Result<T, Refusal>) -> Option<T> {
     match check(M::decode(message).ok()?) {
         Ok(passed) => Some(passed),
@@ -45,7 +45,7 @@ fn passed<M: Message + Default, T>(message: &[u8], check: impl FnOnce(M) -> Resu
     }
 }
 
-fn write(decided: &Decided, limits: &Limits, which: u8, message: &[u8]) -> Option<()> {
+fn write(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Option<()> {
     let id = |id: Option<&v1::WriteId>| validate::request_id(id);
     let (id, command): (Option<RequestId>, Command) = match which {
         0 => passed(message, |request: v1::PutRequest| {
@@ -64,13 +64,13 @@ fn write(decided: &Decided, limits: &Limits, which: u8, message: &[u8]) -> Optio
             Ok((id(request.id.as_ref())?, Command::LeaseRevoke { leases, cause: LeaseEnd::Asked }))
         })?,
     };
-    decided.decide(id, &command);
+    store.apply(id, &command);
     Some(())
 }
 
-fn read(decided: &Decided, which: u8, message: &[u8]) -> Option<()> {
+fn read(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
     match which {
-        5 => decided.read(&passed(message, |request: v1::RangeRequest| validate::range(request))?),
+        5 => store.read(&passed(message, |request: v1::RangeRequest| validate::range(request))?),
         6 => passed(message, |request: v1::ListRequest| {
             let directory = validate::directory(request.path)?;
             validate::at_revision(request.revision)?;
@@ -83,16 +83,16 @@ fn read(decided: &Decided, which: u8, message: &[u8]) -> Option<()> {
     Some(())
 }
 
-fn contend(decided: &Decided, limits: &Limits, which: u8, message: &[u8]) -> Option<()> {
+fn contend(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Option<()> {
     match which {
         8 => {
-            let asked = passed(message, lock::Asked::new)?;
-            // What others read of it is what was asked for; else they would take it for exclusive.
+            let asked = passed(message, lock::AcquireParams::new)?;
+            // Others must read the same mode from the value. Otherwise they would take the lock for exclusive.
             let value = asked.document.encode();
-            assert_eq!(Document::of(Kind::Lock, &value).as_ref(), Some(&asked.document));
-            assert_eq!(asked.document.claim(), asked.claim);
+            assert_eq!(LockDocument::of(Kind::Lock, &value).as_ref(), Some(&asked.document));
+            assert_eq!(asked.document.mode(), asked.mode);
             assert!(is_contender(&asked.name, &asked.key, &value));
-            decided.decide(None, &Command::Put(Put::new(asked.key, value, asked.owner)));
+            store.apply(None, &Command::Put(Put::new(asked.key, value, asked.owner)));
         }
         9 => passed(message, |request: v1::ReleaseRequest| {
             contenders::name(&request.name)?;
@@ -101,13 +101,13 @@ fn contend(decided: &Decided, limits: &Limits, which: u8, message: &[u8]) -> Opt
             Ok(contenders::lease(&request.name, acquire, request.lease_id))
         })
         .map(drop)?,
-        10 => drop(passed(message, |request: v1::ForceReleaseRequest| lock::which(&request))?),
+        10 => drop(passed(message, |request: v1::ForceReleaseRequest| lock::contender_to_release(&request))?),
         11 => {
             let (name, (put, _)) = passed(message, |request: v1::CampaignRequest| {
                 Ok((Name::new(&request.name), election::candidate(request, limits)?))
             })?;
             assert!(is_contender(&name, &put.key, put.value.as_ref()?));
-            decided.decide(None, &Command::Put(put));
+            store.apply(None, &Command::Put(put));
         }
         _ => {
             let request = |request: v1::ProclaimRequest| election::leadership(&request, limits);
@@ -118,7 +118,7 @@ fn contend(decided: &Decided, limits: &Limits, which: u8, message: &[u8]) -> Opt
     Some(())
 }
 
-/// Whether others who look below the name find it.
+/// Whether a reader of the keys below the name recognises this contender.
 fn is_contender(name: &Name, key: &Key, value: &[u8]) -> bool {
     name.contender(Kind::Lock, key, &meta(), value).is_some()
 }

@@ -1,49 +1,53 @@
 //! The reads of `Kv`.
 //!
 //! Invariants:
-//! - All of an answer comes from one view.
-//! - Pages of a listing share the revision of the first; where that is compacted meanwhile, the next page says so.
+//! - Each answer comes from one view of the store.
+//! - All pages of a listing have the revision of the first page. If that revision is compacted meanwhile, the next page
+//!   is refused as compacted.
 
 use bytes::Bytes;
 use quorate_proto::v1;
 use quorate_proto::{Key, Path, Revision};
+use quorate_state::command::Span;
 use quorate_state::view::{Child, ListQuery, ReadError};
-use tokio::time::Instant;
 
+use super::Caller;
 use crate::api::cursor::Cursor;
-use crate::api::errors::Refusal;
+use crate::api::errors::{Refusal, Result};
 use crate::api::limits::ANSWER_BYTES_MAX;
-use crate::api::rooms::{Rooms, StoreView, Weight};
 use crate::api::{convert, validate};
+use crate::member::{Member, StoreView, Weight};
 
-/// Reads up to so many keys on the door's runtime.
+/// A read of at most this many keys runs on the client runtime.
 const LIGHT_MAX: usize = 100;
-/// Names of children read at a time when their values are wanted.
+/// If values are wanted, this many children are read at a time.
 const CHILDREN_STEP: usize = 256;
 
-/// Reads one key.
-pub async fn get(rooms: &Rooms, request: v1::GetRequest, deadline: Instant) -> Result<v1::GetResponse, Refusal> {
+pub async fn get(member: &Member, caller: Caller, request: v1::GetRequest) -> Result<v1::GetResponse> {
     let key = Key::new(request.key)?;
     let at = validate::at_revision(request.revision)?;
-    rooms.fresh(request.read.as_ref(), deadline).await?;
-    let (kv, revision) = rooms.read(Weight::Light, move |view| Ok((view.get(&key, at)?, view.revision()))).await?;
-    Ok(v1::GetResponse { header: Some(rooms.header(revision)), kv: kv.map(convert::key_value) })
+    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let read = member.read_keys(&caller.who, Span::Key(key.clone()), Weight::Light, move |view| {
+        Ok((view.get(&key, at)?, view.revision()))
+    });
+    let (kv, revision) = read.await?;
+    Ok(v1::GetResponse { header: Some(member.header(revision)), kv: kv.map(convert::key_value) })
 }
 
-/// Reads keys in order.
-pub async fn range(rooms: &Rooms, request: v1::RangeRequest, deadline: Instant) -> Result<v1::RangeResponse, Refusal> {
+pub async fn range(member: &Member, caller: Caller, request: v1::RangeRequest) -> Result<v1::RangeResponse> {
     let read = request.read;
     let query = validate::range(request)?;
-    rooms.fresh(read.as_ref(), deadline).await?;
+    member.wait_until_fresh(read.as_ref(), caller.deadline).await?;
     let weight = if query.limit.is_some_and(|limit| limit <= LIGHT_MAX) { Weight::Light } else { Weight::Heavy };
-    let (done, revision) = rooms
-        .read(weight, move |view| Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision()))))
-        .await?;
-    Ok(convert::range(done, Some(rooms.header(revision))))
+    let read = member.read_keys(&caller.who, query.span.clone(), weight, move |view| {
+        Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())))
+    });
+    let (done, revision) = read.await?;
+    Ok(convert::range(done, Some(member.header(revision))))
 }
 
 /// Lists the direct children of a directory.
-pub async fn list(rooms: &Rooms, request: v1::ListRequest, deadline: Instant) -> Result<v1::ListResponse, Refusal> {
+pub async fn list(member: &Member, caller: Caller, request: v1::ListRequest) -> Result<v1::ListResponse> {
     let directory = validate::directory(request.path)?;
     let at = validate::at_revision(request.revision)?;
     let limit = validate::page(request.page_size)?;
@@ -53,7 +57,7 @@ pub async fn list(rooms: &Rooms, request: v1::ListRequest, deadline: Instant) ->
     {
         return Err(Refusal::invalid("revision differs from the one that the page cursor is for; leave it out"));
     }
-    rooms.fresh(request.read.as_ref(), deadline).await?;
+    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
     let query = ListQuery {
         dir: directory.clone(),
         revision: cursor.as_ref().map(|cursor| cursor.revision).or(at),
@@ -67,14 +71,15 @@ pub async fn list(rooms: &Rooms, request: v1::ListRequest, deadline: Instant) ->
         Weight::Heavy
     };
     let with_values = request.with_values;
-    let page = rooms.read(weight, move |view| page(view, query.clone(), with_values)).await?;
+    let span = Span::below(&directory);
+    let page = member.read_keys(&caller.who, span, weight, move |view| page(view, query.clone(), with_values)).await?;
     let next_cursor = match page.children.last() {
         Some(last) if page.more => {
             Cursor { revision: page.revision, after: last.name.clone().into_bytes().into() }.encode(&directory)
         }
         _ => Bytes::new(),
     };
-    Ok(v1::ListResponse { header: Some(rooms.header(page.revision)), children: page.children, next_cursor })
+    Ok(v1::ListResponse { header: Some(member.header(page.revision)), children: page.children, next_cursor })
 }
 
 struct Page {
@@ -114,29 +119,34 @@ fn page(view: &StoreView<'_>, mut query: ListQuery, with_values: bool) -> Result
     }
 }
 
-/// The key of a child, as of the listing's revision; `None` when the child is only a directory.
+/// The key of a child at the listing's revision. `None` if the child is only a directory.
 fn value_of(view: &StoreView<'_>, query: &ListQuery, child: &Child) -> Result<Option<v1::KeyValue>, ReadError> {
     if !child.is_key {
         return Ok(None);
     }
     let parent = query.dir.strip_suffix(b"/").unwrap_or(&query.dir);
-    // What stands in the tree is a path, and so a key.
+    // An error is impossible: names in the tree of directories are parts of valid keys.
     let Ok(key) = Key::new([parent, &child.name[..]].join(&b'/')) else { return Ok(None) };
     Ok(view.get(&key, query.revision)?.map(convert::key_value))
 }
 
-/// What stands at a path.
-pub async fn stat(rooms: &Rooms, request: v1::StatRequest, deadline: Instant) -> Result<v1::StatResponse, Refusal> {
+/// The key and the directory at a path. The number of children tells something about all keys below, so the caller must
+/// be able to read them.
+pub async fn stat(member: &Member, caller: Caller, request: v1::StatRequest) -> Result<v1::StatResponse> {
     let path = validate::directory(request.path)?;
-    rooms.fresh(request.read.as_ref(), deadline).await?;
-    let key = Path::new(path.clone()).ok().map(Path::into_key);
-    let (stat, revision) = rooms.read(Weight::Light, move |view| Ok((view.stat(&path)?, view.revision()))).await?;
+    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let (span, key) = match Path::new(path.clone()) {
+        Ok(path) => (Span::Subtree(path.clone()), Some(path.into_key())),
+        Err(_) => (Span::below(&path), None),
+    };
+    let read = member.read_keys(&caller.who, span, Weight::Light, move |view| Ok((view.stat(&path)?, view.revision())));
+    let (stat, revision) = read.await?;
     let (kv, value_bytes) = match (stat.meta, key) {
         (Some((meta, value_bytes)), Some(key)) => (Some(convert::meta(key, &meta)), value_bytes),
         _ => (None, 0),
     };
     Ok(v1::StatResponse {
-        header: Some(rooms.header(revision)),
+        header: Some(member.header(revision)),
         kv,
         directory: stat.directory.map(|directory| v1::Directory {
             children: convert::count(directory.children),

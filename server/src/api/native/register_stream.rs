@@ -1,11 +1,12 @@
-//! One stream of a registration: an instance that says so stays registered.
+//! One registration stream: an instance stays registered as long as it sends heartbeats.
 //!
-//! It runs as a task of its own: what a client asked for by ending its side is done though the client has gone.
+//! The stream runs as a task of its own. So a deregistration is completed even if the client has gone.
 //!
 //! Invariants:
-//! - The lease is kept alive only when a heartbeat came: the host that vanishes is gone after its time to live.
-//! - A client that ends its side in good order deregisters; a stream that breaks, or a member that stops, leaves the
-//!   instance until its time to live is over, so that it goes on elsewhere (see [`super::broken`]).
+//! - Only a heartbeat renews the lease. If a host vanishes, its instance is gone after its time to live.
+//! - A client that ends its side properly is deregistered. If the stream breaks or this member stops, the instance
+//!   stays until its time to live is over. The client can meanwhile continue at another member (see
+//!   [`super::broken_streams`]).
 
 use std::sync::Arc;
 
@@ -13,57 +14,57 @@ use futures::stream::Stream;
 use quorate_proto::LeaseId;
 use quorate_proto::v1;
 use quorate_proto::v1::register_request::Message;
+use quorate_state::command::Principal;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::api::deadline;
 use crate::api::errors::Refusal;
-use crate::api::limits::DEADLINE_DEFAULT;
-use crate::api::rooms::Rooms;
-use crate::recipes::discovery::{Discovery, Registered, Registration};
+use crate::discovery::{Discovery, Registration};
+use crate::due;
+use crate::security::call::carry;
 use crate::tasks::Task;
 
-/// Answers on their way to the client.
+/// Answers that wait for the client.
 const ANSWERS_MAX: usize = 4;
 
-/// Answers a stream.
 pub fn serve(
-    rooms: &Arc<Rooms>,
     discovery: &Arc<Discovery>,
+    who: Principal,
     requests: Streaming<v1::RegisterRequest>,
 ) -> impl Stream<Item = Result<v1::RegisterResponse, Status>> + Send + use<> {
     let (answers, received) = mpsc::channel(ANSWERS_MAX);
-    let stream =
-        RegisterStream { rooms: Arc::clone(rooms), discovery: Arc::clone(discovery), registration: None, lease: None };
-    rooms.tasks.spawn(Task::Stream, &Handle::current(), stream.run(requests, answers));
+    let stream = RegisterStream { discovery: Arc::clone(discovery), who, registration: None, lease: None };
+    discovery.member.tasks.spawn(Task::Stream, &Handle::current(), carry(stream.run(requests, answers)));
     ReceiverStream::new(received)
 }
 
 struct RegisterStream {
-    rooms: Arc<Rooms>,
     discovery: Arc<Discovery>,
+    /// The client that opened the stream.
+    who: Principal,
     registration: Option<Registration>,
     lease: Option<LeaseId>,
 }
 
 impl RegisterStream {
-    /// Until the client has ended its side, or either side is gone.
+    /// Runs until the client has ended its side, or until the client or this member has gone.
     async fn run(
         mut self,
         mut requests: Streaming<v1::RegisterRequest>,
         answers: mpsc::Sender<Result<v1::RegisterResponse, Status>>,
     ) -> Result<(), Status> {
-        let mut closing = self.rooms.until_closing();
+        let mut closing = self.discovery.member.until_closing();
         loop {
             let message = tokio::select! {
                 biased;
-                // First, so that a client which ends its side and goes at once has still ended it.
+                // Requests come first. So the end of the client's side is noticed even if the client disappears right
+                // after it.
                 message = requests.message() => message?,
                 () = &mut closing => {
                     let refusal = Refusal::shutting_down();
-                    // An error says that the client has gone.
+                    // An error means that the client has gone.
                     let _ = answers.send(Err(refusal.into())).await;
                     return Ok(());
                 }
@@ -79,8 +80,8 @@ impl RegisterStream {
     }
 
     async fn answer(&mut self, request: v1::RegisterRequest) -> Result<v1::RegisterResponse, Refusal> {
-        let deadline = deadline::after(DEADLINE_DEFAULT);
-        let registered = match (request.message, &self.registration) {
+        let (deadline, who) = (due::default(), self.discovery.member.current(&self.who).await?);
+        let response = match (request.message, &self.registration) {
             (Some(Message::Register(register)), before) => {
                 let asked = Registration::new(register)?;
                 if before.as_ref().is_some_and(|before| before.name != asked.name) {
@@ -89,35 +90,29 @@ impl RegisterStream {
                     ));
                 }
                 let held = asked.lease.or(self.lease).filter(|_| asked.ttl_ms.is_some());
-                let registered = self.discovery.register(&asked, held, deadline).await?;
+                let registered = self.discovery.register(&who, &asked, held, deadline).await?;
+                let warnings = self.discovery.warnings(&asked).await;
                 self.registration = Some(asked);
-                registered
+                v1::RegisterResponse { warnings, ..registered }
             }
-            (Some(Message::Heartbeat(_)), Some(asked)) => self.discovery.heartbeat(asked, self.lease, deadline).await?,
+            (Some(Message::Heartbeat(_)), Some(asked)) => {
+                self.discovery.heartbeat(&who, asked, self.lease, deadline).await?
+            }
             (Some(Message::Heartbeat(_)), None) => {
                 return Err(Refusal::invalid("nothing is registered in this stream yet; send register first"));
             }
             (None, _) => return Err(Refusal::invalid("the message is empty; send register or heartbeat")),
         };
-        self.lease = registered.lease;
-        Ok(self.response(registered))
+        self.lease = LeaseId::new(response.lease_id);
+        Ok(response)
     }
 
-    fn response(&self, registered: Registered) -> v1::RegisterResponse {
-        v1::RegisterResponse {
-            header: Some(self.rooms.header(registered.revision)),
-            lease_id: LeaseId::wire(registered.lease),
-            ttl_ms: registered.ttl_ms,
-            instance: Some(registered.instance),
-            renewed: registered.renewed,
-        }
-    }
-
-    /// The client has ended its side in good order. What is permanent stays.
+    /// The client has ended its side properly. A permanent registration stays.
     async fn leave(self) -> Result<(), Status> {
         if let (Some(registration), Some(lease)) = (self.registration, self.lease) {
-            let left = self.discovery.leave(&registration.name, lease, deadline::after(DEADLINE_DEFAULT)).await;
-            // Where it could not be done, its time to live does it.
+            let who = self.discovery.member.current(&self.who).await.map_err(Refusal::from)?;
+            let left = self.discovery.leave(&who, &registration.name, lease, due::default()).await;
+            // If this fails, the instance is removed when its time to live is over.
             left.map_err(Refusal::from)?;
         }
         Ok(())

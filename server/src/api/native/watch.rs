@@ -1,8 +1,9 @@
-//! `Watch`: what a stream is asked and told, in the words of the native API.
+//! `Watch` in the messages of the native API.
 //!
 //! Invariants:
-//! - Each watch ends with a message that says why, unless the stream ends.
-//! - Events of one transaction come in one message, or in fragments that say so.
+//! - Each watch ends with a message that gives the reason, unless the stream ends.
+//! - If the credentials of the caller are void, the whole stream ends, so that the client logs in again.
+//! - The events of one transaction come in one message, or in fragments that are marked as such.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,24 +11,27 @@ use std::time::Duration;
 use quorate_proto::v1;
 use quorate_proto::v1::watch_request::Request as Wire;
 use quorate_proto::{Key, Path, Revision};
-use quorate_state::command::Span;
-use quorate_state::outcome::{Change, KeyValue};
+use quorate_state::command::{Principal, Span};
+use quorate_state::outcome::{Change, KeyValue, Rejection};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::api::errors::Refusal;
-use crate::api::limits::{DEADLINE_DEFAULT, PROGRESS_INTERVAL_MIN, WATCHES_MAX};
-use crate::api::rooms::Rooms;
-use crate::api::watches::{Dialect, Frames, Opened, field_of_messages, frame, pack};
-use crate::api::{convert, deadline, validate};
+use crate::api::errors::{Refusal, Result};
+use crate::api::limits::{PROGRESS_INTERVAL_MIN, WATCHES_MAX};
+use crate::api::watches::{Frames, OpenedStream, WatchApi, field_of_messages, frame, pack};
+use crate::api::{convert, validate};
+use crate::due;
+use crate::member::Member;
+use crate::security::call::OpenWatches;
 use crate::watch::{self, Interest, OnContactLoss, Scope, Session, WatchNotice, WatchOver, WatchSpec};
 
 /// The watches of one stream. The session's tag of a watch is its id.
 pub struct Watches {
-    rooms: Arc<Rooms>,
+    member: Arc<Member>,
+    open: OpenWatches,
 }
 
-impl Dialect for Watches {
+impl WatchApi for Watches {
     type Request = v1::WatchRequest;
     type Response = v1::WatchResponse;
     type Event = v1::Event;
@@ -35,11 +39,11 @@ impl Dialect for Watches {
     const WIRE: watch::Wire = watch::Wire::Native;
     const EVENTS_FIELD: u8 = field_of_messages(6);
 
-    fn open(rooms: &Arc<Rooms>, _: &MetadataMap) -> Result<Opened<Self>, Status> {
-        let closing = rooms.until_closing();
-        Ok(Opened {
-            dialect: Self { rooms: Arc::clone(rooms) },
-            session: rooms.watches(OnContactLoss::End),
+    fn open(member: &Arc<Member>, who: &Principal, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
+        let closing = member.until_closing();
+        Ok(OpenedStream {
+            api: Self { member: Arc::clone(member), open: OpenWatches::of_current_call() },
+            session: member.watches(who, OnContactLoss::End),
             over: Box::pin(async move {
                 closing.await;
                 Refusal::shutting_down().into()
@@ -51,13 +55,15 @@ impl Dialect for Watches {
         match request.request {
             Some(Wire::Create(create)) => {
                 let tag = create.watch_id;
-                match checked(create, session) {
-                    Ok(spec) => session.create(tag, spec),
-                    Err(refusal) => {
-                        let end = self.end(tag, v1::watch_end::Reason::Invalid, refusal.message, Revision::ZERO);
-                        frames.push_back(frame(&end));
-                    }
-                }
+                let refused = match checked(create, session) {
+                    Ok(spec) => match self.open.add(|| spec.interest.scope.spans()) {
+                        Ok(()) => return session.create(tag, spec),
+                        // Another member may have room for the watch.
+                        Err(reached) => (v1::watch_end::Reason::Unavailable, reached.to_string()),
+                    },
+                    Err(refusal) => (v1::watch_end::Reason::Invalid, refusal.message),
+                };
+                frames.push_back(frame(&self.end(tag, refused.0, refused.1, Revision::ZERO)));
             }
             Some(Wire::Cancel(cancel)) if !session.cancel(cancel.watch_id) => {
                 let message = "there is no such watch in this stream (any more)".to_owned();
@@ -70,6 +76,9 @@ impl Dialect for Watches {
     }
 
     fn notice(&mut self, notice: WatchNotice, _: &Session, frames: &mut Frames) -> Result<(), Status> {
+        if matches!(notice, WatchNotice::Ended { .. }) {
+            self.open.remove();
+        }
         let response = match notice {
             WatchNotice::Created { tag, revision } => {
                 v1::WatchResponse { created: true, ..self.head(tag, revision, false) }
@@ -77,7 +86,7 @@ impl Dialect for Watches {
             WatchNotice::Mark { tag, revision } => {
                 v1::WatchResponse { progress_revision: revision.get(), ..self.head(tag, revision, false) }
             }
-            // Not asked for through this door.
+            // Only the etcd API asks for this.
             WatchNotice::SessionMark { .. } => return Ok(()),
             WatchNotice::Events { tag, items } => {
                 pack(self, tag, items, true, frames);
@@ -89,6 +98,14 @@ impl Dialect for Watches {
                     let message = format!("the next revision wanted is compacted; history begins at {compacted}");
                     self.end(tag, v1::watch_end::Reason::Compacted, message, compacted)
                 }
+                WatchOver::Refused(error) if error.asks_for_login() => {
+                    return Err(Refusal::from(Rejection::from(error)).into());
+                }
+                WatchOver::Refused(error) => {
+                    let message = error.to_string();
+                    self.open.refused(&message);
+                    self.end(tag, v1::watch_end::Reason::PermissionDenied, message, Revision::ZERO)
+                }
                 WatchOver::Unavailable(message) => {
                     self.end(tag, v1::watch_end::Reason::Unavailable, message, Revision::ZERO)
                 }
@@ -98,13 +115,12 @@ impl Dialect for Watches {
         Ok(())
     }
 
-    /// What the message reflects.
-    fn says(&mut self, _: u64, last: Revision) -> Revision {
+    fn header_revision(&mut self, _: u64, last: Revision) -> Revision {
         last
     }
 
     fn head(&self, tag: u64, revision: Revision, fragment: bool) -> v1::WatchResponse {
-        let header = Some(self.rooms.header(revision));
+        let header = Some(self.member.header(revision));
         v1::WatchResponse { watch_id: tag, header, fragment, ..v1::WatchResponse::default() }
     }
 
@@ -116,12 +132,12 @@ impl Dialect for Watches {
 impl Watches {
     fn end(&self, tag: u64, reason: v1::watch_end::Reason, message: String, compacted: Revision) -> v1::WatchResponse {
         let end = v1::WatchEnd { reason: reason.into(), message, compact_revision: compacted.get() };
-        v1::WatchResponse { end: Some(end), ..self.head(tag, self.rooms.hub.revision(), false) }
+        v1::WatchResponse { end: Some(end), ..self.head(tag, self.member.hub.revision(), false) }
     }
 }
 
-/// What a watch is to do, if the stream may have another.
-fn checked(create: v1::WatchCreate, session: &Session) -> Result<WatchSpec, Refusal> {
+/// Checks a new watch, and whether the stream may have another.
+fn checked(create: v1::WatchCreate, session: &Session) -> Result<WatchSpec> {
     if create.watch_id == 0 {
         return Err(Refusal::invalid("watch_id is 0; choose another"));
     }
@@ -134,8 +150,8 @@ fn checked(create: v1::WatchCreate, session: &Session) -> Result<WatchSpec, Refu
     spec(create)
 }
 
-/// What a watch is to do, checked.
-pub fn spec(create: v1::WatchCreate) -> Result<WatchSpec, Refusal> {
+/// Checks what a watch is to do.
+pub fn spec(create: v1::WatchCreate) -> Result<WatchSpec> {
     use v1::watch_create::Scope as WireScope;
     let wire = WireScope::try_from(create.scope).map_err(|_| validate::unknown("scope", create.scope))?;
     if wire != WireScope::Range && !create.end.is_empty() {
@@ -166,6 +182,6 @@ pub fn spec(create: v1::WatchCreate) -> Result<WatchSpec, Refusal> {
         start,
         previous_values: create.previous_values,
         progress_interval,
-        min_revision: min_revision.map(|revision| (revision, deadline::after(DEADLINE_DEFAULT))),
+        min_revision: min_revision.map(|revision| (revision, due::default())),
     })
 }

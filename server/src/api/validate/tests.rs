@@ -1,7 +1,7 @@
-//! Bad input, as the edge refuses it.
+//! Requests that the API refuses.
 //!
 //! Invariants:
-//! - Each refusal is `INVALID_ARGUMENT`, says that nothing happened, and names what was wrong.
+//! - Each refusal is `INVALID_ARGUMENT`, says that nothing happened, and names the error.
 
 use prost::Message as _;
 use quorate_proto::v1;
@@ -141,7 +141,7 @@ fn txn_refused(request: v1::TxnRequest, says: &str) {
 }
 
 #[test]
-fn transactions_are_bounded_with_those_inside_them() {
+fn limits_of_a_transaction_include_nested_ones() {
     let keys: Vec<String> = (0..129).map(|at| format!("/{at}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     txn_refused(then(ops(&keys)), "more than 128");
@@ -156,7 +156,7 @@ fn transactions_are_bounded_with_those_inside_them() {
     txn_refused(deep, "deep");
 }
 
-/// A field of one message inside another: its tag, its length, its bytes.
+/// A message as a field of another message: its tag, its length, its bytes.
 fn field(number: u8, mut message: Vec<u8>) -> Vec<u8> {
     let mut bytes = vec![number << 3 | 2];
     prost::encoding::encode_varint(message.len() as u64, &mut bytes);
@@ -164,7 +164,7 @@ fn field(number: u8, mut message: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// Requests nested as deep as anybody likes need little stack: the wire gives up first, then the check.
+/// Deeply nested requests need little stack: first the decoder refuses them, then the check.
 #[test]
 fn transactions_that_nest_too_deep_need_no_stack() {
     use quorate_proto::etcd::etcdserverpb as pb;
@@ -185,7 +185,7 @@ fn transactions_that_nest_too_deep_need_no_stack() {
             assert_eq!(matches!(etcds, Ok(Ok(_))), depth < 32, "{depth}");
         }
     };
-    // A door's thread has four times as much.
+    // A client runtime has four times as much.
     std::thread::Builder::new().stack_size(512 << 10).spawn(checks).unwrap().join().unwrap();
 }
 

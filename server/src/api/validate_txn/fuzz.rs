@@ -1,5 +1,5 @@
-//! Damaged transactions of both doors: refused, or a command that the log takes and gives back. The first byte of an
-//! input says which door.
+//! Damaged transactions of the native and the etcd API. Each is refused, or can be encoded for the log and decoded. The
+//! first byte of an input selects the API.
 
 use prost::Message as _;
 use quorate_proto::etcd::etcdserverpb as pb;

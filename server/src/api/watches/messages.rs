@@ -1,10 +1,10 @@
-//! Events, packed into messages that are ready to be sent.
+//! Packs events into messages that are ready to be sent.
 //!
 //! Invariants:
-//! - Events of one revision stand in one message, or in fragments: all but the last of these say that more follow.
-//! - A message ends when it is over [`MESSAGE_BYTES_MAX`] and a revision does; a fragment is under
-//!   [`FRAGMENT_BYTES_MAX`], unless a single event is over it.
-//! - A message is the same, byte for byte in its events, whether they were shared or not.
+//! - Events of one revision are in one message, or in fragments. All fragments but the last one say that more follow.
+//! - A message ends with the first revision that brings it over [`MESSAGE_BYTES_MAX`]. A fragment is smaller than
+//!   [`FRAGMENT_BYTES_MAX`], unless a single event is larger.
+//! - The events of a message are the same bytes, whether their encoding is shared or not.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,40 +13,39 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message;
 use quorate_proto::Revision;
 
-use super::Dialect;
+use super::WatchApi;
 use crate::api::limits::FRAGMENT_BYTES_MAX;
-use crate::watch::{Encoded, Picked, Published};
+use crate::watch::{Encoded, MatchedRevision, Published};
 use quorate_state::flaw::Flaw;
 
-/// Events of several revisions in one message, at most about so many bytes; one message of a slow client waits in
-/// memory.
+/// A message gets no further revision once its events have this size. For a slow client, one message waits in memory.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
-/// What no message may reach, even without fragments: its length has 32 bits.
+/// The largest message, even without fragments. gRPC has 32 bits for the length of a message.
 const UNFRAGMENTED_BYTES_MAX: usize = 1 << 30;
-/// A revision of more changes is not shared: whoever wants one of them would make all the others.
+/// The encoding of a revision with more changes is not shared. A watch that wants one of them would have to encode all
+/// others.
 const SHARED_CHANGES_MAX: usize = 1_024;
-/// Of gRPC, before each message: not compressed, and how long it is.
+/// gRPC's prefix of each message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// Messages that wait to be sent.
+/// Encoded messages that wait to be sent.
 pub type Frames = VecDeque<Bytes>;
 
-/// What stands before each element of a repeated field of messages.
+/// The tag byte before each element of a repeated message field.
 pub const fn field_of_messages(number: u8) -> u8 {
     assert!(number < 16, "larger numbers take two bytes");
     number << 3 | 2
 }
 
-/// A message without events.
 pub fn frame(message: &impl Message) -> Bytes {
     with_events(message, &[])
 }
 
-/// Packs what a watch was given.
-pub fn pack<D: Dialect>(dialect: &mut D, tag: u64, items: Vec<Picked>, fragments: bool, frames: &mut Frames) {
+/// Packs events for one watch.
+pub fn pack<D: WatchApi>(api: &mut D, tag: u64, items: Vec<MatchedRevision>, fragments: bool, frames: &mut Frames) {
     let is_alone = items.len() == 1;
     let bytes_max = if fragments { FRAGMENT_BYTES_MAX } else { UNFRAGMENTED_BYTES_MAX };
-    let mut packing = Packing { dialect, tag, bytes_max, frames, events: BytesMut::new(), last: Revision::ZERO };
+    let mut packing = Packing { api, tag, bytes_max, frames, events: BytesMut::new(), last: Revision::ZERO };
     for picked in items {
         let stands_alone = is_alone || picked.item.bytes >= MESSAGE_BYTES_MAX;
         if stands_alone || packing.events.len() >= MESSAGE_BYTES_MAX {
@@ -60,33 +59,33 @@ pub fn pack<D: Dialect>(dialect: &mut D, tag: u64, items: Vec<Picked>, fragments
 }
 
 struct Packing<'a, D> {
-    dialect: &'a mut D,
+    api: &'a mut D,
     tag: u64,
     bytes_max: usize,
     frames: &'a mut Frames,
-    /// Of the message that is open.
+    /// The encoded events of the open message.
     events: BytesMut,
-    /// Revision of the last of them.
+    /// The revision of the last of these events.
     last: Revision,
 }
 
-impl<D: Dialect> Packing<'_, D> {
-    /// Adds the message that all streams share, if this one would write the same. None may be open.
-    fn add_whole(&mut self, picked: &Picked) -> bool {
+impl<D: WatchApi> Packing<'_, D> {
+    /// Adds the message that all streams share, if this stream would write the same one. No message may be open.
+    fn add_whole(&mut self, picked: &MatchedRevision) -> bool {
         if picked.changes.len() != picked.item.changes.len() || Flaw::TornTransaction.is_put_in() {
             return false;
         }
         let Some(encoded) = self.shared(picked) else { return false };
-        let revision = self.dialect.says(self.tag, picked.item.revision);
+        let revision = self.api.header_revision(self.tag, picked.item.revision);
         let fits = |message: &&Bytes| message.len() <= self.bytes_max || picked.changes.len() == 1;
         let Some(message) = encoded.message(self.tag, revision).filter(fits) else { return false };
         self.frames.push_back(message.clone());
         true
     }
 
-    fn add(&mut self, picked: &Picked) {
+    fn add(&mut self, picked: &MatchedRevision) {
         let shared = self.shared(picked);
-        let Picked { item, changes, previous } = picked;
+        let MatchedRevision { item, changes, previous } = picked;
         let mut previous = previous.iter().cloned();
         for at in changes.iter().copied() {
             if let Some(bytes) = shared.and_then(|shared| shared.event(at)) {
@@ -104,14 +103,14 @@ impl<D: Dialect> Packing<'_, D> {
         }
     }
 
-    /// What the streams share of this revision. Nobody else has what was read from history for this one alone.
-    fn shared<'p>(&self, picked: &'p Picked) -> Option<&'p Encoded> {
+    /// The shared encoding of this revision. `None` for a revision that was read from history for this stream alone.
+    fn shared<'p>(&self, picked: &'p MatchedRevision) -> Option<&'p Encoded> {
         let item = &picked.item;
         let is_shared = picked.previous.is_empty() && item.changes.len() <= SHARED_CHANGES_MAX;
         if !is_shared || Arc::strong_count(item) == 1 {
             return None;
         }
-        Some(item.encoded(D::WIRE, || encode(&*self.dialect, self.tag, item)))
+        Some(item.encoded(D::WIRE, || encode(&*self.api, self.tag, item)))
     }
 
     fn make_room(&mut self, bytes: usize, revision: Revision) {
@@ -125,16 +124,16 @@ impl<D: Dialect> Packing<'_, D> {
         if self.events.is_empty() {
             return;
         }
-        let revision = self.dialect.says(self.tag, self.last);
-        let head = self.dialect.head(self.tag, revision, fragment);
+        let revision = self.api.header_revision(self.tag, self.last);
+        let head = self.api.head(self.tag, revision, fragment);
         self.frames.push_back(with_events(&head, &self.events));
         self.events.clear();
     }
 }
 
-/// The message of all changes of a revision.
-fn encode<D: Dialect>(dialect: &D, tag: u64, item: &Published) -> Encoded {
-    let head = dialect.head(tag, item.revision, false);
+/// Encodes a message with all changes of a revision.
+fn encode<D: WatchApi>(api: &D, tag: u64, item: &Published) -> Encoded {
+    let head = api.head(tag, item.revision, false);
     let mut message = BytesMut::with_capacity(PREFIX_BYTES + head.encoded_len() + item.bytes);
     message.put_bytes(0, PREFIX_BYTES);
     put(&head, &mut message);
@@ -164,7 +163,7 @@ fn prefix(bytes: usize) -> [u8; PREFIX_BYTES] {
     [0, a, b, c, d]
 }
 
-fn put_event<D: Dialect>(event: &D::Event, buffer: &mut BytesMut) {
+fn put_event<D: WatchApi>(event: &D::Event, buffer: &mut BytesMut) {
     buffer.put_u8(D::EVENTS_FIELD);
     let written = event.encode_length_delimited(buffer);
     assert!(written.is_ok(), "the buffer grows");

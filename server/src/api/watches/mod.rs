@@ -1,15 +1,15 @@
-//! `Watch`, for every door: one service, one stream, one way of packing events into messages. What differs between the
-//! doors is a [`Dialect`].
+//! `Watch`, for the native and the etcd API: one service, one stream, one way to pack events into messages. The
+//! differences between the APIs are in [`WatchApi`].
 //!
-//! The service is not the generated one: that encodes each message for each stream and copies it on its way. Here a
-//! stream's body hands out messages that are ready, most of them shared by all streams.
+//! This is not the generated gRPC service, because that would encode and copy each message for each stream. Here, a
+//! stream returns encoded messages, and most of them are shared by all streams.
 //!
 //! Invariants:
-//! - What a client asks is looked at once this member has applied all that it has answered before: a watch from now on does
-//!   not hear of a write that its client has made.
-//! - A client that has ended its own side goes on hearing of its watches; the stream ends when the last of them does.
-//! - An answer has the form that the generated service would give it: refusals before the first message have no body,
-//!   later ones stand in the trailers.
+//! - A request is handled only after this member has applied everything that it has already answered. So a watch that
+//!   starts now does not get writes that its client made before.
+//! - If a client has ended its own side, its watches continue. The stream ends with the last of them.
+//! - Responses have the form of the generated service: a refusal before the first message has no body, a later one is
+//!   in the trailers.
 
 mod messages;
 mod stream;
@@ -25,6 +25,7 @@ use futures::future::BoxFuture;
 use http::HeaderValue;
 use prost::Message;
 use quorate_proto::{CallCodec, Revision};
+use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, KeyValue};
 use tonic::body::Body;
 use tonic::codec::{Codec as _, Streaming};
@@ -33,75 +34,68 @@ use tonic::server::NamedService;
 use tonic::{Request, Status};
 use tower::Service;
 
-use super::rooms::Rooms;
+use super::errors::relabel_too_large;
+use crate::member::Member;
+use crate::security::caller;
 use crate::watch::{Session, WatchNotice, Wire};
 pub use messages::{Frames, field_of_messages, frame, pack};
 use stream::WatchStream;
 
-/// What a door's wire calls what watches are asked and told. One for each stream.
-pub trait Dialect: Send + Sized + Unpin + 'static {
-    /// What clients send.
+/// The differences between the native and the etcd API. Each stream has its own value.
+pub trait WatchApi: Send + Sized + Unpin + 'static {
     type Request: Message + Default + 'static;
-    /// What they are sent.
     type Response: Message;
-    /// One change in it.
     type Event: Message;
-    /// The full name of the service.
+    /// The full name of the gRPC service.
     const SERVICE: &'static str;
-    /// Whose encoding its streams share.
+    /// Streams with the same value share their encoded messages.
     const WIRE: Wire;
-    /// What stands before each event in a message: see [`field_of_messages`].
+    /// The tag byte of the events in a message: see [`field_of_messages`].
     const EVENTS_FIELD: u8;
 
-    /// Begins a stream, or says why not.
-    fn open(rooms: &Arc<Rooms>, metadata: &MetadataMap) -> Result<Opened<Self>, Status>;
-    /// Does what the client asks. Answers go into `frames`.
+    /// Opens a stream for a caller, or refuses it.
+    fn open(member: &Arc<Member>, who: &Principal, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status>;
+    /// Handles a request. Answers go into `frames`.
     fn request(&mut self, request: Self::Request, session: &mut Session, frames: &mut Frames);
-    /// Writes what the session gave out. An error ends the stream.
+    /// Encodes a notice of the session. An error ends the stream.
     fn notice(&mut self, notice: WatchNotice, session: &Session, frames: &mut Frames) -> Result<(), Status>;
 
-    /// The revision in the head of the watch's next message, whose last event is of `last`.
-    fn says(&mut self, tag: u64, last: Revision) -> Revision;
-    /// A message without its events. `fragment`: more of its last revision follow in the next one.
+    /// The revision for the header of the watch's next message, whose last event is of revision `last`.
+    fn header_revision(&mut self, tag: u64, last: Revision) -> Revision;
+    /// A message without its events. `fragment`: more events of its last revision follow in the next message.
     fn head(&self, tag: u64, revision: Revision, fragment: bool) -> Self::Response;
-    /// An event.
     fn event(change: &Change, revision: Revision, previous: Option<KeyValue>) -> Self::Event;
 }
 
-/// A stream that begins.
-pub struct Opened<D> {
-    /// The door's part.
-    pub dialect: D,
-    /// Its watches.
+pub struct OpenedStream<D> {
+    pub api: D,
     pub session: Session,
-    /// Ends the stream from outside.
+    /// Completes when the stream has to end, with the status for the client.
     pub over: BoxFuture<'static, Status>,
 }
 
-/// The service.
 pub struct WatchService<D> {
-    rooms: Arc<Rooms>,
-    dialect: PhantomData<fn() -> D>,
+    member: Arc<Member>,
+    api: PhantomData<fn() -> D>,
 }
 
 impl<D> WatchService<D> {
-    /// Of one member.
-    pub fn new(rooms: Arc<Rooms>) -> Self {
-        Self { rooms, dialect: PhantomData }
+    pub fn new(member: Arc<Member>) -> Self {
+        Self { member, api: PhantomData }
     }
 }
 
 impl<D> Clone for WatchService<D> {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.rooms))
+        Self::new(Arc::clone(&self.member))
     }
 }
 
-impl<D: Dialect> NamedService for WatchService<D> {
+impl<D: WatchApi> NamedService for WatchService<D> {
     const NAME: &'static str = D::SERVICE;
 }
 
-impl<D: Dialect> Service<http::Request<Body>> for WatchService<D> {
+impl<D: WatchApi> Service<http::Request<Body>> for WatchService<D> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Ready<Result<Self::Response, Infallible>>;
@@ -111,11 +105,11 @@ impl<D: Dialect> Service<http::Request<Body>> for WatchService<D> {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        ready(Ok(answer::<D>(&self.rooms, request).unwrap_or_else(Status::into_http)))
+        ready(Ok(answer::<D>(&self.member, request).unwrap_or_else(Status::into_http)))
     }
 }
 
-fn answer<D: Dialect>(rooms: &Arc<Rooms>, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+fn answer<D: WatchApi>(member: &Arc<Member>, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
     let method = request.uri().path().strip_prefix('/').and_then(|path| path.strip_prefix(D::SERVICE));
     if method != Some("/Watch") {
         return Err(Status::unimplemented("the service has one method, Watch"));
@@ -129,14 +123,14 @@ fn answer<D: Dialect>(rooms: &Arc<Rooms>, request: http::Request<Body>) -> Resul
             .insert("grpc-accept-encoding", "identity".parse().map_err(|_| Status::internal("metadata"))?);
         return Err(status);
     }
-    let opened = D::open(rooms, request.metadata())?;
+    let opened = D::open(member, &caller(&request), request.metadata())?;
     let decoder = CallCodec::<(), D::Request>::default().decoder();
-    let rooms = Arc::clone(rooms);
+    let member = Arc::clone(member);
     let requests = Streaming::new_request(decoder, request.into_inner(), None, None).then(move |request| {
-        let rooms = Arc::clone(&rooms);
+        let member = Arc::clone(&member);
         async move {
-            rooms.catch_up().await;
-            request
+            member.catch_up().await;
+            request.map_err(relabel_too_large)
         }
     });
     let mut response = http::Response::new(Body::new(WatchStream::new(opened, requests.boxed())));

@@ -1,48 +1,54 @@
-//! One stream of watches: the body of its answer.
+//! One watch stream: the body of the answer to a `Watch` call.
 //!
 //! Invariants:
-//! - It is polled only while its connection has room: what waits for a client that does not read is what h2 buffers of
-//!   this stream, one message beyond that, and what the session holds.
-//! - At an event nothing is polled but the session: requests, and what ends the stream, ring the alarm.
-//! - Requests and notices take turns, so that neither of them grows the other's queue.
+//! - The body is polled only while its connection has room. So a client that does not read costs what h2 buffers for
+//!   this stream, one more message, and what the session holds.
+//! - Requests and notices take turns, so that neither of them fills the other's queue.
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::future::FutureExt as _;
+use futures::stream::{self, BoxStream, SelectAll, StreamExt as _, TryStreamExt as _, select_all};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use tonic::{Code, Status};
 
-use super::{Dialect, Frames, Opened};
-use crate::alarm::Alarm;
+use super::{Frames, OpenedStream, WatchApi};
 use crate::watch::Session;
 
-/// Requests that are done before other streams have their turn.
+/// After this many requests, other streams have their turn.
 const REQUESTS_MAX: usize = 64;
 
-/// The stream.
-pub struct WatchStream<D: Dialect> {
-    dialect: D,
+/// A request, `None` when the client has ended its side, or the status that ends the stream.
+type Input<R> = Result<Option<R>, Status>;
+
+pub struct WatchStream<D: WatchApi> {
+    api: D,
     session: Session,
-    requests: Option<BoxStream<'static, Result<D::Request, Status>>>,
-    over: BoxFuture<'static, Status>,
-    alarm: Arc<Alarm>,
+    /// The client's requests, and the end of the stream from outside. `SelectAll` polls them only after they have woken
+    /// this stream: to poll them at each event would cost more than the event.
+    inputs: SelectAll<BoxStream<'static, Input<D::Request>>>,
+    has_requests: bool,
     frames: Frames,
     ended: bool,
 }
 
-impl<D: Dialect> WatchStream<D> {
-    /// That answers `requests`.
-    pub fn new(opened: Opened<D>, requests: BoxStream<'static, Result<D::Request, Status>>) -> Self {
-        let Opened { dialect, session, over } = opened;
-        let (requests, alarm, frames) = (Some(requests), Alarm::ringing(), Frames::default());
-        Self { dialect, session, requests, over, alarm, frames, ended: false }
+impl<D: WatchApi> WatchStream<D> {
+    /// Answers `requests`.
+    pub fn new(opened: OpenedStream<D>, requests: BoxStream<'static, Result<D::Request, Status>>) -> Self {
+        let over = stream::once(opened.over.map(Err)).boxed();
+        let requests = requests.map_ok(Some).chain(stream::once(async { Ok(None) })).boxed();
+        Self {
+            api: opened.api,
+            session: opened.session,
+            inputs: select_all([over, requests]),
+            has_requests: true,
+            frames: Frames::default(),
+            ended: false,
+        }
     }
 
     /// The next message; `None` when there is nothing more to come.
@@ -52,55 +58,30 @@ impl<D: Dialect> WatchStream<D> {
             if let Some(frame) = self.frames.pop_front() {
                 return Poll::Ready(Ok(Some(frame)));
             }
-            let looked = match self.alarm.rang() {
-                Some(waker) => self.look(&mut Context::from_waker(&waker)),
-                None => Ok(false),
-            };
-            let looked = match looked {
-                Ok(looked) => looked,
-                Err(status) => return Poll::Ready(Err(status)),
-            };
-            if self.requests.is_none() && self.session.is_empty() && self.frames.is_empty() {
+            let input = self.inputs.poll_next_unpin(cx)?;
+            let had_input = matches!(input, Poll::Ready(Some(_)));
+            match input {
+                Poll::Ready(Some(Some(request))) => self.api.request(request, &mut self.session, &mut self.frames),
+                Poll::Ready(Some(None)) => self.has_requests = false,
+                Poll::Ready(None) | Poll::Pending => {}
+            }
+            if !self.has_requests && self.session.is_empty() && self.frames.is_empty() {
                 return Poll::Ready(Ok(None));
             }
             match self.session.poll_next(cx) {
-                Poll::Ready(notice) => {
-                    if let Err(status) = self.dialect.notice(notice, &self.session, &mut self.frames) {
-                        return Poll::Ready(Err(status));
-                    }
-                }
-                Poll::Pending if looked && requests < REQUESTS_MAX => requests += 1,
-                Poll::Pending if looked => {
+                Poll::Ready(notice) => self.api.notice(notice, &self.session, &mut self.frames)?,
+                Poll::Pending if !had_input => return Poll::Pending,
+                Poll::Pending if requests < REQUESTS_MAX => requests += 1,
+                Poll::Pending => {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
-                }
-                Poll::Pending => {
-                    self.alarm.wakes(cx.waker());
-                    if !self.alarm.rings() {
-                        return Poll::Pending;
-                    }
                 }
             }
         }
     }
-
-    /// Whether something was done that may be followed by more. An error ends the stream.
-    fn look(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
-        if let Poll::Ready(status) = self.over.as_mut().poll(cx) {
-            return Err(status);
-        }
-        let Some(requests) = &mut self.requests else { return Ok(false) };
-        match requests.poll_next_unpin(cx) {
-            Poll::Pending => return Ok(false),
-            Poll::Ready(Some(request)) => self.dialect.request(request?, &mut self.session, &mut self.frames),
-            Poll::Ready(None) => self.requests = None,
-        }
-        self.alarm.again();
-        Ok(true)
-    }
 }
 
-impl<D: Dialect> http_body::Body for WatchStream<D> {
+impl<D: WatchApi> http_body::Body for WatchStream<D> {
     type Data = Bytes;
     type Error = Infallible;
 

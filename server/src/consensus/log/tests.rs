@@ -1,4 +1,4 @@
-//! openraft's own suite for log storages over ours, and what it does not ask.
+//! openraft's own test suite for log storages, and tests of what the suite does not cover.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -9,10 +9,10 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftSnapshotBuilder, StorageError};
 
 use super::*;
-use crate::consensus::log_disk::{LogLoad, RocksLogDisk};
-use crate::consensus::types::{EncodedBatch, log_id};
+use crate::consensus::log::disk::{LogLoad, RocksLogDisk};
+use crate::consensus::types::{EncodedBatch, EntryPayload, log_id};
 
-/// The suite wants a state machine; this one remembers positions only.
+/// The suite needs a state machine. This one keeps positions only.
 #[derive(Default)]
 struct Positions {
     applied: Option<LogId>,
@@ -85,8 +85,8 @@ impl StoreBuilder<TypeConfig, LogStore, Positions, (Writer, tempfile::TempDir)> 
     }
 }
 
-/// The thread of a writer, which ends after its store was dropped. That is waited for: `RocksDB` aborts a process that
-/// ends while a database is being closed.
+/// The thread of a writer, which ends after its store was dropped. The test waits for that: `RocksDB` aborts a process
+/// that ends while a database is being closed.
 struct Writer(Option<JoinHandle<io::Result<()>>>);
 
 impl Writer {
@@ -101,7 +101,7 @@ impl Drop for Writer {
     }
 }
 
-/// To be kept in this order, so that the store is dropped first.
+/// Keep both in this order, so that the store is dropped first.
 fn start(disk: Arc<dyn LogDisk>, tail_bytes_max: u64) -> (Writer, LogStore) {
     let (store, writer) = LogStore::open(disk, tail_bytes_max, Tasks::default()).unwrap();
     (Writer(Some(std::thread::spawn(move || futures::executor::block_on(writer.run())))), store)
@@ -123,7 +123,7 @@ async fn openraft_suite_with_everything_read_from_disk() {
 }
 
 #[tokio::test]
-async fn the_tail_is_bounded_and_what_left_it_is_read_from_disk() {
+async fn the_tail_is_bounded_and_older_entries_are_read_from_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (_writer, mut store) = start(Arc::new(RocksLogDisk::open(dir.path()).unwrap()), 64 << 10);
     let entries: Vec<_> = (0..1000).map(|index| entry(1, index, 1000)).collect();
@@ -171,7 +171,7 @@ async fn vote_entries_and_committed_survive_a_restart_and_truncation_is_in_order
     assert_eq!(reader.try_get_log_entries(..).await.unwrap(), expected);
 }
 
-/// A disk whose syncs fail once it is told so. It tells whether all it was given is synced.
+/// A disk whose writes fail while `broken` is set. `synced` says whether the last write was synced.
 struct Faulty {
     disk: RocksLogDisk,
     broken: AtomicBool,
@@ -219,8 +219,8 @@ async fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     assert!(store.save_vote(&Vote::new(2, 1)).await.is_err());
 }
 
-/// A truncation used to be queued without a sync. With the power lost after the snapshot for which it was made was
-/// installed, the log had entries of an older term beyond the state, and the member could not start.
+/// A truncation used to be queued without a sync. A snapshot was installed after it, and then the power failed. The log
+/// had entries of an older term beyond the state, and the member could not start.
 #[tokio::test]
 async fn a_truncation_is_on_disk_when_it_returns() {
     let dir = tempfile::tempdir().unwrap();
@@ -232,8 +232,8 @@ async fn a_truncation_is_on_disk_when_it_returns() {
     assert!(disk.synced.load(Ordering::SeqCst));
 }
 
-/// A snapshot of a newer term may end at a smaller index than a log that it replaces. What lay beyond used to stay,
-/// and to follow what was purged.
+/// A snapshot of a newer term may end at a smaller index than the log that it replaces. The later entries used to stay,
+/// and seemed to follow the purged ones.
 #[tokio::test]
 async fn a_purge_by_a_newer_term_leaves_nothing_of_an_older_one() {
     for tail_bytes_max in [0, TAIL_BYTES_MAX] {
@@ -257,7 +257,7 @@ async fn a_purge_by_a_newer_term_leaves_nothing_of_an_older_one() {
 }
 
 #[tokio::test]
-async fn what_is_applied_is_read_in_bounded_pieces() {
+async fn apply_reads_entries_in_bounded_pieces() {
     let dir = tempfile::tempdir().unwrap();
     for tail_bytes_max in [0, 3 << 20] {
         let disk = Arc::new(RocksLogDisk::open(&dir.path().join(tail_bytes_max.to_string())).unwrap());

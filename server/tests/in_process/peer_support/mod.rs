@@ -1,9 +1,10 @@
-//! Real members in one process: each has a runtime, a data directory and ports on loopback of its own.
+//! Members with real peer ports in one process. Each has its own runtime, data directory and loopback addresses.
 //!
 //! Invariants:
-//! - Killing a member ends its runtime at once: connections break, nothing is flushed or handed over.
+//! - Killing a member ends its runtime at once: connections break, nothing is flushed, and leadership is not
+//!   transferred.
 
-pub mod gate;
+pub mod proxy;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,16 +15,17 @@ use quorate_proto::v1;
 use quorate_proto::v1::cluster_server::{Cluster as ClusterService, ClusterServer};
 use quorate_proto::{ClientId, ClusterId, Key, MemberId, Revision};
 use quorate_server::config::{Start, Timing};
-use quorate_server::consensus::assemble::{Assembled, Assembly};
-use quorate_server::consensus::bootstrap::BootstrapError;
-use quorate_server::consensus::digests::Comparison;
-use quorate_server::consensus::hot::Caches;
-use quorate_server::consensus::leader_end::Verdicts;
-use quorate_server::consensus::snapshotter::SnapshotRules;
-use quorate_server::consensus::{ApplySink, Consensus, Haste, Leadership, Member, Proposed};
+use quorate_server::consensus::apply::digests::Comparison;
+use quorate_server::consensus::cluster::bootstrap::BootstrapError;
+use quorate_server::consensus::peers::leader_end::Verdicts;
+use quorate_server::consensus::start::assemble::{Assembled, Assembly};
+use quorate_server::consensus::store::read_cache::Caches;
+use quorate_server::consensus::store::snapshotter::SnapshotRules;
+use quorate_server::consensus::{ApplySink, Committed, Consensus, Leadership, MemberRecord};
 use quorate_server::data_dir::{DataDir, DataDirError};
 use quorate_server::error::ConsensusError;
-use quorate_server::sync::watch;
+use quorate_server::security::tls::MemberTls;
+use quorate_server::sync::latest;
 use quorate_server::tasks::Tasks;
 use quorate_state::command::{Command, Envelope, Principal, RequestId};
 use quorate_state::outcome::{Changes, KeyValue, LeaseChange};
@@ -38,29 +40,26 @@ use tonic::{Request, Response, Status};
 
 pub use crate::support::{put, soon};
 
-struct Deaf;
+struct IgnoreChanges;
 
-impl ApplySink for Deaf {
+impl ApplySink for IgnoreChanges {
     fn applied(&self, _: Changes, _: &[LeaseChange]) {}
     fn installed(&self, _: Revision, _: Revision) {}
-
-    fn is_heard(&self) -> bool {
-        false
-    }
 }
 
-/// A member: where it lives, and what runs of it.
-pub struct Peer {
+/// A member with its settings. It may be stopped and started again.
+pub struct TestPeer {
     pub name: String,
     pub dir: PathBuf,
-    /// Where it listens to members.
-    pub members_at: SocketAddr,
-    /// Where members are told that it listens.
-    pub told_at: SocketAddr,
-    pub clients_at: SocketAddr,
+    /// The address of the peer port.
+    pub peer_listen: SocketAddr,
+    /// The address that other members use. It differs from the peer port if a proxy is in front.
+    pub peer_advertised: SocketAddr,
+    pub client_listen: SocketAddr,
     pub rules: SnapshotRules,
     pub timing: Timing,
-    /// What it says that it knows.
+    pub tls: MemberTls,
+    /// The highest state version that the member claims to support.
     pub state_version_max: u32,
     running: Option<Running>,
 }
@@ -70,24 +69,25 @@ struct Running {
     consensus: Consensus,
     comparison: Comparison,
     tasks: Tasks,
-    cluster: watch::Receiver<Result<Option<ClusterId>, String>>,
-    verdicts: watch::Receiver<Verdicts>,
+    cluster: latest::Receiver<Result<Option<ClusterId>, String>>,
+    verdicts: latest::Receiver<Verdicts>,
 }
 
-/// Members called a, b, c, …, not started.
-pub fn peers(root: &tempfile::TempDir, count: usize) -> Vec<Peer> {
+/// Members named a, b, c, …, which are not started yet.
+pub fn peers(root: &tempfile::TempDir, count: usize) -> Vec<TestPeer> {
     let name = |n: usize| char::from(b'a' + u8::try_from(n).unwrap()).to_string();
     (0..count)
         .map(|n| {
-            let members_at = SocketAddr::from(free());
-            Peer {
+            let peer_listen = SocketAddr::from(free());
+            TestPeer {
                 name: name(n),
                 dir: root.path().join(name(n)),
-                members_at,
-                told_at: members_at,
-                clients_at: free().into(),
+                peer_listen,
+                peer_advertised: peer_listen,
+                client_listen: free().into(),
                 rules: SnapshotRules::default(),
                 timing: Timing::default(),
+                tls: MemberTls::default(),
                 state_version_max: STATE_VERSION,
                 running: None,
             }
@@ -95,32 +95,44 @@ pub fn peers(root: &tempfile::TempDir, count: usize) -> Vec<Peer> {
         .collect()
 }
 
-/// `--cluster` with these members.
-pub fn cluster_of(peers: &[Peer]) -> Start {
-    Start::Cluster(peers.iter().map(|peer| (peer.name.clone(), peer.told_at.to_string())).collect())
+/// The setting `--cluster` that lists these members.
+pub fn initial_cluster(peers: &[TestPeer]) -> Start {
+    Start::Cluster(peers.iter().map(|peer| (peer.name.clone(), peer.peer_advertised.to_string())).collect())
 }
 
-/// Three members that are a cluster.
-pub async fn three(root: &tempfile::TempDir) -> Vec<Peer> {
-    let mut three = peers(root, 3);
-    let start = cluster_of(&three);
-    for peer in &mut three {
+/// Starts these members as one new cluster, and waits until all of them are voters.
+pub async fn form_cluster(peers: &mut [TestPeer]) {
+    let start = initial_cluster(peers);
+    for peer in &mut *peers {
         peer.start(start.clone()).await;
     }
-    for peer in &three {
-        peer.belongs().await.unwrap();
-    }
-    leader(&three).await;
-    for peer in &three {
-        // A leader is known before what it appended has come.
-        let members = peer.consensus().raft().wait(Some(Duration::from_secs(20)));
-        members.metrics(|metrics| metrics.membership_config.voter_ids().count() == 3, "the members").await.unwrap();
-    }
-    three
+    until_all_vote(peers).await;
 }
 
-impl Peer {
-    /// Starts it; whether it comes into a cluster is told by `belongs`.
+/// Starts a cluster of three members.
+pub async fn start_three(root: &tempfile::TempDir) -> Vec<TestPeer> {
+    let mut peers = peers(root, 3);
+    form_cluster(&mut peers).await;
+    leader(&peers).await;
+    peers
+}
+
+/// Waits until all these running members are voters of one cluster.
+pub async fn until_all_vote(peers: &[TestPeer]) {
+    let cluster = peers[0].joined_cluster().await.unwrap();
+    let names: Vec<_> = peers.iter().map(|peer| peer.name.clone()).collect();
+    let deadline = soon();
+    for peer in peers {
+        assert_eq!(peer.joined_cluster().await.unwrap(), cluster, "{} is in another cluster", peer.name);
+        while peer.voters() != names {
+            assert!(Instant::now() < deadline, "{} knows the voters {:?}", peer.name, peer.voters());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+impl TestPeer {
+    /// Starts the member. `joined_cluster` returns whether it found its cluster.
     pub async fn start(&mut self, start: Start) {
         self.try_start(start).await.unwrap();
     }
@@ -129,37 +141,40 @@ impl Peer {
         let data_dir = self.open().await?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let tasks = Tasks::default();
-        let (peer, told, client) = (self.members_at, self.told_at, self.clients_at);
+        let (peer, advertised, client) = (self.peer_listen, self.peer_advertised, self.client_listen);
         let (rules, timing, state_version_max) = (self.rules, self.timing, self.state_version_max);
-        let (says, cluster) = watch::channel(Ok(None));
+        let tls = self.tls.clone();
+        let (says, cluster) = latest::channel(Ok(None));
         let (handle, members_tasks) = (runtime.handle().clone(), tasks.clone());
         let (consensus, comparison, verdicts) = runtime
             .spawn(async move {
                 let assembly = Assembly {
                     data_dir: Arc::new(data_dir),
                     peer_listener: bind(peer).await,
-                    peer_address: told.to_string(),
+                    peer_address: advertised.to_string(),
                     client_address: client.to_string(),
                     start,
                     timing,
+                    tls,
                     tasks: members_tasks,
                     runtime: handle,
-                    sink: Arc::new(Deaf),
+                    sink: Arc::new(IgnoreChanges),
                     caches: Caches::new(8 << 20),
                     disk_reserve_bytes: 1 << 20,
                     snapshot_rules: rules,
                     state_version_max,
                 };
                 let Assembled { consensus, local, bootstrap, comparison, verdicts } = assembly.start().await.unwrap();
-                let door = Door { consensus: consensus.clone(), local: local.clone() };
-                tokio::spawn(serve_clients(bind(client).await, door));
+                let service = JoinService { consensus: consensus.clone(), local: local.clone() };
+                tokio::spawn(serve_clients(bind(client).await, service));
                 tokio::spawn(async move {
                     let done = bootstrap.run().await;
-                    let _ = says.send(match done {
+                    let outcome = match done {
                         Ok(()) => Ok(local.cluster()),
                         Err(BootstrapError::Stopped) => Err("stopped".to_owned()),
                         Err(error) => Err(error.to_string()),
-                    });
+                    };
+                    drop(says.send_replace(outcome));
                 });
                 (consensus, comparison, verdicts)
             })
@@ -169,28 +184,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Nothing runs on its runtime, Raft neither, until what is returned is dropped.
-    pub async fn keep_busy(&self) -> Vec<std::sync::mpsc::Sender<()>> {
-        let runtime = &self.running.as_ref().expect("it runs").runtime;
-        let (begun, mut begins) = tokio::sync::mpsc::unbounded_channel();
-        let occupy = |_| {
-            let (end, ended) = std::sync::mpsc::channel();
-            let begun = begun.clone();
-            runtime.spawn(async move {
-                begun.send(()).expect("who waits for it is there");
-                // An error is the end of it.
-                let _ = ended.recv();
-            });
-            end
-        };
-        let ends = (0..runtime.metrics().num_workers()).map(occupy).collect();
-        for _ in 0..runtime.metrics().num_workers() {
-            begins.recv().await.expect("all begin");
-        }
-        ends
-    }
-
-    /// The files of a killed member are let go a moment later.
+    /// Opens the data directory. A killed member releases its files a moment later.
     async fn open(&self) -> Result<DataDir, DataDirError> {
         let deadline = soon();
         loop {
@@ -211,15 +205,15 @@ impl Peer {
         }
     }
 
-    /// Ends it as kill -9 would, as far as the network sees.
+    /// Ends the member. For the other members, this looks like `kill -9`.
     pub fn kill(&mut self) {
         let running = self.running.take().unwrap();
-        // Threads that are no tasks of the runtime end when their queues do; a log that is mid-write finishes it.
+        // Threads outside the runtime end with their queues. The log thread completes a write that it has begun.
         running.tasks.stop();
         running.runtime.shutdown_background();
     }
 
-    /// Ends it in good order.
+    /// Stops the member in an orderly way.
     pub async fn stop(&mut self) {
         let running = self.running.take().unwrap();
         let (consensus, tasks) = (running.consensus, running.tasks);
@@ -236,17 +230,17 @@ impl Peer {
         &self.running.as_ref().unwrap().consensus
     }
 
-    /// What it made of streams to leaders that ended.
-    pub fn verdicts(&self) -> watch::Receiver<Verdicts> {
+    /// The verdicts of this member about streams to a leader that have ended.
+    pub fn verdicts(&self) -> latest::Receiver<Verdicts> {
         self.running.as_ref().unwrap().verdicts.clone()
     }
 
-    /// Compares digests once.
+    /// Compares this member's digests with those of the others once.
     pub async fn compare(&self) {
         self.running.as_ref().unwrap().comparison.once().await;
     }
 
-    /// Pretends that the digest at an index was this.
+    /// Stores a false digest for a log index.
     pub fn plant_digest(&self, log_index: u64, digest: u8) {
         assert!(digest < 0x80, "one byte of a varint");
         let mut batch = WriteBatch::default();
@@ -254,8 +248,8 @@ impl Peer {
         self.consensus().store().write(batch).unwrap();
     }
 
-    /// Changes the newest version of a key in the store, as a disk or a memory that rots would, past all checksums.
-    pub fn rot(&self, key: &str) {
+    /// Changes one byte of a key's newest value in the store. Checksums do not detect this, as with faulty memory.
+    pub fn corrupt(&self, key: &str) {
         let store = self.consensus().store();
         let kv = View::new(store.snapshot()).unwrap().get(&Key::new(key.to_owned()).unwrap(), None).unwrap().unwrap();
         let revision = !kv.meta.mod_revision.get().cast_unsigned();
@@ -267,61 +261,72 @@ impl Peer {
         store.write(batch).unwrap();
     }
 
-    /// The scrub's hash at a log index, once it is there.
-    pub async fn scrubbed(&self, log_index: u64) -> u64 {
+    /// Waits for the scrub at a log index, and returns its hash.
+    pub async fn scrub_hash(&self, log_index: u64) -> u64 {
         let deadline = soon();
         loop {
-            let pairs = self.consensus().said().unwrap().scrubs.pairs;
-            if let Some((_, hash)) = pairs.into_iter().find(|(index, _)| *index == log_index) {
-                return hash;
+            let scrubs = self.consensus().store_digests().unwrap().scrubs;
+            if let Some(scrub) = scrubs.into_iter().find(|scrub| scrub.log_index == log_index) {
+                return scrub.digest;
             }
             assert!(Instant::now() < deadline, "no scrub at {log_index}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Waits until this state version is in force here.
-    pub async fn at_state_version(&self, version: u32) {
+    /// Waits until this state version is in force at this member.
+    pub async fn until_state_version(&self, version: u32) {
         let mut applied = self.consensus().applied();
         let reached = applied.wait_for(|mark| mark.state_version >= version);
-        tokio::time::timeout(Duration::from_secs(20), reached).await.expect("the version rises").unwrap();
+        tokio::time::timeout(Duration::from_secs(20), reached).await.expect("the state version rises").unwrap();
+    }
+
+    /// Waits until the log is purged beyond this index.
+    pub async fn until_purged(&self, index: u64) {
+        let waited = self.consensus().raft().wait(Some(Duration::from_secs(20)));
+        waited.metrics(|metrics| metrics.purged.is_some_and(|at| at.index > index), "a purge").await.unwrap();
     }
 
     pub fn id(&self) -> MemberId {
         self.consensus().id()
     }
 
-    /// Waits until it is in a cluster, or refuses.
-    pub async fn belongs(&self) -> Result<ClusterId, String> {
+    /// Waits until the member is in a cluster. The error is its reason to refuse.
+    pub async fn joined_cluster(&self) -> Result<ClusterId, String> {
         let mut cluster = self.running.as_ref().unwrap().cluster.clone();
         let seen = tokio::time::timeout(Duration::from_secs(20), async {
             cluster.wait_for(|now| !matches!(now, Ok(None))).await.unwrap().clone()
         });
-        seen.await.expect("it comes into a cluster or refuses").map(Option::unwrap)
+        seen.await.expect("the member joins a cluster or refuses").map(Option::unwrap)
     }
 
-    /// Why it ended itself.
-    pub async fn failed(&self) -> String {
+    /// Waits until the member stops by itself, and returns the reason.
+    pub async fn failure(&self) -> String {
         let mut failed = self.running.as_ref().unwrap().tasks.failed();
         let seen = tokio::time::timeout(Duration::from_secs(20), async {
             failed.wait_for(Option::is_some).await.unwrap().clone().unwrap()
         });
-        seen.await.expect("it ends itself")
+        seen.await.expect("the member stops by itself")
     }
 
-    pub async fn put(&self, key: &str, value: &str) -> Result<Proposed, ConsensusError> {
+    pub async fn put(&self, key: &str, value: &str) -> Result<Committed, ConsensusError> {
         self.put_as(key, value, None).await
     }
 
-    pub async fn put_as(&self, key: &str, value: &str, request: Option<RequestId>) -> Result<Proposed, ConsensusError> {
-        self.consensus().propose(put(key, value, request), Haste::AtOnce, soon()).await
+    pub async fn put_as(
+        &self,
+        key: &str,
+        value: &str,
+        request: Option<RequestId>,
+    ) -> Result<Committed, ConsensusError> {
+        self.consensus().submit(put(key, value, request), soon()).await
     }
 
-    /// A write that waits for the member's main stream to the leader: callers on other runtimes have streams of their own.
-    pub async fn put_by_main_stream(&self, key: &str, value: &str) -> Result<Proposed, ConsensusError> {
+    /// A write over the member's main stream to the leader. Callers on other runtimes have their own streams.
+    pub async fn put_by_main_stream(&self, key: &str, value: &str) -> Result<Committed, ConsensusError> {
         let (consensus, envelope) = (self.consensus().clone(), put(key, value, None));
         let runtime = &self.running.as_ref().unwrap().runtime;
-        runtime.spawn(async move { consensus.propose(envelope, Haste::AtOnce, soon()).await }).await.unwrap()
+        runtime.spawn(async move { consensus.submit(envelope, soon()).await }).await.unwrap()
     }
 
     /// A linearizable read.
@@ -345,14 +350,14 @@ impl Peer {
     }
 }
 
-impl Drop for Peer {
+impl Drop for TestPeer {
     fn drop(&mut self) {
         let Some(running) = self.running.take() else { return };
         running.tasks.stop();
         let tasks = running.tasks.clone();
         drop((running.consensus, running.comparison));
         running.runtime.shutdown_background();
-        // Threads that use a database must not outlive the process's own end.
+        // Threads that use a database must end before the process does.
         tokio::task::block_in_place(|| futures::executor::block_on(tasks.ended()));
     }
 }
@@ -364,7 +369,7 @@ fn rocksdb_is_open(data_dir: &DataDir) -> bool {
     })
 }
 
-/// A port that a killed member had may be in use a moment longer.
+/// Listens at this address. The port of a killed member may stay in use for a moment.
 pub async fn bind(address: SocketAddr) -> TcpListener {
     let deadline = soon();
     loop {
@@ -376,8 +381,8 @@ pub async fn bind(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Index of the member that leads, once one does and all running ones know it.
-pub async fn leader(peers: &[Peer]) -> usize {
+/// Waits until one member leads and all running members know it. Returns its index.
+pub async fn leader(peers: &[TestPeer]) -> usize {
     let deadline = soon();
     loop {
         let leading = peers.iter().position(|peer| {
@@ -396,8 +401,8 @@ pub async fn leader(peers: &[Peer]) -> usize {
     }
 }
 
-/// Snapshots and purges all the time.
-pub fn eager() -> SnapshotRules {
+/// Rules that take snapshots and purge the log very often.
+pub fn frequent_snapshots() -> SnapshotRules {
     SnapshotRules {
         every_bytes: 64 << 10,
         every_entries: 50,
@@ -407,8 +412,8 @@ pub fn eager() -> SnapshotRules {
     }
 }
 
-/// A command of the cluster's own.
-pub fn bare(command: Command) -> Envelope {
+/// A command without a request id.
+pub fn without_request_id(command: Command) -> Envelope {
     Envelope { request: None, principal: Principal::default(), command }
 }
 
@@ -416,27 +421,27 @@ pub fn request(client: u64, sequence: u64) -> RequestId {
     RequestId { client: ClientId::new(client).unwrap(), sequence, lowest_unacknowledged: 1, seen_index: 0 }
 }
 
-/// Just enough of the native API to be joined.
-struct Door {
+/// The part of the native API that a joining member needs.
+struct JoinService {
     consensus: Consensus,
-    local: Arc<quorate_server::consensus::links::LocalMember>,
+    local: Arc<quorate_server::consensus::peers::links::LocalMember>,
 }
 
-async fn serve_clients(listener: TcpListener, door: Door) {
+async fn serve_clients(listener: TcpListener, service: JoinService) {
     let incoming = tonic::transport::server::TcpIncoming::from(listener);
-    let server = tonic::transport::Server::builder().add_service(ClusterServer::new(door));
+    let server = tonic::transport::Server::builder().add_service(ClusterServer::new(service));
     let _ = server.serve_with_incoming(incoming).await;
 }
 
 #[tonic::async_trait]
-impl ClusterService for Door {
+impl ClusterService for JoinService {
     async fn member_add(
         &self,
         request: Request<v1::MemberAddRequest>,
     ) -> Result<Response<v1::MemberAddResponse>, Status> {
         let v1::MemberAddRequest { member, state_version_max } = request.into_inner();
         let member = member.unwrap();
-        let member = Member {
+        let member = MemberRecord {
             id: MemberId::new(member.id).unwrap(),
             name: member.name,
             peer_address: member.peer_address,

@@ -1,44 +1,43 @@
 //! Clusters of members in one process, over an in-process network that can be cut.
 //!
 //! Invariants:
-//! - A cut loses requests and answers alike: what arrives after a cut began is not delivered.
-//! - A killed member loses what it had only in memory and was not flushed: its files are copied while it still runs.
+//! - A cut loses requests and answers: a message that arrives after the cut began is not delivered.
+//! - A killed member loses the data that it had not flushed, because its files are copied while it still runs.
 
 pub mod net;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use quorate_proto::{ClientId, Key, MemberId, Revision};
 use quorate_server::config::Timing;
-use quorate_server::consensus::backlog::Backlog;
-use quorate_server::consensus::disk_watch::DiskSpace;
-use quorate_server::consensus::hot::Caches;
-use quorate_server::consensus::log_disk::{LogDisk, LogLoad, LogOp, RocksLogDisk};
-use quorate_server::consensus::report::Wanted;
-use quorate_server::consensus::snapshotter::SnapshotRules;
+use quorate_server::consensus::cluster::disk_space::DiskSpace;
+use quorate_server::consensus::log::disk::{LogDisk, LogLoad, LogOp, RocksLogDisk};
+use quorate_server::consensus::peers::contact::Contacts;
+use quorate_server::consensus::store::read_cache::Caches;
+use quorate_server::consensus::store::snapshotter::SnapshotRules;
 use quorate_server::consensus::types::Entry;
 use quorate_server::consensus::types::Node;
-use quorate_server::consensus::{ApplySink, Consensus, Haste, Leadership, Params, Proposed};
+use quorate_server::consensus::{ApplySink, Committed, Consensus, Leadership, Params};
 use quorate_server::error::ConsensusError;
 use quorate_server::tasks::Tasks;
 use quorate_state::command::{Command, Envelope, Owner, Principal, Put, RequestId};
 use quorate_state::outcome::{Changes, LeaseChange};
 use quorate_state::store::Store;
 use quorate_state::view::View;
+use quorate_tests::copy::copy_if_unchanged;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use net::{Link, Net, TestPeers};
 
-/// Everything that was published, in order.
+/// Records all published changes, in order.
 #[derive(Default)]
 pub struct Recorder {
     pub applied: Mutex<Vec<Changes>>,
@@ -52,13 +51,9 @@ impl ApplySink for Recorder {
     fn installed(&self, revision: Revision, compact_revision: Revision) {
         self.installed.lock().push((revision, compact_revision));
     }
-
-    fn is_heard(&self) -> bool {
-        false
-    }
 }
 
-/// A member that runs.
+/// A running member without an API.
 #[derive(Clone)]
 pub struct TestMember {
     pub id: u64,
@@ -68,7 +63,7 @@ pub struct TestMember {
     pub disk: Arc<FaultyDisk>,
 }
 
-/// A log's disk whose writes fail once it is told so.
+/// A log's disk. Its writes fail while `broken` is set.
 pub struct FaultyDisk {
     disk: RocksLogDisk,
     pub broken: AtomicBool,
@@ -92,7 +87,6 @@ impl LogDisk for FaultyDisk {
     }
 }
 
-/// A cluster in one process.
 pub struct Cluster {
     pub net: Arc<Net>,
     pub dir: tempfile::TempDir,
@@ -105,7 +99,7 @@ pub struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for member in std::mem::take(&mut self.running).into_values() {
-            end_before_its_files(&member.tasks, &member.consensus);
+            stop_before_directory_is_deleted(&member.tasks, &member.consensus);
         }
     }
 }
@@ -123,7 +117,7 @@ pub fn within(ms: u64) -> Instant {
 }
 
 impl Cluster {
-    /// Starts members 1 to `count` and makes them a cluster.
+    /// Starts the members 1 to `count` and makes them a cluster.
     pub async fn new(count: u64) -> Self {
         Self::with_rules(count, SnapshotRules::default()).await
     }
@@ -146,7 +140,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a member on what its directory has.
+    /// Starts a member with the data in its directory.
     pub async fn start(&mut self, id: u64) -> TestMember {
         let path = self.paths.entry(id).or_insert_with(|| self.dir.path().join(format!("{id}"))).clone();
         let member = start(id, &path, &self.net, self.rules).await;
@@ -154,33 +148,33 @@ impl Cluster {
         member
     }
 
-    /// Ends a member as a crash would: what its state had not flushed is gone, what its log had synced is not.
+    /// Ends a member like a crash: it keeps its synced log and loses the state that it had not flushed.
     pub async fn kill(&mut self, id: u64) {
         self.net.remove(id);
         let member = self.running.remove(&id).unwrap();
         self.generation += 1;
         let old = self.paths[&id].clone();
         let new = self.dir.path().join(format!("{id}-{}", self.generation));
-        copy_as_of_one_moment(&old, &new).await;
+        copy_like_a_crash(&old, &new).await;
         self.paths.insert(id, new);
         member.tasks.stop();
         member.consensus.raft().shutdown().await.unwrap();
         let tasks = member.tasks.clone();
         drop(member);
-        ended(&tasks).await;
+        until_ended(&tasks).await;
     }
 
-    /// Ends a member in good order.
+    /// Stops a member in an orderly way.
     pub async fn stop(&mut self, id: u64) {
         let member = self.running.remove(&id).unwrap();
         member.consensus.stop().await;
         self.net.remove(id);
         let tasks = member.tasks.clone();
         drop(member);
-        ended(&tasks).await;
+        until_ended(&tasks).await;
     }
 
-    /// The member that leads, once one does and is not cut off.
+    /// Waits for a leader. If several members claim to lead, the one with the highest term counts.
     pub async fn leader(&self) -> TestMember {
         self.leader_among(&self.running.keys().copied().collect::<Vec<_>>()).await
     }
@@ -208,7 +202,7 @@ impl Cluster {
         self.running.values().filter(|member| member.id != leader).cloned().collect()
     }
 
-    /// Waits until all running members have applied the same, and checks that they hold the same.
+    /// Waits until all running members have applied the same log index with the same digest.
     pub async fn agree(&self) {
         let deadline = soon();
         loop {
@@ -223,11 +217,11 @@ impl Cluster {
 }
 
 impl TestMember {
-    pub async fn put(&self, key: &str, value: &str, deadline: Instant) -> Result<Proposed, ConsensusError> {
-        self.consensus.propose(put(key, value, None), Haste::AtOnce, deadline).await
+    pub async fn put(&self, key: &str, value: &str, deadline: Instant) -> Result<Committed, ConsensusError> {
+        self.consensus.submit(put(key, value, None), deadline).await
     }
 
-    /// What the local store has.
+    /// The value in the local store, which may be stale.
     pub fn local(&self, key: &str) -> Option<String> {
         let store = self.consensus.store();
         let view = View::new(store.snapshot()).unwrap();
@@ -241,7 +235,7 @@ impl TestMember {
         Ok(self.local(key))
     }
 
-    /// Two while the membership is being changed.
+    /// Two while a change of the voters is in progress, otherwise one.
     pub fn voter_sets(&self) -> usize {
         self.consensus.raft().metrics().borrow_watched().membership_config.membership().get_joint_config().len()
     }
@@ -266,7 +260,7 @@ pub fn request(client: u64, sequence: u64) -> RequestId {
     RequestId { client: ClientId::new(client).unwrap(), sequence, lowest_unacknowledged: sequence, seen_index: 0 }
 }
 
-/// Snapshots every so many entries, after which little of the log is kept.
+/// Takes a snapshot after this many log entries, and then keeps little of the log.
 pub fn snapshots_every(every_entries: u64) -> SnapshotRules {
     let interval = Duration::from_millis(20);
     SnapshotRules { every_entries, keep_entries: 5, keep_bytes: 1, interval, ..SnapshotRules::default() }
@@ -282,6 +276,7 @@ pub async fn start(id: u64, path: &Path, net: &Arc<Net>, rules: SnapshotRules) -
     std::fs::create_dir_all(path).unwrap();
     let log = RocksLogDisk::open(&path.join("log")).unwrap();
     let disk = Arc::new(FaultyDisk { disk: log, broken: AtomicBool::new(false) });
+    let contacts = Arc::<Contacts>::default();
     let consensus = Consensus::start(Params {
         id: member_id(id),
         state: path.join("state"),
@@ -291,9 +286,8 @@ pub async fn start(id: u64, path: &Path, net: &Arc<Net>, rules: SnapshotRules) -
         tasks: tasks.clone(),
         runtime: Handle::current(),
         sink: recorder.clone(),
-        backlog: Backlog::default(),
-        wanted: Wanted::default(),
-        network: Link::factory(net.clone(), id),
+        network: Link::factory(net.clone(), contacts.clone(), id),
+        contacts,
         peers: Arc::new(TestPeers::new(net.clone(), id)),
         disk: Arc::new(DiskSpace::new(path.to_owned(), 1 << 20)),
         timing: Timing::default(),
@@ -306,67 +300,28 @@ pub async fn start(id: u64, path: &Path, net: &Arc<Net>, rules: SnapshotRules) -
     TestMember { id, consensus, tasks, recorder, disk }
 }
 
-pub async fn ended(tasks: &Tasks) {
+pub async fn until_ended(tasks: &Tasks) {
     tasks.stop();
     tokio::time::timeout(Duration::from_secs(20), tasks.ended()).await.expect("all tasks end");
 }
 
-/// Ends what is left of a member before its directory goes. A database that cannot write there rests for a second after
-/// each failure, with the one thread that flushes for all databases of this process, so other tests would wait for it.
-pub fn end_before_its_files(tasks: &Tasks, consensus: &Consensus) {
+/// Ends a member before its directory is deleted. A database that cannot write there pauses for a second after each
+/// failure. All databases of this process share one flush thread, so other tests would wait as well.
+pub fn stop_before_directory_is_deleted(tasks: &Tasks, consensus: &Consensus) {
     let end = async {
         tasks.stop();
-        // It may have ended, and a test that fails must not fail twice.
+        // The member may have stopped already. A failing test must not panic twice.
         let _ = consensus.raft().shutdown().await;
         let _ = tokio::time::timeout_at(soon(), tasks.ended()).await;
     };
     tokio::task::block_in_place(|| Handle::current().block_on(end));
 }
 
-/// Copies a directory that is in use as a crash would leave it: as it was at one moment. A copy during which
-/// anything changed holds files of different moments, which no crash leaves; it is made again.
-async fn copy_as_of_one_moment(from: &Path, to: &Path) {
+/// Copies a directory in use as a crash would leave it. Tries again if a file changed during the copy.
+async fn copy_like_a_crash(from: &Path, to: &Path) {
     let deadline = soon();
-    loop {
-        let before = listing(from);
-        let copied = before.is_some() && copy_dir(from, to).is_ok();
-        if copied && before == listing(from) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{} never holds still", from.display());
-        // Not made yet, if the listing before it already failed.
-        if to.exists() {
-            std::fs::remove_dir_all(to).unwrap();
-        }
+    while !copy_if_unchanged(from, to) {
+        assert!(Instant::now() < deadline, "files in {} change during every copy", from.display());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-}
-
-/// What is in a directory, each file with what changes when it is written to. None if it changed while it was read.
-fn listing(dir: &Path) -> Option<BTreeMap<PathBuf, (u64, u64, SystemTime)>> {
-    let mut found = BTreeMap::new();
-    for item in std::fs::read_dir(dir).ok()? {
-        let path = item.ok()?.path();
-        let meta = std::fs::symlink_metadata(&path).ok()?;
-        if meta.is_dir() {
-            found.extend(listing(&path)?);
-        }
-        found.insert(path, (meta.ino(), meta.len(), meta.modified().ok()?));
-    }
-    Some(found)
-}
-
-/// All but `RocksDB`'s mark that a directory is in use.
-pub fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for item in std::fs::read_dir(from)? {
-        let item = item?;
-        let target = to.join(item.file_name());
-        if item.file_type()?.is_dir() {
-            copy_dir(&item.path(), &target)?;
-        } else if item.file_name() != "LOCK" {
-            std::fs::copy(item.path(), &target)?;
-        }
-    }
-    Ok(())
 }

@@ -1,15 +1,14 @@
-//! The in-process network: members reach each other by call, unless the way is cut.
+//! The in-process network. Members call each other directly unless the connection is cut.
 //!
 //! Invariants:
-//! - Each direction is cut by itself; a request passes if the way is open when it starts, its answer if the way back
-//!   is open when it ends.
+//! - Each direction is cut separately. A request needs an open connection when it starts, and its answer needs one when
+//!   the call ends.
 
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -20,10 +19,11 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use quorate_proto::{LeaseId, MemberId, peer};
-use quorate_server::consensus::peers::{MembershipChange, Peers};
+use quorate_proto::MemberId;
+use quorate_server::consensus::Consensus;
+use quorate_server::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
+use quorate_server::consensus::peers::contact::Contacts;
 use quorate_server::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
-use quorate_server::consensus::{Consensus, Haste, Proposed};
 use quorate_server::error::{ConsensusError, Happened};
 use tokio::time::Instant;
 
@@ -31,12 +31,10 @@ use tokio::time::Instant;
 pub struct Net {
     members: Mutex<HashMap<u64, Consensus>>,
     cut: Mutex<HashSet<(u64, u64)>>,
-    starved: Mutex<HashSet<u64>>,
+    without_entries: Mutex<HashSet<u64>>,
     pub free_bytes: Mutex<HashMap<u64, u64>>,
     received: AtomicU64,
     pub snapshots_sent: AtomicU64,
-    /// Members see for themselves whose turn it is.
-    pub tells_no_turns: AtomicBool,
 }
 
 impl Net {
@@ -52,8 +50,8 @@ impl Net {
         self.members.lock().remove(&id);
     }
 
-    /// Nothing passes between the two groups.
-    pub fn part(&self, some: &[u64], others: &[u64]) {
+    /// Cuts both directions between the two groups.
+    pub fn partition(&self, some: &[u64], others: &[u64]) {
         let mut cut = self.cut.lock();
         for a in some {
             for b in others {
@@ -63,19 +61,19 @@ impl Net {
         }
     }
 
-    /// Nothing passes from `from` to `to`.
+    /// Cuts the direction from `from` to `to`.
     pub fn cut(&self, from: u64, to: u64) {
         self.cut.lock().insert((from, to));
     }
 
-    /// Of the leader only heartbeats arrive there, as where large packets are lost.
-    pub fn starve(&self, id: u64) {
-        self.starved.lock().insert(id);
+    /// This member receives only heartbeats from the leader, as on a network that loses large packets.
+    pub fn drop_entries_to(&self, id: u64) {
+        self.without_entries.lock().insert(id);
     }
 
     pub fn heal(&self) {
         self.cut.lock().clear();
-        self.starved.lock().clear();
+        self.without_entries.lock().clear();
     }
 
     fn open(&self, from: u64, to: u64) -> Option<Consensus> {
@@ -84,7 +82,7 @@ impl Net {
         if passes { members.get(&to).cloned() } else { None }
     }
 
-    /// Calls `to`; `None` when the request did not arrive (`Ok`) or the answer did not (`Err`).
+    /// Calls `to`. The error says whether the request or the answer was lost.
     async fn call<T, F: Future<Output = T>>(
         &self,
         from: u64,
@@ -103,28 +101,30 @@ enum Lost {
     Answer,
 }
 
-/// openraft's network, one way.
+/// openraft's connection from one member to another.
 pub struct Link {
     net: Arc<Net>,
+    contacts: Arc<Contacts>,
     from: u64,
     to: u64,
 }
 
 impl Link {
-    pub fn factory(net: Arc<Net>, from: u64) -> LinkFactory {
-        LinkFactory { net, from }
+    pub fn factory(net: Arc<Net>, contacts: Arc<Contacts>, from: u64) -> LinkFactory {
+        LinkFactory { net, contacts, from }
     }
 }
 
 pub struct LinkFactory {
     net: Arc<Net>,
+    contacts: Arc<Contacts>,
     from: u64,
 }
 
 impl RaftNetworkFactory<TypeConfig> for LinkFactory {
     type Network = Link;
     async fn new_client(&mut self, target: u64, _node: &Node) -> Link {
-        Link { net: self.net.clone(), from: self.from, to: target }
+        Link { net: self.net.clone(), contacts: self.contacts.clone(), from: self.from, to: target }
     }
 }
 
@@ -141,14 +141,19 @@ impl RaftNetworkV2<TypeConfig> for Link {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let from = MemberId::new(self.from).unwrap();
-        if !rpc.entries.is_empty() && self.net.starved.lock().contains(&self.to) {
+        if !rpc.entries.is_empty() && self.net.without_entries.lock().contains(&self.to) {
             return Err(unreachable("the append is lost"));
         }
         let call = |target: Consensus| async move {
             target.contacts().open(from).arrived();
             target.raft().append_entries(rpc).await
         };
-        self.net.call(self.from, self.to, call).await.map_err(unreachable)?.map_err(unreachable)
+        let sent = Instant::now();
+        let answer = self.net.call(self.from, self.to, call).await.map_err(unreachable)?.map_err(unreachable)?;
+        if answer.is_success() {
+            self.contacts.answered(self.to, sent);
+        }
+        Ok(answer)
     }
 
     async fn vote(
@@ -186,7 +191,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let lost = |error: String| StreamingError::Unreachable(Unreachable::from_string(error));
-        if self.net.starved.lock().contains(&self.to) {
+        if self.net.without_entries.lock().contains(&self.to) {
             return Err(lost("the snapshot is lost".into()));
         }
         let number = self.net.received.fetch_add(1, Ordering::Relaxed);
@@ -206,7 +211,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     }
 }
 
-/// The way of requests to the leader.
+/// Sends requests to the leader.
 pub struct TestPeers {
     net: Arc<Net>,
     from: u64,
@@ -234,66 +239,13 @@ impl TestPeers {
 }
 
 impl Peers for TestPeers {
-    fn command(
+    fn ask(
         &self,
         leader: MemberId,
-        envelope: Bytes,
-        haste: Haste,
+        call: LeaderCall,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Proposed, ConsensusError>> {
-        let call = move |target: Consensus| async move { target.propose_here(envelope, haste, deadline).await };
-        self.forward(leader, deadline, call).boxed()
-    }
-
-    fn barrier(&self, leader: MemberId, deadline: Instant) -> BoxFuture<'_, Result<u64, ConsensusError>> {
-        self.forward(leader, deadline, move |target| async move { target.barrier_here(deadline).await }).boxed()
-    }
-
-    fn keep_alive(
-        &self,
-        leader: MemberId,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, ConsensusError>> {
-        let call = move |target: Consensus| async move { target.keep_alive_here(lease, deadline).await };
-        self.forward(leader, deadline, call).boxed()
-    }
-
-    fn time_to_live(
-        &self,
-        leader: MemberId,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(u64, u64), ConsensusError>> {
-        let call = move |target: Consensus| async move { target.time_to_live_here(lease, deadline).await };
-        self.forward(leader, deadline, call).boxed()
-    }
-
-    fn turn(
-        &self,
-        leader: MemberId,
-        asked: peer::Turn,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<peer::TurnDone, ConsensusError>> {
-        let tells = !self.net.tells_no_turns.load(Ordering::Relaxed);
-        let call = move |target: Consensus| async move {
-            if tells {
-                target.turn_here(asked, deadline).await
-            } else {
-                Err(ConsensusError::ShuttingDown { happened: Happened::No })
-            }
-        };
-        self.forward(leader, deadline, call).boxed()
-    }
-
-    fn change(
-        &self,
-        leader: MemberId,
-        change: MembershipChange,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, ConsensusError>> {
-        let call = move |target: Consensus| async move { target.change_here(change, deadline).await };
-        self.forward(leader, deadline, call).boxed()
+    ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>> {
+        self.forward(leader, deadline, move |target| async move { target.answer(call, deadline).await }).boxed()
     }
 
     fn free_bytes(&self, member: MemberId) -> Option<u64> {

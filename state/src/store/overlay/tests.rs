@@ -1,6 +1,4 @@
-//! The overlay reads as the store will after the write: compared with a written copy, every walk.
-//!
-//! Invariants: see the module.
+//! An overlay reads the same as a store to which its writes were written.
 
 use super::*;
 use crate::store::{MemoryStore, Store};

@@ -1,5 +1,5 @@
-//! A leader is cut off from all members, but not from a client that keeps its lease alive there. The others have another
-//! leader, which ends the lease when its time is over.
+//! A leader is cut off from all other members, but not from a client that renews its lease there. The others elect a
+//! new leader, which ends the lease when its time is over.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +16,11 @@ const TTL_MS: u64 = 1_500;
 const LEASE: i64 = 1_011_001;
 const PATIENCE: Duration = Duration::from_secs(6);
 
-pub async fn tell(world: &mut World) {
+pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
     let mut keeper = Holder::new(world.client(1011).at(leader, PATIENCE));
-    let Some(held) = keeper.begin(LEASE, TTL_MS).await else { return super::astray(world, "no lease") };
-    world.surroundings.net.cut(between(&[leader], &others));
+    let Some(held) = keeper.begin(LEASE, TTL_MS).await else { return super::stuck(world, "no lease") };
+    world.environment.net.cut(between(&[leader], &others));
     let over = Arc::new(AtomicBool::new(false));
     let keeping = tokio::spawn({
         let over = Arc::clone(&over);
@@ -36,7 +36,7 @@ pub async fn tell(world: &mut World) {
     until_gone(world, &mut looker, &held, LEASE).await;
     over.store(true, Ordering::Relaxed);
     keeping.await.unwrap();
-    world.surroundings.net.heal();
+    world.environment.net.heal();
     world.settle().await;
     world.client(1001).at(leader, PATIENCE).put(&key(0)).await;
 }

@@ -1,6 +1,6 @@
-//! A client asks a follower again and again, so that a round of the read barrier is mostly under way there. Another reads
-//! at the same follower what was acknowledged elsewhere a moment ago, and has not come here yet: a round that began before
-//! does not tell of it.
+//! A read must not join a read barrier that has already started. One client reads at a follower all the time, so that a
+//! barrier is mostly in progress there. Another client reads a key at that follower just after a write to it was
+//! acknowledged elsewhere. A barrier that started before the write does not cover it.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use tokio::time::sleep;
 
 use super::roles;
 use crate::clients::key;
-use crate::net::Weather;
+use crate::net::NetworkQuality;
 use crate::world::World;
 
-/// Longer than any of it takes.
+/// Longer than any request takes.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// Longer than a round, and no reason for an election.
+/// Longer than a barrier takes, but too short for an election.
 const BEHIND: Duration = Duration::from_millis(50);
-/// At each a bug has a chance to show.
+/// Each write is a chance to find the bug.
 const WRITES: usize = 60;
 
-pub async fn tell(world: &mut World) {
+pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
-    let net = &world.surroundings.net;
-    // A round takes some of these.
-    net.set_weather(Weather { delay_ms: (2, 10), late_per_mille: 0, ..Weather::FAIR });
+    let net = &world.environment.net;
+    // A barrier needs several messages, so it takes longer than one of these delays.
+    net.set_quality(NetworkQuality { delay_ms: (2, 10), late_per_mille: 0, ..NetworkQuality::GOOD });
     let mut asker = world.client(1001).at(others[0], PATIENCE);
     let mut writer = world.client(1002).at(leader, PATIENCE);
     let mut reader = world.client(1003).at(others[0], PATIENCE);
@@ -48,5 +48,5 @@ pub async fn tell(world: &mut World) {
         () = writing => {}
         () = asking => {}
     }
-    net.set_weather(Weather::FAIR);
+    net.set_quality(NetworkQuality::GOOD);
 }

@@ -1,5 +1,5 @@
-//! A contender waits for a lock; its connection breaks, and it asks again at another member, which grants it the lock. The
-//! first member cleans up after it while it holds.
+//! A client waits for a lock. Its connection breaks, and another member grants it the lock. Then the first member
+//! cleans up after the broken connection, although the client holds the lock.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use super::contender::{Contender, PATIENCE};
 use super::{revision, roles, until};
 use crate::world::World;
 
-/// A member gives a caller whose connection broke two seconds to come back.
+/// A member waits two seconds for a client whose connection broke.
 const HELD: Duration = Duration::from_secs(3);
 
-pub async fn tell(world: &mut World) {
+pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
     let (first, second) = (others[0], others[1]);
     let at = |id: u64, member: u64| Contender::new(world.client(id).at(member, PATIENCE));
     let (holder, contender, waiter) = (at(1031, leader), at(1032, second), at(1033, leader));
     for one in [&holder, &contender, &waiter] {
         if !one.has_session().await {
-            return super::astray(world, "no session");
+            return super::stuck(world, "no session");
         }
     }
     let held = holder.acquire().await;
-    let asked = contender.client.town.recorder.trace.moment();
-    // Its first attempt is at a member whose connection breaks.
+    let asked = contender.client.context.recorder.trace.moment();
+    // The first attempt, whose connection will break.
     let before = revision(world, first);
     let attempt = at(1032, first);
     let broken = tokio::spawn(async move { attempt.ask(true).await });
@@ -33,7 +33,7 @@ pub async fn tell(world: &mut World) {
     let broke = Instant::now();
     let before = revision(world, first);
     let again = tokio::spawn(async move { (contender.acquire_since(asked).await, contender) });
-    until(world, "it waits for the second member", || revision(world, first) > before).await;
+    until(world, "it waits at the second member", || revision(world, first) > before).await;
     holder.release(held).await;
     let (granted, contender) = again.await.unwrap();
     let waiting = tokio::spawn(async move { (waiter.acquire().await, waiter) });

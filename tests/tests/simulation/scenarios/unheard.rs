@@ -1,5 +1,5 @@
-//! A follower hears nothing of its leader any more, which still takes and commits what the follower sends. Then the
-//! follower is left alone for longer than its client waits: it cannot know what became of the write.
+//! A follower receives nothing from its leader, which still receives and commits the follower's write. Then both other
+//! members crash for longer than the client waits. The follower cannot know the outcome of the write.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use super::{revision, roles, until};
 use crate::clients::key;
 use crate::world::World;
 
-/// Longer than a member takes to call a stream to its leader broken.
+/// Longer than a member needs to notice a broken stream to its leader.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-pub async fn tell(world: &mut World) {
+pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
     let (left, third) = (others[0], others[1]);
     let before = revision(world, leader);
-    world.surroundings.net.cut([(leader, left)]);
+    world.environment.net.cut([(leader, left)]);
     let mut writer = world.client(1001).at(left, PATIENCE);
     let writing = tokio::spawn(async move { writer.put_if_unchanged(&key(0)).await });
     until(world, "the write is committed", || revision(world, leader) > before).await;
     world.crash(leader);
     world.crash(third);
     writing.await.unwrap();
-    world.surroundings.net.heal();
+    world.environment.net.heal();
     world.start(leader).await;
     world.start(third).await;
     world.settle().await;

@@ -1,4 +1,4 @@
-//! Damaged scripts, and damaged words of the command line beside them.
+//! Fuzz tests with damaged scripts, and with damaged arguments of the command line.
 
 use quorate_state::testing::fuzz::fuzz;
 
@@ -32,7 +32,7 @@ fn words_of_the_command_line() {
     fuzz("words of the command line", corpus, |input| {
         let Ok(text) = std::str::from_utf8(input) else { return false };
         let lease = input::lease_id(text).inspect(|id| assert_eq!(input::lease_id(&id.to_string()), Ok(*id)));
-        let directory = input::directory(text).inspect(|path| assert_eq!(path, text));
+        let directory = input::directory(text).inspect(|path| assert_eq!(path, input::without_slash(text)));
         lease.is_ok() | directory.is_ok() | input::duration(text).is_ok()
     });
 }

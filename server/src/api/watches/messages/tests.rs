@@ -1,28 +1,29 @@
-//! Packing, for a stream whose messages are the native API's.
+//! Packing of events, for messages of the native API.
 //!
 //! Invariants:
-//! - Messages are decoded again, so what is compared is what a client would see.
+//! - Messages are decoded again, so the tests compare what a client would see.
 
 use std::sync::Arc;
 
 use quorate_proto::v1;
+use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, ChangeKind, KeyValue, Meta};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::*;
 use crate::api::convert;
-use crate::api::rooms::Rooms;
-use crate::api::watches::Opened;
+use crate::api::watches::OpenedStream;
+use crate::member::Member;
 use crate::watch::{Published, Session, WatchNotice, Wire, tests::puts};
 
-/// Counts the heads that were written.
+/// Counts the encoded heads.
 #[derive(Default)]
 struct Native {
     heads: std::cell::Cell<usize>,
 }
 
-impl Dialect for Native {
+impl WatchApi for Native {
     type Request = v1::WatchRequest;
     type Response = v1::WatchResponse;
     type Event = v1::Event;
@@ -30,7 +31,7 @@ impl Dialect for Native {
     const WIRE: Wire = Wire::Native;
     const EVENTS_FIELD: u8 = field_of_messages(6);
 
-    fn open(_: &Arc<Rooms>, _: &MetadataMap) -> Result<Opened<Self>, Status> {
+    fn open(_: &Arc<Member>, _: &Principal, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
         unreachable!("only packing is tested")
     }
 
@@ -40,7 +41,7 @@ impl Dialect for Native {
         Ok(())
     }
 
-    fn says(&mut self, _: u64, last: Revision) -> Revision {
+    fn header_revision(&mut self, _: u64, last: Revision) -> Revision {
         last
     }
 
@@ -55,7 +56,7 @@ impl Dialect for Native {
     }
 }
 
-/// Puts of 100 bytes.
+/// A revision with puts of 100 bytes.
 fn published(revision: i64, count: u32) -> Arc<Published> {
     Arc::new(Published::new(puts(revision, count, &"v".repeat(100))))
 }
@@ -64,14 +65,14 @@ fn large(revision: i64, value_bytes: usize) -> Arc<Published> {
     Arc::new(Published::new(puts(revision, 1, &"v".repeat(value_bytes))))
 }
 
-fn whole(item: &Arc<Published>) -> Picked {
+fn whole(item: &Arc<Published>) -> MatchedRevision {
     let changes = (0..).zip(&item.changes).map(|(at, _)| at).collect();
-    Picked { item: Arc::clone(item), changes, previous: Vec::new() }
+    MatchedRevision { item: Arc::clone(item), changes, previous: Vec::new() }
 }
 
-fn packed(dialect: &mut Native, tag: u64, items: Vec<Picked>, fragments: bool) -> Vec<Bytes> {
+fn packed(api: &mut Native, tag: u64, items: Vec<MatchedRevision>, fragments: bool) -> Vec<Bytes> {
     let mut frames = Frames::new();
-    pack(dialect, tag, items, fragments, &mut frames);
+    pack(api, tag, items, fragments, &mut frames);
     frames.into()
 }
 
@@ -102,15 +103,15 @@ fn a_message_is_written_once_for_all_streams_with_the_same_head() {
 }
 
 #[test]
-fn who_wants_some_of_the_changes_or_what_was_before_gets_its_own() {
+fn a_watch_that_wants_some_changes_or_previous_values_gets_its_own_message() {
     let (item, mut native) = (published(5, 3), Native::default());
     let all = decoded(&packed(&mut native, 1, vec![whole(&item)], true)[0]);
-    let some = Picked { changes: vec![0, 2], ..whole(&item) };
+    let some = MatchedRevision { changes: vec![0, 2], ..whole(&item) };
     let some = decoded(&packed(&mut native, 1, vec![some], true)[0]);
     assert_eq!(some.events, [all.events[0].clone(), all.events[2].clone()]);
     let before = KeyValue { key: item.changes[1].key.clone(), value: "before".into(), meta: meta_of(&item) };
     let previous = vec![None, Some(before.clone()), None];
-    let with = decoded(&packed(&mut native, 1, vec![Picked { previous, ..whole(&item) }], true)[0]);
+    let with = decoded(&packed(&mut native, 1, vec![MatchedRevision { previous, ..whole(&item) }], true)[0]);
     let told: Vec<_> = with.events.iter().map(|event| event.previous.clone()).collect();
     assert_eq!(told, [None, Some(convert::key_value(before)), None]);
     assert!(all.events.iter().all(|event| event.previous.is_none()));
@@ -124,7 +125,7 @@ fn meta_of(item: &Published) -> Meta {
 }
 
 #[test]
-fn revisions_gather_in_messages_up_to_their_bound_and_are_not_torn() {
+fn revisions_share_messages_up_to_the_size_limit_and_are_not_split() {
     let items: Vec<_> = (1..=300).map(|revision| published(revision, 2)).collect();
     for fragments in [false, true] {
         let frames = packed(&mut Native::default(), 1, items.iter().map(whole).collect(), fragments);
@@ -142,7 +143,7 @@ fn revisions_gather_in_messages_up_to_their_bound_and_are_not_torn() {
 }
 
 #[test]
-fn fragments_say_that_more_follow_all_but_the_last() {
+fn all_fragments_but_the_last_say_that_more_follow() {
     let big = Arc::new(Published::new(puts(6, 30, &"v".repeat(100_000))));
     let items = [published(5, 1), Arc::clone(&big), published(7, 1)];
     let frames = packed(&mut Native::default(), 1, items.iter().map(whole).collect(), true);
@@ -156,14 +157,14 @@ fn fragments_say_that_more_follow_all_but_the_last() {
 }
 
 #[test]
-fn a_single_event_over_the_bound_of_fragments_is_one_message() {
+fn a_single_event_that_is_too_large_for_a_fragment_is_one_message() {
     let item = large(5, FRAGMENT_BYTES_MAX + 10);
     let frames = packed(&mut Native::default(), 1, vec![whole(&item)], true);
     assert_eq!((frames.len(), decoded(&frames[0]).fragment), (1, false));
 }
 
 #[test]
-fn a_large_value_is_shared_also_by_a_stream_that_is_behind() {
+fn a_stream_that_is_behind_also_shares_a_large_value() {
     let items = [published(5, 1), large(6, MESSAGE_BYTES_MAX), published(7, 1)];
     let live = packed(&mut Native::default(), 1, vec![whole(&items[1])], true);
     let behind = packed(&mut Native::default(), 1, items.iter().map(whole).collect(), true);

@@ -1,0 +1,73 @@
+//! Random choices of a run, all from one seed: which fault, which key, how long.
+//!
+//! Invariants:
+//! - Each part of a run has a generator of its own, named, so that one more draw in one part does not change the
+//!   others.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+/// A seeded generator. Clones share their draws.
+#[derive(Debug, Clone)]
+pub struct Rng {
+    seed: u64,
+    source: Arc<Mutex<StdRng>>,
+}
+
+impl Rng {
+    pub fn new(seed: u64) -> Self {
+        Self { seed, source: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))) }
+    }
+
+    /// Takes the seed from `QUORATE_SEED`, or a new one. Prints it, so that the schedule can be repeated.
+    pub fn from_environment() -> Self {
+        let asked = std::env::var("QUORATE_SEED").ok().and_then(|seed| seed.parse().ok());
+        let seed = asked.unwrap_or_else(|| u64::from(rand::random::<u32>()));
+        println!("QUORATE_SEED={seed}");
+        Self::new(seed)
+    }
+
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// A generator for a part of the run. It depends on the seed and the name alone.
+    #[must_use]
+    pub fn named(&self, name: impl Hash) -> Self {
+        // The default hasher without keys is the same in every process of one build.
+        let mut hasher = DefaultHasher::new();
+        (self.seed, name).hash(&mut hasher);
+        Self::new(hasher.finish())
+    }
+
+    /// A number from 0 to `bound`, which is excluded and counts as 1 at least.
+    pub fn below(&self, bound: usize) -> usize {
+        self.source.lock().random_range(0..bound.max(1))
+    }
+
+    /// True with this probability.
+    pub fn happens(&self, per_mille: u32) -> bool {
+        self.source.lock().random_range(0..1000) < per_mille
+    }
+
+    /// A duration between these, in ms.
+    pub fn between_ms(&self, low: u64, high: u64) -> Duration {
+        Duration::from_millis(self.source.lock().random_range(low..=high.max(low)))
+    }
+
+    pub fn choose<'a, T>(&self, all: &'a [T]) -> &'a T {
+        &all[self.below(all.len())]
+    }
+
+    pub fn shuffled<T>(&self, mut all: Vec<T>) -> Vec<T> {
+        for last in (1..all.len()).rev() {
+            all.swap(last, self.below(last + 1));
+        }
+        all
+    }
+}

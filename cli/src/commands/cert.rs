@@ -1,0 +1,314 @@
+//! `quorate cert`: makes a certificate authority (CA), and certificates of members and clients.
+//!
+//! Invariants:
+//! - Only the owner may read a key.
+//! - No file is replaced without `--overwrite`, and none is written if another one would be refused.
+//! - A certificate never outlives its CA.
+
+use std::fs::Permissions;
+use std::io::Write as _;
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+use quorate_server::security::certificates::{Facts, day};
+use quorate_server::security::pem::{PemFile, encode};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
+};
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::input;
+use crate::output::Output;
+
+pub const EXAMPLES: &str = "\
+The CA signs the certificates of all members and clients. Keep certs/ca.key in a safe place: it can make \
+certificates for anyone. Members load changed certificates without a restart.
+
+Examples:
+  quorate cert ca                                             in certs/
+  quorate cert member n1 --host 10.0.0.7 --host n1.example    in certs/n1/, for serve --tls-dir
+  quorate cert client alice                                   in certs/alice/";
+
+/// The clocks of two machines may differ by this much.
+const CLOCK_DIFFERENCE: Duration = Duration::from_hours(1);
+/// 100 years. Some programs cannot read later dates.
+const LIFETIME_MAX: Duration = Duration::from_hours(24 * 36_500);
+/// Every machine has these names for itself.
+const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+const KEY_MODE: u32 = 0o600;
+const CERTIFICATE_MODE: u32 = 0o644;
+
+#[derive(Debug, Subcommand)]
+pub enum CertCommand {
+    /// Make the CA that signs all other certificates
+    #[command(after_help = "Examples:\n  quorate cert ca")]
+    Ca(CaArgs),
+    /// Make the certificate of a member, for `quorate serve --tls-dir`
+    #[command(after_help = "Examples:\n  quorate cert member n1 --host 10.0.0.7 --host n1.example")]
+    Member(MemberArgs),
+    /// Make the certificate of a user or a program
+    #[command(after_help = "Examples:\n  quorate cert client alice")]
+    Client(ClientArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct CaArgs {
+    /// The CA is valid for this long
+    #[arg(long, value_name = "DURATION", default_value = "3650d", value_parser = parse_lifetime)]
+    pub expires: Duration,
+    #[command(flatten)]
+    pub files: FileArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct MemberArgs {
+    /// Name of the member, and of its folder
+    #[arg(value_parser = parse_name)]
+    pub name: String,
+    /// Host name or address at which clients and other members connect; may be repeated. The name of the member and
+    /// localhost are included. With --overwrite, the hosts of the old certificate are the default
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    pub host: Vec<String>,
+    /// The certificate is valid for this long
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = parse_lifetime)]
+    pub expires: Duration,
+    #[command(flatten)]
+    pub files: FileArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct ClientArgs {
+    /// Name of the user, and of the folder
+    #[arg(value_parser = parse_name)]
+    pub name: String,
+    /// The certificate is valid for this long
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = parse_lifetime)]
+    pub expires: Duration,
+    #[command(flatten)]
+    pub files: FileArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct FileArgs {
+    /// Folder of the CA. Each certificate gets a folder in it
+    #[arg(long, value_name = "DIR", default_value = "certs")]
+    pub dir: PathBuf,
+    /// Replace files that exist
+    #[arg(long)]
+    pub overwrite: bool,
+}
+
+pub fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
+    match command {
+        CertCommand::Ca(args) => make_ca(&args, output),
+        CertCommand::Member(MemberArgs { name, host, expires, files }) => {
+            let old = files.dir.join(&name).join("member.crt");
+            let mut hosts = if host.is_empty() && files.overwrite { hosts_of(old) } else { host };
+            // In containers, the name of a member is often that of its host.
+            hosts.extend(parse_host(&name).ok());
+            hosts.extend(OWN_HOSTS.map(str::to_owned));
+            hosts.sort();
+            hosts.dedup();
+            let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            sign("member", &name, &hosts, usages, expires, &files, output)
+        }
+        CertCommand::Client(ClientArgs { name, expires, files }) => {
+            sign("client", &name, &[], vec![ExtendedKeyUsagePurpose::ClientAuth], expires, &files, output)
+        }
+    }
+}
+
+/// The hosts of a certificate that is to be replaced. A renewal without them would separate a running cluster.
+fn hosts_of(certificate: PathBuf) -> Vec<String> {
+    let certificates = PemFile::read(certificate).certificates().unwrap_or_default();
+    certificates.first().and_then(|own| Facts::of(own)).map(|facts| facts.hosts).unwrap_or_default()
+}
+
+fn make_ca(args: &CaArgs, output: Output) -> Result<(), Failure> {
+    let ends = now_s().saturating_add(args.expires.as_secs());
+    let mut wanted = wanted("Quorate CA", Vec::new(), ends)?;
+    wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let key = KeyPair::generate().map_err(failed)?;
+    let certificate = encode("CERTIFICATE", wanted.self_signed(&key).map_err(failed)?.der());
+    let key = encode("PRIVATE KEY", key.serialized_der());
+    let files = [("ca.crt", certificate, CERTIFICATE_MODE), ("ca.key", key, KEY_MODE)];
+    write(&args.files.dir, &files, args.files.overwrite)?;
+    report(&args.files.dir, &files, &[], ends, output)
+}
+
+/// Makes a certificate in a folder of its own, with its key and the certificate of the CA.
+fn sign(
+    kind: &str,
+    name: &str,
+    hosts: &[String],
+    usages: Vec<ExtendedKeyUsagePurpose>,
+    expires: Duration,
+    args: &FileArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let authority = Authority::open(&args.dir)?;
+    let ends = now_s().saturating_add(expires.as_secs()).min(authority.ends);
+    let mut wanted = wanted(name, hosts.to_vec(), ends)?;
+    wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    wanted.extended_key_usages = usages;
+    let key = KeyPair::generate().map_err(failed)?;
+    let certificate = wanted.signed_by(&key, &authority.issuer).map_err(failed)?;
+    let (certificate_name, key_name) = (format!("{kind}.crt"), format!("{kind}.key"));
+    let files = [
+        ("ca.crt", authority.certificates, CERTIFICATE_MODE),
+        (certificate_name.as_str(), encode("CERTIFICATE", certificate.der()), CERTIFICATE_MODE),
+        (key_name.as_str(), encode("PRIVATE KEY", key.serialized_der()), KEY_MODE),
+    ];
+    let dir = args.dir.join(name);
+    write(&dir, &files, args.overwrite)?;
+    report(&dir, &files, hosts, ends, output)
+}
+
+/// A CA that was made earlier, here or with another program.
+struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// The text of `ca.crt`. It may have several certificates, while a cluster changes to another CA.
+    certificates: String,
+    /// In seconds since 1970.
+    ends: u64,
+}
+
+impl Authority {
+    fn open(dir: &Path) -> Result<Self, Failure> {
+        let (file, key_file) = (PemFile::read(dir.join("ca.crt")), PemFile::read(dir.join("ca.key")));
+        if file.is_missing() {
+            return Err(Failure::NotFound(format!(
+                "there is no CA in {}; make one with `quorate cert ca`, or name its folder with --dir",
+                dir.display()
+            )));
+        }
+        let unusable = |error: quorate_server::security::pem::Unusable| Failure::Failed(error.to_string());
+        let key = KeyPair::try_from(&key_file.private_key().map_err(unusable)?);
+        let key = key.map_err(|_| {
+            let reason = "cannot sign here; `openssl pkcs8 -topk8 -nocrypt -in FILE -out NEWFILE` converts a key in an \
+                          older format";
+            unusable(key_file.unusable(reason))
+        })?;
+        let (certificates, public_key) = (file.certificates().map_err(unusable)?, key.subject_public_key_info());
+        let found = certificates.iter().find_map(|certificate| {
+            let facts = Facts::of(certificate).filter(|facts| facts.public_key == public_key)?;
+            Some((certificate, facts.ends))
+        });
+        let (certificate, ends) = found.ok_or_else(|| {
+            let certificates = file.path().display();
+            unusable(key_file.unusable(format!("does not fit {certificates}; copy both from the same place again")))
+        })?;
+        let ends = u64::try_from(ends).unwrap_or(0);
+        if ends <= now_s() {
+            let reason = format!("expired on {}; make a new CA with `quorate cert ca --overwrite`", shown(ends));
+            return Err(unusable(file.unusable(reason)));
+        }
+        let issuer = Issuer::from_ca_cert_der(certificate, key).map_err(failed)?;
+        let certificates = certificates.iter().map(|certificate| encode("CERTIFICATE", certificate)).collect();
+        Ok(Self { issuer, certificates, ends })
+    }
+}
+
+/// The parameters that all certificates have.
+fn wanted(name: &str, hosts: Vec<String>, ends: u64) -> Result<CertificateParams, Failure> {
+    let time = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    let mut wanted = CertificateParams::new(hosts).map_err(failed)?;
+    wanted.distinguished_name = DistinguishedName::new();
+    wanted.distinguished_name.push(DnType::CommonName, name);
+    wanted.not_before = time(now_s().saturating_sub(CLOCK_DIFFERENCE.as_secs()));
+    wanted.not_after = time(ends);
+    wanted.use_authority_key_identifier_extension = true;
+    Ok(wanted)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn failed(error: rcgen::Error) -> Failure {
+    Failure::Failed(format!("cannot make the certificate: {error}"))
+}
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
+}
+
+fn shown(time: u64) -> String {
+    day(i64::try_from(time).unwrap_or(i64::MAX))
+}
+
+/// Writes files with their modes. A file that already has this text stays as it is.
+fn write(dir: &Path, files: &[(&str, String, u32)], overwrite: bool) -> Result<(), Failure> {
+    let files = files.iter().map(|(name, text, mode)| (dir.join(name), text, mode));
+    let is_changed = |path: &Path, text: &str| std::fs::read(path).ok().as_deref() != Some(text.as_bytes());
+    let changed: Vec<_> = files.filter(|(path, text, _)| is_changed(path, text)).collect();
+    if let Some((path, ..)) = changed.iter().find(|(path, ..)| !overwrite && path.symlink_metadata().is_ok()) {
+        return Err(Failure::Failed(format!("{} exists; --overwrite replaces it", path.display())));
+    }
+    std::fs::create_dir_all(dir).map_err(|error| Failure::io(&format!("cannot create {}", dir.display()), &error))?;
+    for (path, text, mode) in changed {
+        let written = || {
+            let mut file = tempfile::Builder::new()
+                .prefix(".quorate-")
+                .permissions(Permissions::from_mode(*mode))
+                .tempfile_in(dir)?;
+            file.write_all(text.as_bytes())?;
+            file.as_file().sync_all()?;
+            let persisted = if overwrite { file.persist(&path) } else { file.persist_noclobber(&path) };
+            persisted.map(drop).map_err(|error| error.error)
+        };
+        written().map_err(|error| Failure::io(&format!("cannot write {}", path.display()), &error))?;
+    }
+    Ok(())
+}
+
+fn report(
+    dir: &Path,
+    files: &[(&str, String, u32)],
+    hosts: &[String],
+    ends: u64,
+    output: Output,
+) -> Result<(), Failure> {
+    let names: Vec<&str> = files.iter().map(|(name, ..)| *name).collect();
+    let (dir, ends) = (dir.display().to_string(), shown(ends));
+    let of_hosts = if hosts.is_empty() { String::new() } else { format!(", for {}", hosts.join(", ")) };
+    output.either(
+        || format!("{dir} has {}, valid until {ends}{of_hosts}", names.join(", ")),
+        || json!({"dir": dir, "files": names, "expires": ends, "hosts": hosts}),
+    )
+}
+
+/// Parses a name that can be that of a folder.
+fn parse_name(text: &str) -> Result<String, String> {
+    let is_plain = !text.contains('/') && !text.chars().any(char::is_control);
+    // A common name has at most 64 characters.
+    let is_name = is_plain && !text.starts_with('.') && (1..=64).contains(&text.chars().count());
+    if is_name {
+        Ok(text.to_owned())
+    } else {
+        Err("a name has 1 to 64 characters, no '/', and no '.' before it".to_owned())
+    }
+}
+
+/// Parses a host name or an address, without a port.
+fn parse_host(text: &str) -> Result<String, String> {
+    let host = text.trim_matches(['[', ']']);
+    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.*".contains(c));
+    if is_name || host.parse::<IpAddr>().is_ok() {
+        Ok(host.to_owned())
+    } else {
+        Err("write a host name or an address without a port, as in n1.example or 10.0.0.7".to_owned())
+    }
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = input::duration(text)?;
+    if lifetime <= LIFETIME_MAX { Ok(lifetime) } else { Err("a certificate is valid for at most 36500d".to_owned()) }
+}
+
+#[cfg(test)]
+mod tests;

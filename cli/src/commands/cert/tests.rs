@@ -1,0 +1,92 @@
+//! The certificates that the command makes are those that a member accepts.
+
+use clap::Parser;
+use quorate_server::config::PortTls;
+use quorate_server::security::folder::Port;
+use quorate_server::security::tls::Tls;
+
+use super::*;
+use crate::args::{Cli, Command};
+
+/// Runs `quorate cert` with these arguments and the folder of the test.
+fn cert(dir: &Path, arguments: &[&str]) -> Result<(), Failure> {
+    let dir = dir.to_str().unwrap();
+    let cli = Cli::try_parse_from([&["quorate", "cert"], arguments, &["--dir", dir]].concat());
+    let cli = cli.map_err(|error| Failure::Usage(error.to_string()))?;
+    let Command::Cert(command) = cli.command else { panic!("not cert") };
+    run(command, Output::new(cli.global.output))
+}
+
+fn facts(path: PathBuf) -> Facts {
+    Facts::of(&PemFile::read(path).certificates().unwrap()[0]).unwrap()
+}
+
+#[test]
+fn a_member_accepts_its_certificate_and_clients_have_no_hosts() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("certs");
+    cert(&path, &["ca"]).unwrap();
+    cert(&path, &["member", "n1", "--host", "10.0.0.7", "--host", "n1.example"]).unwrap();
+    cert(&path, &["client", "alice"]).unwrap();
+    for port in [Port::Clients, Port::Peers] {
+        let settings = PortTls { dir: path.join("n1"), optional: false, must_authenticate: true };
+        Tls::open(port, Some(&settings)).map(|_| ()).unwrap();
+    }
+    let member = facts(path.join("n1/member.crt"));
+    assert_eq!(member.hosts, ["10.0.0.7", "127.0.0.1", "::1", "localhost", "n1", "n1.example"]);
+    let client = facts(path.join("alice/client.crt"));
+    assert_eq!((client.subject.as_str(), client.issuer.as_str()), ("CN=alice", "CN=Quorate CA"));
+    assert!(client.hosts.is_empty());
+    for (file, mode) in [("ca.key", 0o600), ("n1/member.key", 0o600), ("alice/client.key", 0o600), ("ca.crt", 0o644)] {
+        // The mask of the test's user may take more away.
+        let found = std::fs::metadata(path.join(file)).unwrap().permissions().mode() & 0o777;
+        assert!(found & !mode == 0 && found & 0o600 == 0o600, "{file}: {found:o}");
+    }
+}
+
+#[test]
+fn files_are_replaced_only_if_that_is_asked_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let missing = cert(dir.path(), &["member", "n1"]).unwrap_err();
+    assert!(missing.exit_code() == 3 && missing.to_string().contains("quorate cert ca"), "{missing}");
+    cert(dir.path(), &["ca"]).unwrap();
+    assert!(cert(dir.path(), &["ca"]).unwrap_err().to_string().contains("--overwrite"));
+    cert(dir.path(), &["member", "n1", "--host", "10.0.0.7"]).unwrap();
+    let before = std::fs::read(dir.path().join("n1/member.crt")).unwrap();
+    assert!(cert(dir.path(), &["member", "n1"]).unwrap_err().to_string().contains("member.crt exists"));
+    assert_eq!(std::fs::read(dir.path().join("n1/member.crt")).unwrap(), before);
+    // The certificate of the CA is the same.
+    cert(dir.path(), &["client", "n1"]).unwrap();
+    cert(dir.path(), &["member", "n1", "--overwrite"]).unwrap();
+    assert_ne!(std::fs::read(dir.path().join("n1/member.crt")).unwrap(), before);
+    assert!(
+        facts(dir.path().join("n1/member.crt")).hosts.contains(&"10.0.0.7".to_owned()),
+        "a renewal keeps the hosts"
+    );
+}
+
+#[test]
+fn a_certificate_ends_with_its_authority() {
+    let dir = tempfile::tempdir().unwrap();
+    cert(dir.path(), &["ca", "--expires", "10d"]).unwrap();
+    cert(dir.path(), &["client", "alice"]).unwrap();
+    cert(dir.path(), &["client", "bob", "--expires", "1d"]).unwrap();
+    let ends = |file: &str| facts(dir.path().join(file)).ends;
+    assert_eq!(ends("alice/client.crt"), ends("ca.crt"));
+    assert!(ends("bob/client.crt") < ends("ca.crt"));
+    let other = tempfile::tempdir().unwrap();
+    cert(other.path(), &["ca"]).unwrap();
+    std::fs::copy(other.path().join("ca.key"), dir.path().join("ca.key")).unwrap();
+    assert!(cert(dir.path(), &["client", "carol"]).unwrap_err().to_string().contains("ca.key does not fit"));
+}
+
+#[test]
+fn names_and_hosts_are_checked() {
+    for name in ["../n1", "", ".n1", "a/b"] {
+        assert_eq!(cert(Path::new("."), &["client", name]).unwrap_err().exit_code(), 2, "{name:?}");
+    }
+    for host in ["10.0.0.7:2379", "http://n1", ""] {
+        assert_eq!(cert(Path::new("."), &["member", "n1", "--host", host]).unwrap_err().exit_code(), 2, "{host:?}");
+    }
+    assert_eq!(parse_host("[fd00::1]"), Ok("fd00::1".to_owned()));
+}

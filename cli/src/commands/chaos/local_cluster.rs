@@ -1,0 +1,128 @@
+//! A new cluster of three local processes under test, with access control. Its faults kill, pause and stop members, and
+//! transfer leadership.
+//!
+//! Invariants:
+//! - After `heal`, all members run and know the same leader.
+
+use std::time::Duration;
+
+use quorate::Client;
+use quorate_chaos::Rng;
+use rustix::process::Signal;
+
+use crate::commands::auth::ROOT;
+use crate::commands::demo::members::Members;
+use crate::commands::demo::observer::{common_leader, until};
+use crate::failure::Failure;
+
+const MEMBERS: usize = 3;
+
+pub struct LocalCluster {
+    members: Members,
+    /// The password of the administrator.
+    password: String,
+}
+
+impl LocalCluster {
+    pub fn start() -> Result<Self, Failure> {
+        let mut members = Members::prepare("quorate-chaos-", MEMBERS)?;
+        for index in 0..MEMBERS {
+            members.start(index)?;
+        }
+        Ok(Self { members, password: format!("{:032x}", rand::random::<u128>()) })
+    }
+
+    /// Waits for a leader, and enables access control. Returns the endpoints, and the name and password of the
+    /// administrator.
+    pub async fn ready(&mut self) -> Result<(Vec<String>, (String, String)), Failure> {
+        self.leader().await?;
+        let (client, password) = (self.client()?, &self.password);
+        let auth = client.auth();
+        // A young cluster has no users before its leader has raised the state version.
+        until("the first user", async || Ok(auth.user_add(ROOT, password).await.ok())).await?;
+        auth.grant_role(ROOT, ROOT).await?;
+        auth.enable().await?;
+        Ok((self.members.endpoints(), (ROOT.to_owned(), password.clone())))
+    }
+
+    fn client(&self) -> Result<Client, Failure> {
+        Ok(Client::builder().endpoints(self.members.endpoints()).user(ROOT, &self.password).build()?)
+    }
+
+    /// Waits until all members know the same leader, and returns its index.
+    async fn leader(&mut self) -> Result<usize, Failure> {
+        let endpoints = self.members.endpoints();
+        let leader = common_leader(&mut self.members, &endpoints).await?;
+        endpoints
+            .iter()
+            .position(|endpoint| *endpoint == leader.member.client_address)
+            .ok_or_else(|| Failure::Failed(format!("{} is not one of the members", leader.member.client_address)))
+    }
+
+    /// Starts a random fault, and returns its description.
+    pub async fn strike(&mut self, rng: &mut Rng) -> Result<String, Failure> {
+        let leader = self.leader().await?;
+        let other = (leader + 1 + rng.below(MEMBERS - 1)) % MEMBERS;
+        let name = |index: usize| format!("n{}", index + 1);
+        match rng.below(10) {
+            0..3 => {
+                self.members.kill(leader).await?;
+                Ok(format!("kill -9 of {}, the leader", name(leader)))
+            }
+            3 => {
+                self.members.kill(other).await?;
+                Ok(format!("kill -9 of {}", name(other)))
+            }
+            4 => {
+                self.members.kill(leader).await?;
+                self.members.kill(other).await?;
+                Ok(format!("kill -9 of {} and {}, a majority", name(leader), name(other)))
+            }
+            5..7 => {
+                self.members.signal(leader, Signal::STOP);
+                Ok(format!("pause of {}, the leader", name(leader)))
+            }
+            7 => {
+                self.members.signal(other, Signal::STOP);
+                Ok(format!("pause of {}", name(other)))
+            }
+            8 => {
+                self.members.stop_one(leader).await?;
+                Ok(format!("stop of {}, the leader", name(leader)))
+            }
+            _ => {
+                let answer = match self.client()?.transfer_leader(None).await {
+                    Ok(_) => String::new(),
+                    Err(error) => format!(" (answered: {error})"),
+                };
+                Ok(format!("transfer of leadership from {}{answer}", name(leader)))
+            }
+        }
+    }
+
+    /// Continues paused members. Running ones ignore the signal.
+    pub fn resume(&self) {
+        for index in 0..MEMBERS {
+            self.members.signal(index, Signal::CONT);
+        }
+    }
+
+    /// Ends all faults, and waits for a leader.
+    pub async fn heal(&mut self) -> Result<(), Failure> {
+        self.resume();
+        for index in 0..MEMBERS {
+            if self.members.all[index].process_id().is_none() {
+                self.members.start(index)?;
+            }
+        }
+        tokio::time::timeout(Duration::from_mins(1), self.leader())
+            .await
+            .map_err(|_| Failure::Violated("a minute after the end of all faults there is no leader".to_owned()))??;
+        Ok(())
+    }
+
+    /// Stops all members and removes their directory.
+    pub async fn stop(self) -> Result<(), Failure> {
+        self.members.stop().await
+    }
+}

@@ -1,0 +1,132 @@
+//! Splits `quorate lock … -- COMMAND` into two processes, the front and the holder.
+//!
+//! The shell starts the front, and users see and signal it. The front starts the holder and forwards signals to it. The
+//! holder keeps the lock and runs the command. So the lock is kept while the shell's job is stopped (Ctrl-Z). If SIGKILL
+//! ends one of the two processes, the other one ends the command.
+//!
+//! Invariants:
+//! - The front ends after the holder.
+//! - A signal that the terminal sends to its whole foreground is not forwarded, because the command has already received it.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
+
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, getppid, getsid, kill_process, set_child_subreaper,
+    set_parent_process_death_signal, setpgid,
+};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::low_level::siginfo::Cause;
+
+use super::{HARMLESS, processes, result_of};
+use crate::failure::Failure;
+use crate::signals;
+
+/// The program name of a holder is this prefix and the process id of its front.
+const HOLDER: &str = "quorate-holder-of-";
+/// Killed processes may take this long to end.
+const VANISH_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// Runs `verb`. If it has a command, `verb` runs in the holder, and this process becomes the front.
+pub fn in_two_processes(has_command: bool, verb: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+    if !has_command {
+        return verb();
+    }
+    let cannot = |error: std::io::Error| Failure::io("cannot start the process that holds the lock", &error);
+    if let Some(front) = front_pid() {
+        // `pkill quorate` must find only the front, which forwards the signal.
+        rustix::thread::set_name(c"holder").map_err(|error| cannot(error.into()))?;
+        set_parent_process_death_signal(Some(Signal::TERM)).map_err(|error| cannot(error.into()))?;
+        return if getppid() == Some(front) { verb() } else { Err(Failure::Interrupted) };
+    }
+    // If the holder is killed, this process becomes the parent of the command.
+    set_child_subreaper(Some(getpid())).map_err(|error| cannot(error.into()))?;
+    let status = run_holder().map_err(cannot)?;
+    if status.code().is_none() && kill_command() {
+        let text = "the process that held the lock was killed, so the command was killed too";
+        return Err(Failure::Lost(text.to_owned()));
+    }
+    result_of(status)
+}
+
+/// The id of the process that users see: the front, if this is a holder.
+pub fn visible_pid() -> Pid {
+    front_pid().unwrap_or_else(getpid)
+}
+
+/// Whether this is a holder whose front was killed.
+pub fn was_killed() -> bool {
+    front_pid().is_some_and(|front| getppid() != Some(front))
+}
+
+/// Joins the process group of the front, which is the shell's job.
+pub fn join_job() {
+    if let Some(job) = front_pid().and_then(|front| getpgid(Some(front)).ok()) {
+        let _ = setpgid(None, Some(job));
+    }
+}
+
+fn front_pid() -> Option<Pid> {
+    let name = std::env::args_os().next()?;
+    let id = std::str::from_utf8(name.as_bytes()).ok()?.strip_prefix(HOLDER)?;
+    Pid::from_raw(id.parse().ok()?)
+}
+
+/// Starts the holder, and forwards signals to it until it has ended.
+fn run_holder() -> std::io::Result<ExitStatus> {
+    // The holder must start before this process handles signals, so that it inherits the ignored ones unchanged.
+    let mut holder = Command::new("/proc/self/exe")
+        .arg0(format!("{HOLDER}{}", std::process::id()))
+        .args(std::env::args_os().skip(1))
+        .spawn()?;
+    let forwarded = [&signals::ending(), HARMLESS, &[Signal::CHILD]].concat();
+    let mut arriving = SignalsInfo::<WithOrigin>::new(forwarded.iter().map(|signal| signal.as_raw()))?;
+    loop {
+        if let Some(status) = holder.try_wait()? {
+            return Ok(status);
+        }
+        for origin in arriving.wait() {
+            if let Some(signal) = Signal::from_named_raw(origin.signal).filter(|signal| *signal != Signal::CHILD) {
+                forward(signal, matches!(origin.cause, Cause::Kernel), &holder);
+            }
+        }
+    }
+}
+
+fn forward(signal: Signal, is_from_terminal: bool, holder: &Child) {
+    // A terminal sends these two only to some processes of the command.
+    if !is_from_terminal || matches!(signal, Signal::HUP | Signal::CONT) {
+        // This fails if the holder has ended.
+        let _ = kill_process(Pid::from_child(holder), signal);
+    }
+    if signal == Signal::TSTP && is_job_of_shell() {
+        let _ = kill_process(getpid(), Signal::STOP);
+    }
+}
+
+/// Whether the parent is a shell that has made this process a job, and so can continue it.
+fn is_job_of_shell() -> bool {
+    let parent = getppid();
+    parent.is_some() && getsid(parent) == getsid(None) && getpgid(parent) != Ok(getpgrp())
+}
+
+/// Kills the command after its holder was killed. Returns false if there was no process left.
+fn kill_command() -> bool {
+    let mut found = false;
+    for _ in 0..VANISH_WITHIN.as_millis() / LOOK_EVERY.as_millis() {
+        if rustix::process::wait(WaitOptions::NOHANG).is_err() {
+            break;
+        }
+        found = true;
+        for process in processes::below(getpid()) {
+            // This fails if the process has ended.
+            let _ = kill_process(process.id, Signal::KILL);
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    found
+}

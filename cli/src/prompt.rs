@@ -1,0 +1,103 @@
+//! Reads passwords: from a terminal without showing them, from stdin, or from a file.
+//!
+//! Invariants:
+//! - A password keeps every byte but the end of its line.
+//! - At most one line of stdin is taken for each password. The rest belongs to others, such as the value of `put`.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Stdin};
+use std::path::Path;
+
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+
+use crate::failure::Failure;
+use crate::stderr;
+
+/// Asks for a password in a terminal. Without a terminal, the password is the next line of stdin.
+pub fn password(prompt: &str) -> Result<String, Failure> {
+    let stdin = io::stdin();
+    let read = if stdin.is_terminal() {
+        stderr::print(format_args!("{prompt}"));
+        Hidden::new(&stdin).and_then(|_hidden| read_line(&stdin))
+    } else {
+        read_line(&stdin)
+    };
+    match read.map_err(|error| Failure::io("cannot read a password", &error))? {
+        password if password.is_empty() => Err(Failure::Usage(
+            "there is no password; type one, pipe it to stdin, or use --password-file or QUORATE_PASSWORD to log in"
+                .to_owned(),
+        )),
+        password => Ok(password),
+    }
+}
+
+/// Asks for the new password of a user. In a terminal it must be typed twice, because nobody sees it.
+pub fn new_password(user: &str) -> Result<String, Failure> {
+    let first = password(&format!("New password of {user}: "))?;
+    if io::stdin().is_terminal() && password("The same again: ")? != first {
+        return Err(Failure::Usage("the two passwords differ; nothing was changed".to_owned()));
+    }
+    Ok(first)
+}
+
+/// Reads the first line of a file.
+pub fn from_file(path: &Path) -> Result<String, Failure> {
+    let cannot = |error: &io::Error| Failure::io(&format!("cannot read {}", path.display()), error);
+    let text = std::fs::read_to_string(path).map_err(|error| cannot(&error))?;
+    match text.lines().next().filter(|line| !line.is_empty()) {
+        Some(password) => Ok(password.to_owned()),
+        None => Err(Failure::Usage(format!("{} has no password in its first line", path.display()))),
+    }
+}
+
+fn read_line(stdin: &Stdin) -> io::Result<String> {
+    let mut line = String::new();
+    stdin.lock().read_line(&mut line)?;
+    let end = line.trim_end_matches(['\r', '\n']).len();
+    line.truncate(end);
+    Ok(line)
+}
+
+/// While this exists, the terminal does not show what is typed.
+struct Hidden<'t> {
+    terminal: &'t Stdin,
+    before: Termios,
+}
+
+impl<'t> Hidden<'t> {
+    fn new(terminal: &'t Stdin) -> io::Result<Self> {
+        let before = tcgetattr(terminal)?;
+        let mut hidden = before.clone();
+        hidden.local_modes.remove(LocalModes::ECHO);
+        // The end of the line is shown, so that the next output begins on a new line.
+        hidden.local_modes.insert(LocalModes::ECHONL);
+        tcsetattr(terminal, OptionalActions::Flush, &hidden)?;
+        Ok(Self { terminal, before })
+    }
+}
+
+impl Drop for Hidden<'_> {
+    fn drop(&mut self) {
+        // This fails only if the terminal is gone.
+        let _ = tcsetattr(self.terminal, OptionalActions::Now, &self.before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_password_is_the_first_line_of_a_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |text: &str| {
+            std::fs::write(file.path(), text).unwrap();
+            from_file(file.path())
+        };
+        assert_eq!(read(" a b \r\nrest\n").unwrap(), " a b ");
+        assert_eq!(read("a").unwrap(), "a");
+        for empty in ["", "\n", "\nlater"] {
+            assert_eq!(read(empty).unwrap_err().exit_code(), 2, "{empty:?}");
+        }
+        assert!(from_file(Path::new("/no/such/file")).unwrap_err().to_string().contains("/no/such/file"));
+    }
+}

@@ -1,0 +1,65 @@
+//! Writes messages of all commands, and the log of `serve`, to stderr.
+//!
+//! Invariants:
+//! - If text cannot be written, it is lost and the program goes on. `eprintln!` would panic, for example on a full disk.
+//! - After [`write_in_background`], no caller waits for the reader of stderr. Otherwise a full pipe would stop the member.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
+use std::io::{self, Write};
+use std::panic::PanicHookInfo;
+use std::sync::{Arc, OnceLock};
+
+use quorate_server::log_queue::{self, LogQueue};
+
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+
+/// Prints text to stderr and ignores failures.
+pub fn print(text: fmt::Arguments<'_>) {
+    // `write` below never fails.
+    let _ = LogWriter.write(text.to_string().as_bytes());
+}
+
+/// Starts a thread that writes to stderr, so that no caller has to wait. Panic messages also go through this thread.
+pub fn write_in_background() -> io::Result<()> {
+    // This fails only in a second call.
+    let _ = QUEUE.set(log_queue::stderr()?);
+    std::panic::set_hook(Box::new(report_panic));
+    Ok(())
+}
+
+/// Waits a moment until all text is written, because the process is about to end.
+pub fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush();
+    }
+}
+
+/// Writes the message before it returns, because the process may abort after a panic.
+fn report_panic(panic: &PanicHookInfo<'_>) {
+    let thread = std::thread::current();
+    print(format_args!("thread {:?} {panic}\n", thread.name().unwrap_or("without a name")));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        print(format_args!("{backtrace}\n"));
+    }
+    flush();
+}
+
+/// Stderr for `tracing`: writing to it never fails.
+#[derive(Debug, Clone, Copy)]
+pub struct LogWriter;
+
+impl Write for LogWriter {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        match QUEUE.get() {
+            Some(queue) => queue.add(text),
+            None => drop(io::stderr().lock().write_all(text)),
+        }
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! Logs the client in, and adds its credentials to each request.
+//!
+//! A client with a user logs in before its first request. The session is valid at every member, so all connections
+//! share it. Once a member refuses the session, the client logs in again and repeats what was refused.
+//!
+//! Invariants:
+//! - Concurrent requests to a member share one login.
+//! - A request is sent only after its login. So a failed login leaves no write in doubt.
+//! - Neither `Debug` nor an error shows a password or a token.
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use http::header::{AUTHORIZATION, HeaderValue};
+use parking_lot::Mutex;
+use quorate_proto::v1;
+use quorate_proto::v1::auth_client::AuthClient;
+use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind};
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use tower::{BoxError, Service};
+
+use crate::error::{Error, Happened, Reason, Result};
+
+/// The longest wait for a session. A member checks the passwords of many clients one after another.
+const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// After a refused login, the client waits this long before the next one. A check costs the member 100 ms.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// A refusal ends only a session that is older than this. Late refusals of the previous session arrive earlier.
+const SESSION_AGE_MIN: Duration = Duration::from_millis(100);
+/// Requests that need no credentials. A login needs a quorum, but the status of a member does not.
+const NEED_NO_LOGIN: [&str; 2] = ["/quorate.v1.Admin/Status", "/quorate.v1.Auth/Login"];
+
+/// The credentials that the caller of the library has set.
+#[derive(Clone, Default)]
+pub(crate) enum Credentials {
+    /// The client may have a certificate.
+    #[default]
+    None,
+    User {
+        name: String,
+        password: String,
+    },
+    Token(String),
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::None => f.write_str("None"),
+            Self::User { name, .. } => write!(f, "User({name:?})"),
+            Self::Token(_) => f.write_str("Token"),
+        }
+    }
+}
+
+/// What requests carry.
+#[derive(Clone, Default)]
+enum Session {
+    /// The client must log in first.
+    Missing,
+    Token(HeaderValue),
+    /// Nothing: the client has no user, or access control is disabled.
+    #[default]
+    NotNeeded,
+}
+
+impl Session {
+    fn of(token: &str) -> Option<Self> {
+        let mut value = HeaderValue::from_str(&format!("Bearer {token}")).ok()?;
+        value.set_sensitive(true);
+        Some(Self::Token(value))
+    }
+
+    fn add_to(self, request: &mut http::Request<Body>) {
+        if let Self::Token(token) = self {
+            request.headers_mut().insert(AUTHORIZATION, token);
+        }
+    }
+}
+
+/// The credentials of a client, and its session. All its connections share them. The default has none.
+#[derive(Default)]
+pub(crate) struct Login {
+    /// `None`: the client never logs in.
+    user: Option<String>,
+    state: Mutex<LoginState>,
+}
+
+#[derive(Default)]
+struct LoginState {
+    password: String,
+    session: Session,
+    /// When the session began.
+    since: Option<Instant>,
+    /// The refusal of the last login.
+    refused: Option<(Instant, Status)>,
+}
+
+impl Login {
+    pub(crate) fn new(credentials: Credentials) -> Result<Self> {
+        let unreadable = || Error::invalid("the token has characters that no token has; copy it again");
+        let (user, password, session) = match credentials {
+            Credentials::None => (None, String::new(), Session::NotNeeded),
+            Credentials::Token(token) => (None, String::new(), Session::of(&token).ok_or_else(unreadable)?),
+            Credentials::User { name, password } => (Some(name), password, Session::Missing),
+        };
+        let state = LoginState { password, session, since: None, refused: None };
+        Ok(Self { user, state: Mutex::new(state) })
+    }
+
+    /// This client has changed a password. If it was its own, the old session is void.
+    pub(crate) fn password_changed(&self, user: &str, password: &str) {
+        if self.user.as_deref() == Some(user) {
+            let mut state = self.state.lock();
+            (state.password, state.session, state.refused) = (password.to_owned(), Session::Missing, None);
+        }
+    }
+
+    /// Takes note of refused credentials. If newer ones may avoid the error, it becomes temporary. `were_accepted`: the
+    /// member has accepted the credentials on the same stream before, so a new stream may help.
+    pub(crate) fn explain(&self, error: Error, were_accepted: bool) -> Error {
+        if error.reason() != Some(Reason::Unauthenticated) {
+            return error;
+        }
+        let mut state = self.state.lock();
+        let logs_in = self.user.is_some() && state.refused.is_none();
+        if logs_in && state.since.is_none_or(|since| since.elapsed() >= SESSION_AGE_MIN) {
+            state.session = Session::Missing;
+        }
+        if logs_in || were_accepted { error.with_newer_credentials() } else { error }
+    }
+
+    fn session(&self) -> Session {
+        self.state.lock().session.clone()
+    }
+
+    /// The request for a session. The error is the refusal of the last login, if that was a moment ago.
+    fn request(&self) -> Result<v1::LoginRequest, Status> {
+        let state = self.state.lock();
+        match &state.refused {
+            Some((at, refusal)) if at.elapsed() < REFUSED_PAUSE => Err(refusal.clone()),
+            _ => Ok(v1::LoginRequest { name: self.user.clone().unwrap_or_default(), password: state.password.clone() }),
+        }
+    }
+
+    fn answered(&self, answer: Result<v1::LoginResponse, Status>) -> Result<Session, Status> {
+        let session = match answer {
+            Ok(answer) if answer.token.is_empty() => Session::NotNeeded,
+            Ok(answer) => Session::of(&answer.token).ok_or_else(|| Status::internal("the session is unreadable"))?,
+            // An older member has no users.
+            Err(status) if status.code() == Code::Unimplemented => Session::NotNeeded,
+            Err(status) => {
+                if status.code() == Code::Unauthenticated {
+                    self.state.lock().refused = Some((Instant::now(), status.clone()));
+                }
+                return Err(unsent(status));
+            }
+        };
+        let mut state = self.state.lock();
+        (state.session, state.since, state.refused) = (session.clone(), Some(Instant::now()), None);
+        Ok(session)
+    }
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Converts the error of a login into that of the request behind it, which was never sent.
+fn unsent(status: Status) -> Status {
+    if Error::from_status(&status, "").happened() == Happened::No {
+        return status;
+    }
+    let (code, message) = (Code::Unavailable, format!("the login got no answer: {}", status.message()));
+    let detail = v1::ErrorDetail {
+        kind: Kind::MemberFailed.into(),
+        happened: WireHappened::No.into(),
+        ..v1::ErrorDetail::default()
+    };
+    let details = detail.to_status_details(code.into(), &message);
+    Status::with_details(code, message, details.into())
+}
+
+/// The channel to a member. It adds the credentials of the client to each request.
+#[derive(Clone)]
+pub(crate) struct MemberChannel {
+    channel: Channel,
+    login: Arc<Login>,
+    /// The last login at this member.
+    last_login: Arc<Mutex<Option<SharedLogin>>>,
+}
+
+type SharedLogin = Shared<BoxFuture<'static, Result<Session, Status>>>;
+
+impl MemberChannel {
+    pub(crate) fn new(channel: Channel, login: &Arc<Login>) -> Self {
+        Self { channel, login: Arc::clone(login), last_login: Arc::default() }
+    }
+
+    /// Joins the login in progress, or begins one.
+    fn log_in(&self) -> SharedLogin {
+        let mut last = self.last_login.lock();
+        if let Some(running) = last.as_ref().filter(|login| login.peek().is_none()) {
+            return running.clone();
+        }
+        last.insert(log_in(self.channel.clone(), Arc::clone(&self.login)).boxed().shared()).clone()
+    }
+}
+
+async fn log_in(channel: Channel, login: Arc<Login>) -> Result<Session, Status> {
+    // Another request may have completed a login meanwhile.
+    let known = login.session();
+    if !matches!(known, Session::Missing) {
+        return Ok(known);
+    }
+    let mut request = tonic::Request::new(login.request()?);
+    request.set_timeout(LOGIN_WITHIN);
+    let answer = tokio::time::timeout(LOGIN_WITHIN, AuthClient::new(channel).login(request)).await;
+    let late = |_| Err(Status::deadline_exceeded(format!("it took longer than {} s", LOGIN_WITHIN.as_secs())));
+    login.answered(answer.unwrap_or_else(late).map(tonic::Response::into_inner))
+}
+
+impl Service<http::Request<Body>> for MemberChannel {
+    type Response = http::Response<Body>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<http::Response<Body>, BoxError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.channel.poll_ready(context).map_err(Into::into)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let session = self.login.session();
+        if !matches!(session, Session::Missing) || NEED_NO_LOGIN.contains(&request.uri().path()) {
+            session.add_to(&mut request);
+            let answer = self.channel.call(request);
+            return Box::pin(async move { Ok(answer.await?) });
+        }
+        let login = self.log_in();
+        // The channel that is ready must take the request.
+        let next = self.channel.clone();
+        let mut ready = std::mem::replace(&mut self.channel, next);
+        Box::pin(async move {
+            login.await?.add_to(&mut request);
+            Ok(ready.call(request).await?)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,353 @@
+//! `Auth`: users, roles and API tokens, and what they may do.
+//!
+//! Invariants:
+//! - Apply decides about each change. A read is checked in the view that answers it.
+//! - Users without the role `root` see only themselves and their roles. API tokens see only themselves and their role.
+//! - A password is hashed only for a caller who may set it, because a hash takes 100 ms of a processor.
+//! - No answer has a password or a hash. Only the answer to the creation of an API token has its text.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_proto::ApiTokenId;
+use quorate_proto::v1;
+use quorate_proto::v1::auth_server::Auth;
+use quorate_state::accounts::{AccountChange, ApiToken, ROOT, Role, SecretHash, User};
+use quorate_state::command::{Command, Principal};
+use quorate_state::outcome::{AccessError, Done, Fault, Rejection};
+use quorate_state::view::ReadError;
+use tonic::Request;
+
+use super::{Caller, grants, unary_for};
+use crate::api::errors::{Refusal, Result, unexpected_outcome};
+use crate::api::limits::{ACCOUNT_NAME_BYTES_MAX, API_TOKEN_NOTE_BYTES_MAX};
+use crate::api::{Reply, validate};
+use crate::member::{Member, StoreView, Weight};
+use crate::security::{LoginError, sessions};
+
+pub struct AuthService(pub Arc<Member>);
+
+async fn login(member: &Member, caller: Caller, request: v1::LoginRequest) -> Result<v1::LoginResponse> {
+    match member.authenticator.log_in(&request.name, &request.password, caller.deadline).await {
+        Ok(token) => Ok(v1::LoginResponse { expires_ms: sessions::end_of(&token).unwrap_or(0), token }),
+        Err(LoginError::Disabled) => Ok(v1::LoginResponse::default()),
+        Err(error) => Err(refused(error)),
+    }
+}
+
+fn refused(error: LoginError) -> Refusal {
+    match error {
+        LoginError::Request(error) => error.into(),
+        LoginError::Refused | LoginError::Disabled => Refusal::unauthenticated(error.to_string()),
+    }
+}
+
+async fn status(member: &Member, caller: Caller, _: v1::AuthStatusRequest) -> Result<v1::AuthStatusResponse> {
+    let (auth, header) = read(member, &caller, |view| Ok(view.auth())).await?;
+    let (user, token) = match caller.who {
+        Principal::User { name, .. } => (name, 0),
+        Principal::ApiToken(id) => (String::new(), id.get()),
+        Principal::Nobody | Principal::Cluster => (String::new(), 0),
+    };
+    let (enabled, revision) = (auth.enabled, auth.revision);
+    Ok(v1::AuthStatusResponse { header, enabled, revision, caller: user, caller_token_id: token })
+}
+
+/// Reads from a view that has everything acknowledged before the call. Returns the header of the answer, too.
+async fn read<T: Send + 'static>(
+    member: &Member,
+    caller: &Caller,
+    read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+) -> Result<(T, Option<v1::Header>)> {
+    member.wait_until_fresh(None, caller.deadline).await?;
+    let (found, revision) = member.read(Weight::Heavy, move |view| Ok((read(view)?, view.revision()))).await?;
+    Ok((found, Some(member.header(revision))))
+}
+
+/// Sends a change to the log. Returns the header and the log index of the answer.
+async fn change(
+    member: &Member,
+    caller: &Caller,
+    id: Option<v1::WriteId>,
+    change: AccountChange,
+) -> Result<(Option<v1::Header>, u64)> {
+    let id = validate::request_id(id.as_ref())?;
+    let written = member.write(&caller.who, id, Command::Accounts(change), caller.deadline).await?;
+    let Done::Accounts = written.done else { return Err(unexpected_outcome(&written.done)) };
+    Ok((Some(written.header), written.log_index))
+}
+
+/// Makes the handler of a change. Its answer has only the header and the log index.
+macro_rules! changes {
+    ($($handler:ident: $asked:ident { $($field:ident),* } => $answer:ident, $change:expr;)*) => {$(
+        async fn $handler(member: &Member, caller: Caller, request: v1::$asked) -> Result<v1::$answer> {
+            let v1::$asked { id, $($field),* } = request;
+            let (header, log_index) = change(member, &caller, id, $change).await?;
+            Ok(v1::$answer { header, log_index })
+        }
+    )*};
+}
+
+changes! {
+    disable: AuthDisableRequest {} => AuthDisableResponse, AccountChange::Disable;
+    user_delete: UserDeleteRequest { name } => UserDeleteResponse, AccountChange::UserDelete { name };
+    grant_role: GrantRoleRequest { user, role } => GrantRoleResponse, AccountChange::UserGrantRole { name: user, role };
+    revoke_role: RevokeRoleRequest { user, role } => RevokeRoleResponse,
+        AccountChange::UserRevokeRole { name: user, role };
+    role_add: RoleAddRequest { name } => RoleAddResponse, AccountChange::RoleAdd { name: new_name(name)? };
+    role_delete: RoleDeleteRequest { name } => RoleDeleteResponse, AccountChange::RoleDelete { name };
+    grant: RoleGrantRequest { role, grant } => RoleGrantResponse,
+        AccountChange::RoleGrant { name: role, right: grants::right(grant)? };
+    revoke: RoleRevokeRequest { role, grant } => RoleRevokeResponse,
+        AccountChange::RoleRevoke { name: role, right: grants::right(grant)? };
+    token_revoke: TokenRevokeRequest { token_id } => TokenRevokeResponse,
+        AccountChange::TokenDelete { id: api_token_id(token_id)? };
+}
+
+/// Checks the name of a new user or role. It appears in logs and on terminals.
+fn new_name(name: String) -> Result<String> {
+    if name.is_empty() || name.len() > ACCOUNT_NAME_BYTES_MAX || name.chars().any(char::is_control) {
+        let rule = format!("a name has 1 to {ACCOUNT_NAME_BYTES_MAX} bytes, and no control characters");
+        return Err(Refusal::invalid(rule));
+    }
+    Ok(name)
+}
+
+fn api_token_id(id: u64) -> Result<ApiTokenId> {
+    ApiTokenId::new(id).ok_or_else(|| Refusal::invalid("token_id is 0, which names no API token"))
+}
+
+async fn enable(member: &Member, caller: Caller, request: v1::AuthEnableRequest) -> Result<v1::AuthEnableResponse> {
+    let has_tls = member.tls.clients.is_on();
+    // If it is enabled already, apply says whether the caller may ask for that.
+    let checked = read(member, &caller, move |view| Ok(has_tls || view.auth().enabled || can_root_log_in(view)?));
+    let (can_log_in, _) = checked.await?;
+    if !can_log_in {
+        let text = "no user with the role root has a password, and this member has no TLS for certificates, so nobody \
+                    could disable access control again; give the user root a password";
+        return Err(Refusal::precondition(text));
+    }
+    let (header, log_index) = change(member, &caller, request.id, AccountChange::Enable).await?;
+    Ok(v1::AuthEnableResponse { header, log_index })
+}
+
+/// Whether an administrator can log in without a certificate. Also true without any administrator: then apply says what
+/// is missing.
+fn can_root_log_in(view: &StoreView<'_>) -> Result<bool, Fault> {
+    let users = view.users()?;
+    let administrators: Vec<&User> =
+        users.iter().map(|(_, user)| user).filter(|user| user.roles.contains(ROOT)).collect();
+    if administrators.is_empty() || administrators.iter().any(|user| user.password.is_some()) {
+        return Ok(true);
+    }
+    Ok(view.api_tokens()?.iter().any(|(_, token)| token.role == ROOT))
+}
+
+async fn user_add(member: &Member, caller: Caller, request: v1::UserAddRequest) -> Result<v1::UserAddResponse> {
+    let v1::UserAddRequest { id, name, password, no_password } = request;
+    let name = new_name(name)?;
+    let password = NewPassword::new(password, no_password)?;
+    let add = |password| AccountChange::UserAdd { name: name.clone(), password };
+    let password = password.hash(member, &caller, add).await?;
+    let (header, log_index) = change(member, &caller, id, add(password)).await?;
+    Ok(v1::UserAddResponse { header, log_index })
+}
+
+async fn set_password(
+    member: &Member,
+    caller: Caller,
+    request: v1::SetPasswordRequest,
+) -> Result<v1::SetPasswordResponse> {
+    let v1::SetPasswordRequest { id, name, password, no_password } = request;
+    let password = NewPassword::new(password, no_password)?;
+    let set = |password| AccountChange::UserPassword { name: name.clone(), password };
+    let password = password.hash(member, &caller, set).await?;
+    let (header, log_index) = change(member, &caller, id, set(password)).await?;
+    Ok(v1::SetPasswordResponse { header, log_index })
+}
+
+/// The password that a user gets. `None`: it logs in with a certificate.
+struct NewPassword(Option<String>);
+
+impl NewPassword {
+    fn new(password: String, no_password: bool) -> Result<Self> {
+        match (password.is_empty(), no_password) {
+            (false, false) => Ok(Self(Some(password))),
+            (true, true) => Ok(Self(None)),
+            (true, false) => {
+                Err(Refusal::invalid("the password is empty; set no_password if the user logs in with a certificate"))
+            }
+            (false, true) => Err(Refusal::invalid("there is a password, but also no_password; leave one out")),
+        }
+    }
+
+    /// Hashes the password, if the caller may make the change that it is for.
+    async fn hash(
+        self,
+        member: &Member,
+        caller: &Caller,
+        change: impl Fn(Option<SecretHash>) -> AccountChange,
+    ) -> Result<Option<SecretHash>> {
+        let Some(password) = self.0 else { return Ok(None) };
+        let (who, command) = (caller.who.clone(), Command::Accounts(change(Some(SecretHash(Bytes::new())))));
+        let (checked, _) = read(member, caller, move |view| Ok(view.may_run(&who, &command)?)).await?;
+        checked?;
+        Ok(Some(member.authenticator.hash_password(password, caller.deadline).await.map_err(refused)?))
+    }
+}
+
+/// Whether a caller sees all accounts. A rejection says that it must log in.
+fn sees_all(view: &StoreView<'_>, who: &Principal) -> Result<Result<bool, Rejection>, Fault> {
+    // Who may change accounts may see them, too.
+    Ok(match view.may_change_accounts(who)? {
+        Ok(()) => Ok(true),
+        Err(Rejection::Access(AccessError::Denied(_))) => Ok(false),
+        Err(refused) => Err(refused),
+    })
+}
+
+/// Reads accounts. `found` gets the caller if it sees only its own ones.
+async fn list<T: Send + 'static>(
+    member: &Member,
+    caller: &Caller,
+    found: fn(&StoreView<'_>, Option<&Principal>) -> Result<Vec<T>, Fault>,
+) -> Result<(Vec<T>, Option<v1::Header>)> {
+    let who = caller.who.clone();
+    let listed = read(member, caller, move |view| {
+        Ok(match sees_all(view, &who)? {
+            Ok(all) => Ok(found(view, Some(&who).filter(|_| !all))?),
+            Err(refused) => Err(refused),
+        })
+    });
+    let (listed, header) = listed.await?;
+    Ok((listed?, header))
+}
+
+fn users(view: &StoreView<'_>, of: Option<&Principal>) -> Result<Vec<(String, User)>, Fault> {
+    match of {
+        None => view.users(),
+        Some(Principal::User { name, .. }) => {
+            Ok(view.user(name)?.map(|user| (name.clone(), user)).into_iter().collect())
+        }
+        Some(_) => Ok(Vec::new()),
+    }
+}
+
+fn roles(view: &StoreView<'_>, of: Option<&Principal>) -> Result<Vec<(String, Role)>, Fault> {
+    let names: Vec<String> = match of {
+        None => return view.roles(),
+        Some(Principal::User { name, .. }) => view.user(name)?.into_iter().flat_map(|user| user.roles).collect(),
+        Some(Principal::ApiToken(id)) => view.api_token(*id)?.map(|token| token.role).into_iter().collect(),
+        Some(_) => Vec::new(),
+    };
+    let mut roles = Vec::new();
+    for name in names {
+        roles.extend(view.role(&name)?.map(|role| (name, role)));
+    }
+    Ok(roles)
+}
+
+fn tokens(view: &StoreView<'_>, of: Option<&Principal>) -> Result<Vec<(ApiTokenId, ApiToken)>, Fault> {
+    match of {
+        None => view.api_tokens(),
+        Some(Principal::ApiToken(id)) => Ok(view.api_token(*id)?.map(|token| (*id, token)).into_iter().collect()),
+        Some(_) => Ok(Vec::new()),
+    }
+}
+
+async fn user_list(member: &Member, caller: Caller, _: v1::UserListRequest) -> Result<v1::UserListResponse> {
+    let (users, header) = list(member, &caller, users).await?;
+    let wire = |(name, user): (String, User)| v1::User {
+        name,
+        roles: user.roles.into_iter().collect(),
+        has_password: user.password.is_some(),
+    };
+    Ok(v1::UserListResponse { header, users: users.into_iter().map(wire).collect() })
+}
+
+async fn role_list(member: &Member, caller: Caller, _: v1::RoleListRequest) -> Result<v1::RoleListResponse> {
+    let (roles, header) = list(member, &caller, roles).await?;
+    let wire = |(name, role): (String, Role)| {
+        let grants = role.shown().into_iter().map(grants::wire).collect();
+        v1::Role { name, grants }
+    };
+    Ok(v1::RoleListResponse { header, roles: roles.into_iter().map(wire).collect() })
+}
+
+async fn token_list(member: &Member, caller: Caller, _: v1::TokenListRequest) -> Result<v1::TokenListResponse> {
+    let (tokens, header) = list(member, &caller, tokens).await?;
+    let wire = |(id, token): (ApiTokenId, ApiToken)| {
+        let ApiToken { role, expires_ms, note, .. } = token;
+        v1::ApiToken { id: id.get(), role, expires_ms: expires_ms.unwrap_or(0), note }
+    };
+    Ok(v1::TokenListResponse { header, tokens: tokens.into_iter().map(wire).collect() })
+}
+
+async fn token_create(
+    member: &Member,
+    caller: Caller,
+    request: v1::TokenCreateRequest,
+) -> Result<v1::TokenCreateResponse> {
+    let v1::TokenCreateRequest { role, ttl_ms, note } = request;
+    if note.len() > API_TOKEN_NOTE_BYTES_MAX {
+        return Err(Refusal::invalid(format!("the note is longer than {API_TOKEN_NOTE_BYTES_MAX} bytes")));
+    }
+    let end = |ttl_ms: u64| member.tasks.wall_ms().saturating_add(i64::try_from(ttl_ms).unwrap_or(i64::MAX));
+    let expires_ms = (ttl_ms > 0).then(|| end(ttl_ms));
+    let (id, token, text) = member.authenticator.new_api_token(role, expires_ms, note);
+    let (header, _) = change(member, &caller, None, AccountChange::TokenAdd { id, token }).await?;
+    Ok(v1::TokenCreateResponse { header, id: id.get(), token: text, expires_ms: expires_ms.unwrap_or(0) })
+}
+
+async fn can(member: &Member, caller: Caller, request: v1::CanRequest) -> Result<v1::CanResponse> {
+    let right = grants::right(request.grant)?;
+    let (who, asked) = (caller.who.clone(), request.user);
+    let decided = read(member, &caller, move |view| {
+        let is_own = asked.is_empty() || matches!(&who, Principal::User { name, .. } if *name == asked);
+        if is_own {
+            return Ok(Ok(view.explain(&who, &right)?));
+        }
+        if let Err(refused) = view.may_change_accounts(&who)? {
+            return Ok(Err(refused));
+        }
+        let asked = Principal::User { name: asked.clone(), auth_revision: u64::MAX };
+        Ok(Ok(view.explain(&asked, &right)?))
+    });
+    let (decision, header) = decided.await?;
+    let decision = decision?;
+    Ok(v1::CanResponse { header, allowed: decision.allowed, reason: decision.reason })
+}
+
+/// Implements the service. `async_trait` does not expand macros inside an impl.
+macro_rules! service {
+    ($($handler:ident: $asked:ident => $answer:ident;)*) => {
+        #[tonic::async_trait]
+        impl Auth for AuthService {
+            $(async fn $handler(&self, request: Request<v1::$asked>) -> Reply<v1::$answer> {
+                unary_for(&*self.0, request, $handler).await
+            })*
+        }
+    };
+}
+
+service! {
+    login: LoginRequest => LoginResponse;
+    status: AuthStatusRequest => AuthStatusResponse;
+    enable: AuthEnableRequest => AuthEnableResponse;
+    disable: AuthDisableRequest => AuthDisableResponse;
+    user_add: UserAddRequest => UserAddResponse;
+    user_delete: UserDeleteRequest => UserDeleteResponse;
+    user_list: UserListRequest => UserListResponse;
+    set_password: SetPasswordRequest => SetPasswordResponse;
+    grant_role: GrantRoleRequest => GrantRoleResponse;
+    revoke_role: RevokeRoleRequest => RevokeRoleResponse;
+    role_add: RoleAddRequest => RoleAddResponse;
+    role_delete: RoleDeleteRequest => RoleDeleteResponse;
+    role_list: RoleListRequest => RoleListResponse;
+    grant: RoleGrantRequest => RoleGrantResponse;
+    revoke: RoleRevokeRequest => RoleRevokeResponse;
+    token_create: TokenCreateRequest => TokenCreateResponse;
+    token_list: TokenListRequest => TokenListResponse;
+    token_revoke: TokenRevokeRequest => TokenRevokeResponse;
+    can: CanRequest => CanResponse;
+}

@@ -1,0 +1,10 @@
+//! Communication between members: Raft's messages, snapshots, and the service that receives them.
+
+pub(crate) mod commit_notice;
+pub mod contact;
+pub mod leader_end;
+pub mod links;
+pub(crate) mod network;
+pub(crate) mod rpc_codec;
+pub(crate) mod service;
+pub(crate) mod snapshot_send;

@@ -1,0 +1,179 @@
+//! The state of a check at one member: its successes and failures in a row, and since when it is critical.
+//!
+//! Invariants:
+//! - A status changes only after as many equal outcomes in a row as the check requires.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::probe::Outcome;
+use crate::discovery::check::{Check, NOT_CHECKED};
+use crate::discovery::document::{Health, note};
+
+#[derive(Debug, Clone)]
+pub struct TrackedCheck {
+    /// The check as its document has it.
+    pub check: Check,
+    /// A job for this check is running.
+    pub busy: bool,
+    pub due: Instant,
+    passes: u32,
+    failures: u32,
+    critical_since: Option<Instant>,
+    in_maintenance: bool,
+    /// The document was read again since the last write of this check began.
+    is_read_again: bool,
+}
+
+impl TrackedCheck {
+    pub fn new(check: Check, due: Instant, now: Instant) -> Self {
+        let critical_since = (check.status == Health::Critical).then_some(now);
+        Self {
+            check,
+            busy: false,
+            due,
+            passes: 0,
+            failures: 0,
+            critical_since,
+            in_maintenance: false,
+            is_read_again: true,
+        }
+    }
+
+    /// Takes the result from a document that was written.
+    pub fn update(&mut self, check: Check, now: Instant) {
+        self.is_read_again = true;
+        self.critical_since = match (check.status, self.critical_since) {
+            (Health::Critical, None) => Some(now),
+            (Health::Critical, since) => since,
+            _ => None,
+        };
+        self.check = check;
+    }
+
+    /// An instance in maintenance is not removed. The time until its removal starts again afterwards.
+    pub fn set_maintenance(&mut self, in_maintenance: bool, now: Instant) {
+        if std::mem::replace(&mut self.in_maintenance, in_maintenance) && !in_maintenance {
+            self.critical_since = self.critical_since.map(|_| now);
+        }
+    }
+
+    /// Notes that a job starts to write a result, and returns the check for it.
+    pub fn start_write(&mut self) -> Check {
+        (self.busy, self.is_read_again) = (true, false);
+        self.check.clone()
+    }
+
+    /// Takes the result that a job has written. A document that was read in the meantime is newer or will be followed
+    /// by this one.
+    pub fn finish_write(&mut self, check: Check, now: Instant) {
+        if !self.is_read_again {
+            self.update(check, now);
+        }
+    }
+
+    /// Another member makes this check now.
+    pub fn reset(&mut self) {
+        (self.passes, self.failures) = (0, 0);
+    }
+
+    /// Counts an outcome. Returns the new status and note if they must be written.
+    pub fn count(&mut self, outcome: Outcome) -> Option<(Health, String)> {
+        let (status, text) = match outcome {
+            Outcome::Pass => (Health::Passing, String::new()),
+            Outcome::Warn(text) => (Health::Warning, text),
+            Outcome::Fail(text) => (Health::Critical, text),
+        };
+        let enough = if status == Health::Critical {
+            self.passes = 0;
+            self.failures = self.failures.saturating_add(1);
+            self.failures >= self.check.failures
+        } else {
+            self.failures = 0;
+            self.passes = self.passes.saturating_add(1);
+            self.passes >= self.check.passes
+        };
+        // A check is critical until it is made. Its first failure gives the reason.
+        let unexplained = self.check.note.is_empty() || self.check.note == NOT_CHECKED;
+        let explains = status == Health::Critical && self.check.status == Health::Critical && unexplained;
+        (explains || enough && status != self.check.status).then(|| (status, note(&text)))
+    }
+
+    /// The time at which the instance is removed.
+    pub fn removal(&self) -> Option<Instant> {
+        let after = Some(self.check.remove_after_ms).filter(|after_ms| *after_ms > 0 && !self.in_maintenance)?;
+        Some(self.critical_since? + Duration::from_millis(after))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tracked(passes: u32, failures: u32, status: Health) -> TrackedCheck {
+        let note = "once".to_owned();
+        let check = Check { tcp: Some("h:1".to_owned()), passes, failures, status, note, ..Check::default() };
+        TrackedCheck::new(check, Instant::now(), Instant::now())
+    }
+
+    fn fail() -> Outcome {
+        Outcome::Fail("no".to_owned())
+    }
+
+    #[test]
+    fn a_status_changes_after_enough_outcomes_in_a_row() {
+        let mut check = tracked(2, 3, Health::Passing);
+        assert_eq!((check.count(fail()), check.count(fail())), (None, None));
+        assert_eq!(check.count(Outcome::Pass), None, "the row is broken");
+        assert_eq!((check.count(fail()), check.count(fail())), (None, None));
+        let written = check.count(fail()).unwrap();
+        assert_eq!(written, (Health::Critical, "no".to_owned()));
+        check.update(Check { status: written.0, note: written.1, ..check.check.clone() }, Instant::now());
+        assert_eq!((check.count(fail()), check.count(Outcome::Pass)), (None, None));
+        assert_eq!(check.count(Outcome::Pass), Some((Health::Passing, String::new())));
+    }
+
+    #[test]
+    fn the_first_failure_of_a_new_check_is_written_at_once() {
+        let mut check = tracked(1, 3, Health::Critical);
+        check.check.note = NOT_CHECKED.to_owned();
+        assert_eq!(check.count(fail()), Some((Health::Critical, "no".to_owned())));
+        check.check.note = "no".to_owned();
+        assert_eq!(check.count(fail()), None);
+        let warning = check.count(Outcome::Warn("busy".to_owned()));
+        assert_eq!(warning, Some((Health::Warning, "busy".to_owned())));
+    }
+
+    #[test]
+    fn what_was_written_does_not_hide_what_was_said_since() {
+        let mut check = tracked(1, 1, Health::Passing);
+        let lapsed = Check { status: Health::Critical, ..check.start_write() };
+        // Two newer documents are read before the job that wrote the first of them ends.
+        check.update(lapsed.clone(), Instant::now());
+        check.update(Check { status: Health::Passing, ..lapsed.clone() }, Instant::now());
+        check.finish_write(lapsed.clone(), Instant::now());
+        assert_eq!(check.check.status, Health::Passing);
+        // A written document counts even before it is read again.
+        assert_eq!(check.start_write().status, Health::Passing);
+        check.finish_write(lapsed, Instant::now());
+        assert_eq!(check.check.status, Health::Critical);
+    }
+
+    #[test]
+    fn removal_counts_from_when_it_became_critical() {
+        let mut check = tracked(1, 1, Health::Passing);
+        check.check.remove_after_ms = 10_000;
+        assert_eq!(check.removal(), None);
+        let (at, later) = (Instant::now(), Instant::now() + Duration::from_secs(5));
+        check.update(Check { status: Health::Critical, ..check.check.clone() }, at);
+        check.update(Check { note: "another".to_owned(), ..check.check.clone() }, later);
+        assert_eq!(check.removal(), Some(at + Duration::from_secs(10)));
+        check.set_maintenance(true, later);
+        assert_eq!(check.removal(), None, "not while it is in maintenance");
+        check.set_maintenance(false, later);
+        assert_eq!(check.removal(), Some(later + Duration::from_secs(10)));
+        check.update(Check { status: Health::Passing, ..check.check.clone() }, later);
+        assert_eq!(check.removal(), None);
+    }
+}

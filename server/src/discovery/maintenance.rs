@@ -1,0 +1,233 @@
+//! Maintenance: a record beside the document of an instance. The document ends with the lease of its program. The
+//! record stays until an operator ends the maintenance.
+//!
+//! The document has the maintenance, too, for programs that read documents themselves.
+//!
+//! Invariants:
+//! - An instance is in maintenance if it has a record, or if its document says so.
+//! - One transaction changes both. A write that copies the record into a document compares that the record is
+//!   unchanged.
+//! - The record of an instance that never returns ends with a lease of its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::{LeaseId, Revision, v1};
+use quorate_state::command::{Compare, Delete, Owner, Principal, Put, Span, Target, Txn, TxnOp};
+use quorate_state::outcome::{KeyValue, Meta};
+use quorate_state::view::ReadError;
+use tokio::time::{Instant, sleep};
+
+use super::document::{Health, Maintenance};
+use super::error::DiscoveryError;
+use super::names::{InstanceName, MAINTENANCE_PREFIX, ServiceName, maintenance_of, span_of_prefix};
+use super::register::Found;
+use super::report::{put_document, unchanged_since};
+use super::{ATTEMPTS_MAX, Discovery};
+use crate::member::scan;
+use crate::member::{StoreView, Weight, new_lease_id};
+
+/// A record outlives its instance by this: 90 days, because a repair can take weeks.
+const AWAY_MAX_MS: u64 = 90 * 24 * 3_600_000;
+/// The records of registered instances are renewed this often.
+const RENEWED_EVERY: Duration = Duration::from_mins(10);
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// An instance with a record is in maintenance, whether it is registered or not.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Record {
+    maintenance: Maintenance,
+    meta: Meta,
+}
+
+/// The records of a service, by the ids of their instances.
+pub type Records = BTreeMap<String, Record>;
+
+impl Record {
+    /// A value that cannot be read is a record without a note.
+    pub fn new(value: &[u8], meta: Meta) -> Self {
+        Self { maintenance: serde_json::from_slice(value).unwrap_or_default(), meta }
+    }
+
+    fn of(kv: &KeyValue) -> Self {
+        Self::new(&kv.value, kv.meta)
+    }
+
+    pub fn maintenance(&self) -> &Maintenance {
+        &self.maintenance
+    }
+
+    /// Shows an instance as being in maintenance.
+    pub fn show(&self, instance: &mut v1::Instance) {
+        if instance.malformed.is_empty() {
+            instance.set_health(v1::Health::Maintenance);
+            instance.health_note.clone_from(&self.maintenance.note);
+        }
+    }
+
+    /// Represents an instance in maintenance that is not registered.
+    pub fn absent(&self, service: &ServiceName, id: &str) -> v1::Instance {
+        v1::Instance {
+            service: service.to_string(),
+            id: id.to_owned(),
+            health: v1::Health::Maintenance.into(),
+            health_note: self.maintenance.note.clone(),
+            mod_revision: self.meta.mod_revision.get(),
+            absent: true,
+            ..v1::Instance::default()
+        }
+    }
+}
+
+/// The records of a service.
+pub fn records(view: &StoreView<'_>, service: &ServiceName, at: Option<Revision>) -> Result<Records, ReadError> {
+    let mut records = Records::new();
+    scan(view, service.maintenance_span(), at, |kv| {
+        if let Some(name) = maintenance_of(&kv.key) {
+            records.insert(name.id, Record::of(&kv));
+        }
+        true
+    })?;
+    Ok(records)
+}
+
+pub fn record(view: &StoreView<'_>, name: &InstanceName) -> Result<Option<Record>, ReadError> {
+    Ok(view.get(&name.maintenance_key(), None)?.as_ref().map(Record::of))
+}
+
+/// All records, by service.
+pub fn services(view: &StoreView<'_>) -> Result<BTreeMap<ServiceName, Records>, ReadError> {
+    let mut services: BTreeMap<ServiceName, Records> = BTreeMap::new();
+    scan(view, span_of_prefix(MAINTENANCE_PREFIX), None, |kv| {
+        if let Some(name) = maintenance_of(&kv.key) {
+            services.entry(name.service).or_default().insert(name.id, Record::of(&kv));
+        }
+        true
+    })?;
+    Ok(services)
+}
+
+/// The record was not written since it was read.
+pub fn unchanged(name: &InstanceName, record: Option<&Record>) -> Compare {
+    let revision = record.map_or(Revision::ZERO, |record| record.meta.mod_revision);
+    Compare::equal(name.maintenance_key(), Target::ModRevision(revision))
+}
+
+/// The operation that updates the record. `None`: it is up to date.
+pub fn update_record(
+    name: &InstanceName,
+    maintenance: Option<&Maintenance>,
+    record: Option<&Record>,
+) -> Result<Option<TxnOp>, DiscoveryError> {
+    let owner = match (maintenance, record) {
+        (None, None) => return Ok(None),
+        (None, Some(_)) => return Ok(Some(TxnOp::Delete(Delete::new(Span::Key(name.maintenance_key()))))),
+        (Some(maintenance), Some(record)) if record.maintenance == *maintenance => return Ok(None),
+        (Some(_), Some(_)) => Owner::Keep,
+        (Some(_), None) => Owner::Ttl { lease: new_lease_id(), ttl_ms: AWAY_MAX_MS },
+    };
+    let value = serde_json::to_vec(&maintenance).map_err(|error| DiscoveryError::invalid(error.to_string()))?;
+    Ok(Some(TxnOp::Put(Put::new(name.maintenance_key(), value.into(), owner))))
+}
+
+impl Discovery {
+    /// Starts or ends the maintenance of an instance. Returns its overall health. `None`: it is not registered.
+    pub async fn set_maintenance(
+        &self,
+        who: &Principal,
+        name: &InstanceName,
+        maintenance: Option<Maintenance>,
+        deadline: Instant,
+    ) -> Result<(v1::Header, Option<Health>), DiscoveryError> {
+        for _ in 0..ATTEMPTS_MAX {
+            self.barrier(deadline).await?;
+            let Found { stored, maintenance: record, revision, .. } = self.find(who, name, None).await?;
+            let is_listed = || {
+                let protection = self.protections.of(&name.service);
+                protection.is_some_and(|protection| protection.expired.contains_key(&name.id))
+            };
+            if stored.is_none() && record.is_none() && !(maintenance.is_some() && is_listed()) {
+                return Err(DiscoveryError::NotFound { name: name.to_string() });
+            }
+            let mut then = Vec::from_iter(update_record(name, maintenance.as_ref(), record.as_ref())?);
+            let mut health = maintenance.is_some().then_some(Health::Maintenance);
+            // Maintenance can end even if the document cannot be read.
+            let only_ends = maintenance.is_none() && record.is_some();
+            if let Some(stored) = stored.as_ref().filter(|stored| stored.document.is_ok() || !only_ends) {
+                let mut document = stored.readable(name)?.clone();
+                document.maintenance.clone_from(&maintenance);
+                document.settle();
+                health = Some(document.health());
+                if stored.document.as_ref() != Ok(&document) {
+                    then.push(put_document(name, &document)?);
+                }
+            }
+            if then.is_empty() {
+                return Ok((self.member.header(revision), health));
+            }
+            let at = stored.map_or(Revision::ZERO, |stored| stored.meta.mod_revision);
+            let compares = vec![unchanged_since(name, at), unchanged(name, record.as_ref())];
+            let txn = Txn { compares, then, otherwise: Vec::new() };
+            if let Some(written) = self.member.write_if(who, txn, deadline).await? {
+                return Ok((written.header, health));
+            }
+        }
+        Err(DiscoveryError::Contended { name: name.to_string() })
+    }
+
+    /// Renews the records of the instances that are registered.
+    async fn renew_records(&self) -> Result<(), DiscoveryError> {
+        let read = self.member.read(Weight::Heavy, |view| {
+            let mut leases: Vec<LeaseId> = Vec::new();
+            for (service, records) in services(view)? {
+                for (id, record) in records {
+                    let name = InstanceName { service: service.clone(), id };
+                    if view.get(&name.key(), None)?.is_some() {
+                        leases.extend(record.meta.lease);
+                    }
+                }
+            }
+            Ok(leases)
+        });
+        for lease in read.await? {
+            self.keep_alive(&Principal::Cluster, Some(lease), Instant::now() + PATIENCE).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Renews records. Never completes. All members do this: it costs little, and no member depends on another.
+pub async fn run(discovery: Arc<Discovery>) -> Result<(), std::convert::Infallible> {
+    loop {
+        sleep(RENEWED_EVERY).await;
+        if let Err(error) = discovery.renew_records().await {
+            tracing::debug!(%error, "the records of instances in maintenance were not renewed");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_a_record_do_not_change() {
+        let name = InstanceName::new("web", "a").unwrap();
+        for (note, golden) in [("new disk", r#"{"note":"new disk"}"#), ("", "{}")] {
+            let maintenance = Maintenance { note: note.to_owned() };
+            let Ok(Some(TxnOp::Put(put))) = update_record(&name, Some(&maintenance), None) else { panic!("it is put") };
+            assert_eq!(put.value.as_deref(), Some(golden.as_bytes()));
+            assert!(matches!(put.owner, Owner::Ttl { ttl_ms: 7_776_000_000, .. }));
+            let meta = Meta {
+                create_revision: Revision(2),
+                mod_revision: Revision(2),
+                version: 1,
+                lease: None,
+                created_ms: 0,
+                modified_ms: 0,
+            };
+            assert_eq!(Record::new(golden.as_bytes(), meta).maintenance, maintenance);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The queue of contenders of one lock or election, and the rule that says which of them hold. It knows nothing of the
+//! store or of waiting.
+//!
+//! The rule, in order of creation:
+//! - An exclusive contender holds if no contender is ahead.
+//! - A shared contender holds if all contenders ahead are shared.
+//! - A contender for one of N permits holds if fewer than N contenders are ahead, and all of them ask for one of N
+//!   permits.
+//!
+//! So the holders are always the first of the queue, and no contender overtakes another.
+//!
+//! Invariants:
+//! - A contender and its companion share one entry. The entry stays as long as either key exists.
+//!
+//! Example: in the queue `shared 5, shared 7, exclusive 8, shared 9` the first two hold. When both have gone, 8 holds.
+//! 9 waits, although it could have held with the first two.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+
+use quorate_proto::{Key, Revision};
+use quorate_state::flaw::Flaw;
+
+use super::contender::{ContenderKey, LockMode};
+
+/// Contenders are ordered by the revision of their creation, then by key. A companion has the position of its
+/// contender.
+type Position = (Revision, Key);
+
+#[derive(Debug, Default)]
+pub struct ContenderQueue {
+    entries: BTreeMap<Position, QueueEntry>,
+    positions: HashMap<Key, Position>,
+    /// Keys below the name that are not contenders.
+    foreign_keys: BTreeSet<Key>,
+    last_holder: Option<Position>,
+}
+
+#[derive(Debug, Default)]
+pub struct QueueEntry {
+    pub contender: Option<ContenderKey>,
+    pub companion: Option<ContenderKey>,
+    pub holds: bool,
+}
+
+impl QueueEntry {
+    /// The contender, or its companion after the contender has gone.
+    pub fn first(&self) -> Option<&ContenderKey> {
+        self.contender.as_ref().or(self.companion.as_ref())
+    }
+
+    fn mode(&self) -> LockMode {
+        self.first().map_or(LockMode::Exclusive, |contender| contender.mode)
+    }
+}
+
+impl ContenderQueue {
+    /// Adds a contender or a companion, or changes it.
+    pub fn put(&mut self, contender: ContenderKey) {
+        let position = (contender.created, contender.stands_for.as_ref().unwrap_or(&contender.key).clone());
+        if self.positions.get(&contender.key).is_some_and(|old| *old != position) {
+            self.remove(&contender.key);
+        }
+        self.positions.insert(contender.key.clone(), position.clone());
+        let entry = self.entries.entry(position).or_default();
+        if contender.stands_for.is_some() {
+            entry.companion = Some(contender);
+        } else {
+            entry.contender = Some(contender);
+        }
+    }
+
+    /// Adds a key that is not a contender.
+    pub fn put_foreign(&mut self, key: Key) {
+        self.foreign_keys.insert(key);
+    }
+
+    pub fn remove(&mut self, key: &Key) {
+        self.foreign_keys.remove(key);
+        let Some(position) = self.positions.remove(key) else { return };
+        let Some(entry) = self.entries.get_mut(&position) else { return };
+        for contender in [&mut entry.contender, &mut entry.companion] {
+            contender.take_if(|contender| contender.key == *key);
+        }
+        if entry.first().is_none() {
+            self.entries.remove(&position);
+        }
+    }
+
+    /// Applies the rule to the changes since the last call. Returns the contenders that have come to hold, in order.
+    pub fn update_holders(&mut self) -> Vec<Key> {
+        let mut granted = Vec::new();
+        let first = self.entries.first_key_value().map_or(LockMode::Exclusive, |(_, entry)| entry.mode());
+        let (mut last_holder, mut holds) = (None, true);
+        for (ahead, (position, entry)) in self.entries.iter_mut().enumerate() {
+            holds &= holds_next(first, ahead, entry.mode());
+            if holds {
+                last_holder = Some(position);
+            } else if self.last_holder.as_ref().is_none_or(|last| position > last) {
+                break;
+            }
+            let held = std::mem::replace(&mut entry.holds, holds);
+            if holds && !held {
+                granted.extend(entry.contender.as_ref().map(|contender| contender.key.clone()));
+            }
+        }
+        self.last_holder = last_holder.cloned();
+        granted
+    }
+
+    /// The contender or companion with this key.
+    pub fn get(&self, key: &Key) -> Option<&ContenderKey> {
+        let entry = self.entries.get(self.positions.get(key)?)?;
+        [&entry.contender, &entry.companion].into_iter().flatten().find(|contender| contender.key == *key)
+    }
+
+    /// Whether it held at the last [`ContenderQueue::update_holders`].
+    pub fn holds(&self, key: &Key) -> bool {
+        self.positions.get(key).and_then(|position| self.entries.get(position)).is_some_and(|entry| entry.holds)
+    }
+
+    pub fn foreign_key(&self) -> Option<&Key> {
+        self.foreign_keys.first()
+    }
+
+    /// If `mode` is one of N permits: another number of permits that a contender ahead of `key` asks for. A key that is
+    /// not in the queue is behind all others.
+    pub fn other_permits(&self, key: &Key, mode: LockMode) -> Option<u32> {
+        let LockMode::Permit(permits) = mode else { return None };
+        let end = self.positions.get(key).map_or(Bound::Unbounded, Bound::Excluded);
+        self.entries.range::<Position, _>((Bound::Unbounded, end)).find_map(|(_, entry)| match entry.mode() {
+            LockMode::Permit(other) if other != permits => Some(other),
+            _ => None,
+        })
+    }
+
+    /// Whether a contender that came now would hold at once.
+    pub fn would_hold(&self, mode: LockMode) -> bool {
+        let first = self.entries.first_key_value().map_or(mode, |(_, entry)| entry.mode());
+        self.entries.values().all(|entry| entry.holds) && holds_next(first, self.entries.len(), mode)
+    }
+
+    /// All entries in order.
+    pub fn entries(&self) -> impl Iterator<Item = &QueueEntry> {
+        self.entries.values()
+    }
+
+    /// The first contender, which leads an election.
+    pub fn first(&self) -> Option<&ContenderKey> {
+        self.entries.first_key_value()?.1.first()
+    }
+}
+
+/// Whether the next contender holds behind this many holders. The first of them has the mode `first`.
+fn holds_next(first: LockMode, holders: usize, next: LockMode) -> bool {
+    match (first, next) {
+        _ if holders == 0 => true,
+        (LockMode::Exclusive, LockMode::Exclusive) if Flaw::TwoHolders.is_put_in() => holders < 2,
+        (LockMode::Shared, LockMode::Shared) => true,
+        (LockMode::Permit(permits), LockMode::Permit(others)) => {
+            permits == others && u32::try_from(holders).is_ok_and(|holders| holders < permits)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,236 @@
+//! Finds out who sends a request, and logs users in.
+//!
+//! Invariants:
+//! - The answers come from this member's store, which may lag behind. Credentials are refused only after a read barrier:
+//!   the user may have logged in at another member a moment ago.
+//! - A change of accounts makes all remembered answers void.
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_proto::ApiTokenId;
+use quorate_state::accounts::{AccountChange, ApiToken, AuthStatus, SecretHash};
+use quorate_state::command::{Command, Envelope, Principal};
+use quorate_state::outcome::{AccessError, Fault, Rejection};
+use quorate_state::store::{Pinned, Read};
+use quorate_state::versions;
+use quorate_state::view::{ReadError, View};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep};
+
+use super::api_tokens;
+use super::call;
+use super::caller::Credentials;
+use super::passwords::Passwords;
+use super::recent::Recent;
+use super::sessions::{Session, SessionKey, SignedSession};
+use crate::consensus::Consensus;
+use crate::consensus::store::rocks::RocksStore;
+use crate::due;
+use crate::error::{ConsensusError, RequestError};
+use crate::tasks::Tasks;
+
+/// The number of remembered answers for tokens, and for certificates. A member has at most 10 000 connections.
+const REMEMBERED_MAX: usize = 20_000;
+/// Credentials are checked again after this time, because a session ends when the member that signed it is removed.
+const REMEMBERED_MS: i64 = 60_000;
+/// How long a session is valid at a member without a configuration.
+const SESSION_TTL_DEFAULT: Duration = Duration::from_hours(24);
+/// Pause between two attempts to store the public key.
+const ANNOUNCE_PAUSE: Duration = Duration::from_secs(2);
+
+/// Authenticates the clients of one member.
+pub struct Authenticator {
+    consensus: Arc<Consensus>,
+    tasks: Tasks,
+    passwords: Passwords,
+    /// Signs the sessions of this member.
+    key: OnceLock<SessionKey>,
+    session_ttl: OnceLock<Duration>,
+    /// Set once the cluster knows the public key.
+    announced: OnceCell<()>,
+    tokens: Mutex<Recent<String, Arc<Remembered>>>,
+    certificates: Mutex<Recent<String, Arc<Remembered>>>,
+}
+
+/// An answer that is valid at one auth revision.
+struct Remembered {
+    who: Principal,
+    auth_revision: u64,
+    /// In ms since 1970.
+    ends_ms: i64,
+}
+
+/// Why a user cannot log in.
+#[derive(Debug, thiserror::Error)]
+pub enum LoginError {
+    #[error("access control is disabled, so no login is needed")]
+    Disabled,
+    /// Also if there is no such user, or if it has no password. Callers cannot tell these cases apart.
+    #[error("the name or the password is wrong")]
+    Refused,
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
+impl From<ConsensusError> for LoginError {
+    fn from(error: ConsensusError) -> Self {
+        Self::Request(error.into())
+    }
+}
+
+impl From<ReadError> for LoginError {
+    fn from(error: ReadError) -> Self {
+        Self::Request(error.into())
+    }
+}
+
+impl Authenticator {
+    pub fn new(consensus: Arc<Consensus>, tasks: Tasks) -> Self {
+        Self {
+            consensus,
+            passwords: Passwords::new(tasks.clone()),
+            tasks,
+            key: OnceLock::new(),
+            session_ttl: OnceLock::new(),
+            announced: OnceCell::new(),
+            tokens: Mutex::new(Recent::new(REMEMBERED_MAX)),
+            certificates: Mutex::new(Recent::new(REMEMBERED_MAX)),
+        }
+    }
+
+    /// Signs sessions with the key of the data directory, so that they survive a restart. They end after `session_ttl`.
+    /// Call it before the first login.
+    pub fn use_key(&self, key: SessionKey, session_ttl: Duration) {
+        let _ = self.session_ttl.set(session_ttl);
+        // There is a key already if somebody has logged in. It stays until the next start.
+        let _ = self.key.set(key);
+    }
+
+    /// Whether access control is enabled, as far as this member has applied its log.
+    pub fn is_enabled(&self) -> bool {
+        self.auth().enabled
+    }
+
+    fn auth(&self) -> AuthStatus {
+        self.consensus.applied_now().auth
+    }
+
+    /// Checks a name and a password. Gives the text of a session, for the metadata `authorization` or `token`.
+    pub async fn log_in(&self, name: &str, password: &str, deadline: Instant) -> Result<String, LoginError> {
+        self.consensus.read_barrier(deadline).await?;
+        let (auth, user) = self.read(|view| Ok((view.auth(), view.user(name)?)))?;
+        if !auth.enabled {
+            return Err(LoginError::Disabled);
+        }
+        let stored = user.and_then(|user| user.password);
+        if !self.passwords.is_right(name, stored.as_ref(), password, deadline).await? {
+            call::refused_login(name);
+            return Err(LoginError::Refused);
+        }
+        self.announced.get_or_try_init(|| self.announce(deadline)).await?;
+        let session_ttl = self.session_ttl.get().copied().unwrap_or(SESSION_TTL_DEFAULT);
+        let ttl_ms = i64::try_from(session_ttl.as_millis()).unwrap_or(i64::MAX);
+        let ends_ms = self.tasks.wall_ms().saturating_add(ttl_ms);
+        Ok(self.key().sign(&Session { user: name.to_owned(), auth_revision: auth.revision, ends_ms }))
+    }
+
+    /// Hashes a new password for the store.
+    pub async fn hash_password(&self, password: String, deadline: Instant) -> Result<SecretHash, LoginError> {
+        Ok(self.passwords.hash(password, deadline).await?)
+    }
+
+    /// Makes an API token. It counts once the caller has stored the second part. The text is shown to its user once.
+    pub fn new_api_token(&self, role: String, expires_ms: Option<i64>, note: String) -> (ApiTokenId, ApiToken, String) {
+        api_tokens::create(role, expires_ms, note)
+    }
+
+    /// The principal behind credentials. `None`: this member does not accept them, but it may lag behind.
+    pub fn recognise(&self, credentials: Credentials<'_>) -> Result<Option<Principal>, ReadError> {
+        let (remembered, text) = match credentials {
+            Credentials::Token(text) => (&self.tokens, text),
+            Credentials::Certificate(name) => (&self.certificates, name),
+        };
+        let (now_ms, auth_revision) = (self.tasks.wall_ms(), self.auth().revision);
+        let known = remembered.lock().get(text);
+        if let Some(known) = known.filter(|known| known.auth_revision == auth_revision && now_ms < known.ends_ms) {
+            return Ok(Some(known.who.clone()));
+        }
+        let (auth, found) = self.read(|view| Ok((view.auth(), self.holder(view, credentials)?)))?;
+        if !auth.enabled {
+            return Ok(Some(Principal::Nobody));
+        }
+        let Some((who, ends_ms)) = found.filter(|(_, ends_ms)| now_ms < *ends_ms) else { return Ok(None) };
+        let ends_ms = ends_ms.min(now_ms.saturating_add(REMEMBERED_MS));
+        let answer = Remembered { who: who.clone(), auth_revision: auth.revision, ends_ms };
+        remembered.lock().insert(text.to_owned(), Arc::new(answer));
+        Ok(Some(who))
+    }
+
+    /// Like [`Self::recognise`], but first waits until this member has all changes of accounts that were made before.
+    pub async fn authenticate(&self, credentials: Credentials<'_>) -> Result<Principal, RequestError> {
+        self.consensus.read_barrier(due::default()).await?;
+        match (self.recognise(credentials)?, credentials) {
+            (Some(who), _) => Ok(who),
+            // Certificates also serve other purposes. Without such a user, it counts as no credentials.
+            (None, Credentials::Certificate(_)) => Ok(Principal::Nobody),
+            (None, Credentials::Token(_)) => Err(RequestError::Rejected(Rejection::Access(AccessError::TokenEnded))),
+        }
+    }
+
+    /// The principal behind credentials in this view, and when they end, in ms since 1970. `None`: there is no such
+    /// session, API token or user.
+    fn holder<R: Read>(&self, view: &View<R>, credentials: Credentials<'_>) -> Result<Option<(Principal, i64)>, Fault> {
+        match credentials {
+            Credentials::Token(text) if text.starts_with(api_tokens::PREFIX) => api_tokens::holder(text, view),
+            Credentials::Token(text) => {
+                let Some(signed) = SignedSession::read(text) else { return Ok(None) };
+                let who = signed.holder(view, |member| self.consensus.has_member(member))?;
+                Ok(who.map(|who| (who, signed.session.ends_ms)))
+            }
+            Credentials::Certificate(name) => {
+                let who = Principal::User { name: name.to_owned(), auth_revision: view.auth().revision };
+                Ok(view.user(name)?.map(|_| (who, i64::MAX)))
+            }
+        }
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&View<Pinned<'_, RocksStore>>) -> Result<T, Fault>) -> Result<T, ReadError> {
+        let opened = self.consensus.cached_store();
+        let view = View::new(Pinned::now(&*opened.store, &opened.counts))?;
+        Ok(read(&view)?)
+    }
+
+    fn key(&self) -> &SessionKey {
+        self.key.get_or_init(SessionKey::temporary)
+    }
+
+    /// Stores the public key as soon as the cluster can have it. So a key that an operator has deleted is replaced, even
+    /// if nobody logs in at this member.
+    pub async fn announce_key(self: Arc<Self>) -> Result<(), Infallible> {
+        let needed = versions::since(&Command::Accounts(AccountChange::Disable));
+        // The sender of this channel lives in the consensus.
+        let _ = self.consensus.applied().wait_for(|mark| mark.state_version >= needed).await;
+        while let Err(error) = self.announced.get_or_try_init(|| self.announce(due::default())).await {
+            tracing::debug!(%error, "the public key for sessions is not stored yet");
+            sleep(ANNOUNCE_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Stores the public key of this member, unless it is stored already.
+    async fn announce(&self, deadline: Instant) -> Result<(), RequestError> {
+        let own = (self.consensus.id(), Bytes::copy_from_slice(self.key().public_key()));
+        if self.read(|view| Ok(view.session_keys()?.contains(&own)))? {
+            return Ok(());
+        }
+        let (member, public_key) = own;
+        let command = Command::Accounts(AccountChange::SessionKey { member, public_key: Some(public_key) });
+        let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+        self.consensus.submit(envelope, deadline).await?.outcome.result?;
+        Ok(())
+    }
+}

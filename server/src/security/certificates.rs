@@ -1,0 +1,278 @@
+//! What operators need to know about certificates: names, dates, warnings before they expire, and why one is refused.
+//!
+//! Invariants:
+//! - Each reason names the cause and the next step.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose};
+use x509_parser::extensions::GeneralName;
+use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
+
+const DAY_S: i64 = 86_400;
+/// A warning appears this many days before the end, and changes at each step.
+const WARNING_DAYS: [(i64, &str); 3] = [(1, "one day"), (7, "7 days"), (30, "30 days")];
+
+/// The readable parts of a certificate. Times are in seconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Facts {
+    pub subject: String,
+    pub issuer: String,
+    /// The host names and addresses in `subjectAltName`.
+    pub hosts: Vec<String>,
+    pub begins: i64,
+    pub ends: i64,
+    /// In DER format.
+    pub public_key: Vec<u8>,
+}
+
+impl Facts {
+    /// `None` if the bytes are not a certificate in DER format.
+    pub fn of(certificate: &[u8]) -> Option<Self> {
+        let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+        let names = parsed.subject_alternative_name().ok()?;
+        let names = names.iter().flat_map(|extension| &extension.value.general_names);
+        Some(Self {
+            subject: parsed.subject().to_string(),
+            issuer: parsed.issuer().to_string(),
+            hosts: names.filter_map(host).collect(),
+            begins: parsed.validity().not_before.timestamp(),
+            ends: parsed.validity().not_after.timestamp(),
+            public_key: parsed.public_key().raw.to_vec(),
+        })
+    }
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(octets) => {
+            let short = <[u8; 4]>::try_from(*octets).map(IpAddr::from);
+            let address = short.or_else(|_| <[u8; 16]>::try_from(*octets).map(IpAddr::from));
+            address.ok().map(|address| address.to_string())
+        }
+        _ => None,
+    }
+}
+
+/// The user that a certificate names: its common name, or else its first host name or e-mail address.
+pub fn user_name(certificate: &[u8]) -> Option<String> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+    if let Some(name) = common_name.filter(|name| !name.is_empty()) {
+        return Some(name.to_owned());
+    }
+    let names = parsed.subject_alternative_name().ok()??;
+    names.value.general_names.iter().find_map(|name| match name {
+        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) => Some((*name).to_owned()),
+        _ => None,
+    })
+}
+
+/// Whether a certificate says that it is for servers.
+pub fn names_servers(certificate: &[u8]) -> bool {
+    let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return false };
+    parsed.extended_key_usage().ok().flatten().is_some_and(|usage| usage.value.server_auth)
+}
+
+/// The day of a time in seconds since 1970, as in `2027-01-31`.
+pub fn day(time: i64) -> String {
+    ASN1Time::from_timestamp(time)
+        .map_or_else(|_| "an unknown day".to_owned(), |time| time.to_datetime().date().to_string())
+}
+
+/// The warning for operators if the certificates of a file expire soon, or have expired.
+pub fn expiry_warning(file: &Path, ends: i64, now: i64) -> Option<String> {
+    let (file, day) = (file.display(), day(ends));
+    let advice = "replace it; a member loads changed certificates without a restart";
+    if ends <= now {
+        return Some(format!("{file} expired on {day}: {advice}"));
+    }
+    let (_, left) = WARNING_DAYS.into_iter().find(|(days, _)| ends - now <= days * DAY_S)?;
+    Some(format!("{file} expires on {day}, within {left}: {advice}"))
+}
+
+/// Why a certificate is refused. Continues a sentence that begins with the certificate.
+pub fn fault(error: &CertificateError) -> String {
+    let day = |time: u64| day(i64::try_from(time).unwrap_or(i64::MAX));
+    match error {
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("expired on {}; make a new one with `quorate cert`", day(not_after.as_secs()))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!("is valid only from {} on; check the clocks of both machines", day(not_before.as_secs()))
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is from another CA than those in ca.crt, or the certificate of an intermediate CA is missing after it"
+                .to_owned()
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            let expected = expected.to_str();
+            let hosts: Vec<String> = presented.iter().map(|name| plain(name)).collect();
+            let hosts = if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") };
+            format!("is for {hosts}, not for {expected}; make one with `quorate cert member NAME --host {expected}`")
+        }
+        CertificateError::InvalidPurposeContext { presented, .. } if presented.is_empty() => {
+            "could be that of a client, because it names no purpose; members need extendedKeyUsage = serverAuth, \
+             clientAuth, as in those of `quorate cert member`"
+                .to_owned()
+        }
+        CertificateError::InvalidPurposeContext { required: ExtendedKeyPurpose::ServerAuth, .. } => {
+            "is only for clients (extendedKeyUsage lacks serverAuth); `quorate cert member` makes one for members"
+                .to_owned()
+        }
+        CertificateError::InvalidPurposeContext { .. } => {
+            "is only for servers (extendedKeyUsage lacks clientAuth); `quorate cert` makes one for both ends".to_owned()
+        }
+        CertificateError::Other(other) => match other.0.downcast_ref::<webpki::Error>() {
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                "is that of a CA, which only signs others; make one for this purpose with `quorate cert`".to_owned()
+            }
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "has an old version without extensions, and so names no host; make one with `quorate cert`, or give \
+                 openssl a file of extensions"
+                    .to_owned()
+            }
+            _ => format!("is refused: {error}"),
+        },
+        error => format!("is refused: {error}"),
+    }
+}
+
+/// The name in `DnsName("n1.example")` and `IpAddress(10.0.0.7)`, as the TLS library shows them.
+fn plain(name: &str) -> String {
+    let name = name.split_once('(').map_or(name, |(_, name)| name.trim_end_matches(')').trim_matches('"'));
+    // The library writes `::1` as `0::1`.
+    name.parse::<IpAddr>().map_or_else(|_| name.to_owned(), |address| address.to_string())
+}
+
+/// The reason for which the TLS library ended a connection.
+pub fn tls_error(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Replaces an error of the TLS library by one that names the cause and the next step.
+pub fn explained(error: io::Error) -> io::Error {
+    let reason = match tls_error(&error) {
+        None => return error,
+        Some(Error::InvalidCertificate(error)) => format!("the certificate of the other side {}", fault(error)),
+        Some(Error::NoCertificatesPresented) => {
+            "the other side presents no certificate; `quorate cert` makes one".to_owned()
+        }
+        Some(Error::InvalidMessage(_)) => "the other side does not use TLS".to_owned(),
+        Some(Error::AlertReceived(alert)) => match alert {
+            AlertDescription::CertificateExpired => {
+                "the other side refuses the certificate of this one, because it has expired".to_owned()
+            }
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+                "the other side refuses the certificate of this one, because it is from another CA".to_owned()
+            }
+            AlertDescription::BadCertificate => {
+                "the other side refuses the certificate of this one, perhaps because it is from another CA, or not for this host".to_owned()
+            }
+            AlertDescription::UnsupportedCertificate => {
+                "the other side refuses the certificate of this one, because it is not for this purpose".to_owned()
+            }
+            AlertDescription::CertificateRequired => "the other side wants a certificate".to_owned(),
+            alert => format!("the other side ended the TLS handshake ({alert:?}); its log has the reason"),
+        },
+        Some(error) => error.to_string(),
+    };
+    io::Error::new(error.kind(), reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+
+    use super::*;
+
+    /// 2027-01-31, 12:00 UTC.
+    const END: i64 = 1_801_396_800;
+
+    #[test]
+    fn the_facts_of_a_certificate_are_read() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let hosts = ["n1.example", "10.0.0.7", "::1"].map(str::to_owned);
+        let mut wanted = rcgen::CertificateParams::new(hosts.clone()).unwrap();
+        wanted.distinguished_name = rcgen::DistinguishedName::new();
+        wanted.distinguished_name.push(rcgen::DnType::CommonName, "n1");
+        wanted.not_after = rcgen::date_time_ymd(2027, 1, 31);
+        let facts = Facts::of(wanted.self_signed(&key).unwrap().der()).unwrap();
+        assert_eq!((facts.subject.as_str(), facts.issuer.as_str()), ("CN=n1", "CN=n1"));
+        assert_eq!((facts.hosts, day(facts.ends)), (hosts.to_vec(), "2027-01-31".to_owned()));
+        assert_eq!(Facts::of(b"something else"), None);
+    }
+
+    #[test]
+    fn a_certificate_names_its_user_by_the_common_name_or_else_by_a_host_or_an_address() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let named = |common_name: Option<&str>, others: Vec<rcgen::SanType>| {
+            let mut wanted = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
+            wanted.distinguished_name = rcgen::DistinguishedName::new();
+            if let Some(name) = common_name {
+                wanted.distinguished_name.push(rcgen::DnType::CommonName, name);
+            }
+            wanted.subject_alt_names = others;
+            user_name(wanted.self_signed(&key).unwrap().der())
+        };
+        let address = || rcgen::SanType::IpAddress("10.0.0.7".parse().unwrap());
+        let host = || rcgen::SanType::DnsName("alice.example".try_into().unwrap());
+        let mail = || rcgen::SanType::Rfc822Name("alice@example".try_into().unwrap());
+        for (common_name, others, user) in [
+            (Some("alice"), vec![host()], Some("alice")),
+            (Some(""), vec![address(), mail(), host()], Some("alice@example")),
+            (None, vec![host(), mail()], Some("alice.example")),
+            (None, vec![address()], None),
+            (None, vec![], None),
+        ] {
+            assert_eq!(named(common_name, others).as_deref(), user);
+        }
+        assert_eq!(user_name(b"something else"), None);
+    }
+
+    #[test]
+    fn a_warning_changes_30_7_and_1_days_before_the_end() {
+        let warning = |before: i64| expiry_warning(Path::new("a.crt"), END, END - before);
+        assert_eq!(warning(30 * DAY_S + 1), None);
+        for (before, what) in [
+            (30 * DAY_S, "a.crt expires on 2027-01-31, within 30 days: replace it"),
+            (7 * DAY_S + 1, "within 30 days"),
+            (7 * DAY_S, "within 7 days"),
+            (DAY_S, "within one day"),
+            (0, "a.crt expired on 2027-01-31"),
+            (-DAY_S, "a.crt expired on 2027-01-31"),
+        ] {
+            let warning = warning(before).unwrap();
+            assert!(warning.contains(what), "{before}: {warning}");
+        }
+    }
+
+    #[test]
+    fn a_refused_certificate_is_explained() {
+        let (time, not_after) = (UnixTime::now(), UnixTime::since_unix_epoch(Duration::from_secs(END.cast_unsigned())));
+        let wrong_host = |presented: &[&str]| CertificateError::NotValidForNameContext {
+            expected: ServerName::try_from("n2.example").unwrap(),
+            presented: presented.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        for (error, what) in [
+            (CertificateError::ExpiredContext { time, not_after }, "expired on 2027-01-31"),
+            (CertificateError::UnknownIssuer, "another CA"),
+            (wrong_host(&[]), "is for no host, not for n2.example"),
+            (wrong_host(&["DnsName(\"n1.example\")", "IpAddress(0::1)"]), "is for n1.example, ::1, not for n2.example"),
+        ] {
+            let explained = explained(io::Error::new(io::ErrorKind::InvalidData, Error::InvalidCertificate(error)));
+            let text = explained.to_string();
+            assert!(text.starts_with("the certificate of the other side ") && text.contains(what), "{text}");
+        }
+        let alert = io::Error::new(io::ErrorKind::InvalidData, Error::AlertReceived(AlertDescription::UnknownCA));
+        assert!(explained(alert).to_string().contains("from another CA"));
+        let other = io::Error::from(io::ErrorKind::ConnectionRefused);
+        assert_eq!(explained(other).kind(), io::ErrorKind::ConnectionRefused);
+    }
+}

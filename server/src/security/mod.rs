@@ -1,0 +1,36 @@
+//! Who connects, who sends a request, what clients may use, and a record of what they do.
+//!
+//! | files | job |
+//! |---|---|
+//! | `certificates`, `folder`, `pem`, `plain`, `socket`, `tls` | TLS on the ports of a member, and the certificates for it |
+//! | `layer`, `authenticator`, `caller` | find out who sends each request at the client port |
+//! | `passwords`, `sessions`, `api_tokens`, `recent` | check credentials, and remember the results |
+//! | `admission`, `call`, `limits`, `lease_counts` | count what each connection and each user uses, and refuse more |
+//! | `audit` | writes the audit log |
+//!
+//! Invariants:
+//! - The files for TLS import nothing from consensus or from the APIs, because both use them.
+
+pub mod admission;
+pub mod api_tokens;
+pub mod audit;
+pub mod authenticator;
+pub mod call;
+pub mod caller;
+pub mod certificates;
+pub mod folder;
+pub mod layer;
+pub mod lease_counts;
+pub mod limits;
+pub mod passwords;
+pub mod pem;
+pub mod plain;
+mod recent;
+pub mod sessions;
+pub mod socket;
+#[cfg(test)]
+mod test_state;
+pub mod tls;
+
+pub use authenticator::{Authenticator, LoginError};
+pub use caller::caller;

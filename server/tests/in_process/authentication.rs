@@ -1,0 +1,197 @@
+//! Who sends a request at the client port: logins, tokens and certificates, at one member and at another.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use http::{Request, Response, request};
+use quorate_proto::Key;
+use quorate_proto::v1::error_detail::Kind;
+use quorate_server::connection::Connection;
+use quorate_server::error::RequestError;
+use quorate_server::security::layer::Authenticated;
+use quorate_server::security::sessions::SessionKey;
+use quorate_server::security::{LoginError, caller};
+use quorate_state::accounts::{AccountChange, ROOT, SecretHash};
+use quorate_state::command::{Command, Owner, Principal, Put};
+use quorate_state::outcome::{AccessError, Rejection};
+use quorate_state::versions::STATE_VERSION;
+use quorate_tests::certificates::Authority;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tonic::body::Body;
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+use crate::support::soon;
+use crate::test_server::cluster::TestCluster;
+use crate::test_server::{TestServer, detail};
+
+const NATIVE: &str = "/quorate.v1.Kv/Get";
+const ETCD: &str = "/v3lockpb.Lock/Lock";
+
+pub async fn change(server: &TestServer, change: AccountChange) {
+    run(server, Command::Accounts(change)).await;
+}
+
+/// Runs a command of the cluster itself. Returns the revision of the store after it.
+pub async fn run(server: &TestServer, command: Command) -> i64 {
+    server.member.write(&Principal::Cluster, None, command, soon()).await.unwrap().header.revision
+}
+
+/// Adds a user with the role `root` and a password that equals its name.
+async fn add_user(server: &TestServer, name: &str) {
+    set_password(server, name, |name, password| AccountChange::UserAdd { name, password }).await;
+    change(server, AccountChange::UserGrantRole { name: name.to_owned(), role: ROOT.to_owned() }).await;
+}
+
+async fn set_password(server: &TestServer, name: &str, set: impl FnOnce(String, Option<SecretHash>) -> AccountChange) {
+    let hash = server.member.authenticator.hash_password(name.to_owned(), soon()).await.unwrap();
+    change(server, set(name.to_owned(), Some(hash))).await;
+}
+
+pub async fn secure(server: &TestServer) {
+    run(server, Command::SetStateVersion(STATE_VERSION)).await;
+    add_user(server, ROOT).await;
+    change(server, AccountChange::Enable).await;
+}
+
+pub async fn log_in(server: &TestServer, name: &str, password: &str) -> Result<String, LoginError> {
+    server.member.authenticator.log_in(name, password, soon()).await
+}
+
+/// The sender of a request with this token.
+async fn sender(server: &TestServer, path: &str, token: &str) -> Result<String, Status> {
+    sender_of(server, Request::builder().uri(path).header("token", token)).await
+}
+
+/// The sender of a request, as a service behind the layer sees it.
+async fn sender_of(server: &TestServer, request: request::Builder) -> Result<String, Status> {
+    let service = tower::service_fn(|request: Request<Body>| {
+        let who = caller(&tonic::Request::from_http(request)).to_string();
+        let response = Response::builder().header("who", who).body(Body::empty()).unwrap();
+        std::future::ready(Ok::<_, Infallible>(response))
+    });
+    let request = request.body(Body::empty()).unwrap();
+    let response = Authenticated::new(service, &server.member.authenticator).oneshot(request).await.unwrap();
+    match response.headers().get("who") {
+        Some(who) => Ok(who.to_str().unwrap().to_owned()),
+        None => Err(Status::from_header_map(response.headers()).unwrap()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_count_only_while_access_control_is_enabled() {
+    let server = TestServer::single().await;
+    let nobody = Principal::Nobody.to_string();
+    assert_eq!(sender(&server, NATIVE, "wrong").await.unwrap(), nobody);
+    assert!(matches!(log_in(&server, ROOT, ROOT).await, Err(LoginError::Disabled)));
+    secure(&server).await;
+    let session = log_in(&server, ROOT, ROOT).await.unwrap();
+    assert_eq!(sender(&server, NATIVE, &session).await.unwrap(), ROOT);
+
+    let refused = sender(&server, NATIVE, "wrong").await.unwrap_err();
+    assert_eq!((refused.code(), detail(&refused).kind()), (Code::Unauthenticated, Kind::Unauthenticated));
+    let refused = sender(&server, ETCD, "wrong").await.unwrap_err();
+    assert_eq!((refused.code(), refused.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
+    for open in ["/quorate.v1.Auth/Login", "/etcdserverpb.Auth/Authenticate", "/grpc.health.v1.Health/Check"] {
+        assert_eq!(sender(&server, open, "wrong").await.unwrap(), nobody, "{open}");
+    }
+    change(&server, AccountChange::Disable).await;
+    assert_eq!(sender(&server, NATIVE, &session).await.unwrap(), nobody);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_password_and_a_deleted_user_end_a_session() {
+    let server = TestServer::single().await;
+    secure(&server).await;
+    add_user(&server, "alice").await;
+    for (name, password) in [("alice", "wrong"), ("alice", ""), ("nobody", "nobody")] {
+        assert!(matches!(log_in(&server, name, password).await, Err(LoginError::Refused)), "{name} {password}");
+    }
+    let first = log_in(&server, "alice", "alice").await.unwrap();
+    assert_eq!(sender(&server, NATIVE, &first).await.unwrap(), "alice");
+    set_password(&server, "alice", |name, password| AccountChange::UserPassword { name, password }).await;
+    assert_eq!(sender(&server, NATIVE, &first).await.unwrap_err().code(), Code::Unauthenticated);
+    let second = log_in(&server, "alice", "alice").await.unwrap();
+    assert_eq!(sender(&server, NATIVE, &second).await.unwrap(), "alice");
+    change(&server, AccountChange::UserDelete { name: "alice".to_owned() }).await;
+    assert_eq!(sender(&server, NATIVE, &second).await.unwrap_err().code(), Code::Unauthenticated);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_and_api_tokens_expire() {
+    let server = TestServer::single().await;
+    server.member.authenticator.use_key(SessionKey::temporary(), Duration::ZERO);
+    secure(&server).await;
+    let ended = log_in(&server, ROOT, ROOT).await.unwrap();
+    assert_eq!(sender(&server, NATIVE, &ended).await.unwrap_err().code(), Code::Unauthenticated);
+    for (expires_ms, is_valid) in [(None, true), (Some(server.tasks.wall_ms() + 3_600_000), true), (Some(1), false)] {
+        let (id, token, text) =
+            server.member.authenticator.new_api_token(ROOT.to_owned(), expires_ms, "test".to_owned());
+        change(&server, AccountChange::TokenAdd { id, token }).await;
+        let sender = sender(&server, NATIVE, &text).await;
+        let expected = is_valid.then(|| Principal::ApiToken(id).to_string());
+        assert_eq!(sender.ok(), expected, "{expires_ms:?}");
+    }
+}
+
+/// The roles of a user may change after a member has recognised it, and before its write is applied.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_survives_a_change_of_roles_but_not_of_the_password() {
+    let server = TestServer::single().await;
+    secure(&server).await;
+    add_user(&server, "alice").await;
+    let auth_revision = server.member.consensus.applied_now().auth.revision;
+    let alice = Principal::User { name: "alice".to_owned(), auth_revision };
+    let write = async || {
+        let put = Put::new(Key::new("/a").unwrap(), "1".into(), Owner::None);
+        server.member.write(&alice, None, Command::Put(put), soon()).await
+    };
+    change(&server, AccountChange::RoleAdd { name: "app".to_owned() }).await;
+    change(&server, AccountChange::UserGrantRole { name: "alice".to_owned(), role: "app".to_owned() }).await;
+    write().await.unwrap();
+    set_password(&server, "alice", |name, password| AccountChange::UserPassword { name, password }).await;
+    let refused = write().await.unwrap_err();
+    assert!(matches!(refused, RequestError::Rejected(Rejection::Access(AccessError::OldRevision))), "{refused}");
+    server.stop().await;
+}
+
+/// A follower may not have applied the login yet, nor the user.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_is_valid_at_each_member_at_once() {
+    let cluster = TestCluster::start().await;
+    secure(&cluster.members[&cluster.leader().await]).await;
+    for round in 0..5 {
+        let name = format!("user-{round}");
+        let [one, other] = cluster.followers().await;
+        add_user(one, &name).await;
+        let session = log_in(other, &name, &name).await.unwrap();
+        for server in cluster.members.values() {
+            assert_eq!(sender(server, NATIVE, &session).await.unwrap(), name);
+        }
+    }
+    cluster.stop().await;
+}
+
+/// A follower may not have applied the new user yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_counts_at_each_member_once_its_user_exists() {
+    let cluster = TestCluster::start().await;
+    secure(&cluster.members[&cluster.leader().await]).await;
+    for server in cluster.members.values() {
+        // From now on, this member knows that access control is enabled.
+        log_in(server, ROOT, ROOT).await.unwrap();
+    }
+    let authority = Authority::new("CA");
+    for round in 0..5 {
+        let name = format!("user-{round}");
+        let certificate = CertificateDer::from_pem_slice(authority.sign_client(&name).certificate.as_bytes()).unwrap();
+        let connection = Connection::new(Some(certificate));
+        let request = || Request::builder().uri(NATIVE).extension(connection.clone());
+        let [one, other] = cluster.followers().await;
+        assert_eq!(sender_of(other, request()).await.unwrap(), Principal::Nobody.to_string());
+        change(one, AccountChange::UserAdd { name: name.clone(), password: None }).await;
+        assert_eq!(sender_of(other, request()).await.unwrap(), name);
+    }
+    cluster.stop().await;
+}

@@ -1,0 +1,200 @@
+//! Says which rights a command needs, and refuses it if one is missing.
+//!
+//! | part of a command | needs |
+//! |---|---|
+//! | put, delete | write |
+//! | previous values, preconditions, compares, ranges | read: everything that the answer tells |
+//! | both branches of a transaction, and nested ones | as if all of them ran |
+//! | a lease that a key gets, a lease that is revoked or renewed | write on all keys of the lease |
+//! | records of a service's instance, such as its maintenance | the same right on the instance |
+//! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
+//! | grant of a lease | a user |
+//! | compaction, scrub | [`Right::Cluster`] |
+//! | changes of accounts | the role `root`, but users may replace their own password |
+//!
+//! Invariants:
+//! - A right on a range counts only if it covers the whole range.
+//! - Refusals do not name the keys of a lease, which the sender may not know.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use bytes::Bytes;
+use quorate_proto::{LeaseId, Path};
+
+use super::rights::{Reach, Rights};
+use super::{Access, AccountChange, Right};
+use crate::codec::keys;
+use crate::command::{Command, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
+use crate::draft::{Draft, Stop};
+use crate::flaw::Flaw;
+use crate::outcome::AccessError;
+use crate::store::{Cursor, Read};
+use crate::{history, scan};
+
+/// Checks commands and reads of one principal.
+pub(crate) struct Check<'c, R> {
+    /// Has the keys of leases.
+    pub(super) store: &'c R,
+    pub(super) who: &'c Principal,
+    pub(super) rights: &'c Rights,
+}
+
+impl<S: Read> Draft<'_, S> {
+    /// Refuses a command if its sender lacks a right. While access control is disabled, all commands are allowed.
+    pub(crate) fn authorise(&self, who: &Principal, command: &Command) -> Result<(), Stop> {
+        if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_put_in() {
+            return Ok(());
+        }
+        let rights = self.accounts.rights(who, self.head.stamp_ms)?;
+        Check { store: &self.store, who, rights: &rights }.command(command)
+    }
+}
+
+impl<R: Read> Check<'_, R> {
+    pub(super) fn command(&self, command: &Command) -> Result<(), Stop> {
+        if *self.who == Principal::Cluster {
+            return Ok(());
+        }
+        match command {
+            Command::LeaseRevoke { cause: LeaseEnd::Expired, .. }
+            | Command::LeaseCheckpoint(_)
+            | Command::SetStateVersion(_)
+            | Command::Accounts(AccountChange::SessionKey { .. }) => self.refuse(&"do the jobs of the leader"),
+            _ if self.rights.everything => Ok(()),
+            Command::Accounts(AccountChange::UserPassword { name, password: Some(_) }) if self.is_user(name) => Ok(()),
+            Command::Accounts(_) => self.refuse(&"change users, roles and API tokens"),
+            Command::Put(put) => self.put(put),
+            Command::Delete(delete) => self.delete(delete),
+            Command::Txn(txn) => self.txn(txn),
+            Command::CopyTree(copy) => self.copy_tree(copy),
+            Command::LeaseGrant { .. } => Ok(()),
+            Command::LeaseRevoke { leases, cause: LeaseEnd::Asked } => {
+                leases.iter().try_for_each(|lease| self.lease(*lease, Access::Write))
+            }
+            Command::Compact { .. } | Command::Scrub => self.right(&Right::Cluster),
+        }
+    }
+
+    fn is_user(&self, wanted: &str) -> bool {
+        matches!(self.who, Principal::User { name, .. } if name == wanted)
+    }
+
+    /// Checks access to all keys of a span.
+    pub(super) fn keys(&self, access: Access, span: &Span) -> Result<(), Stop> {
+        if self.rights.allow(access, span) {
+            return Ok(());
+        }
+        self.refuse(&Right::Keys { span: span.clone(), access })
+    }
+
+    pub(super) fn right(&self, right: &Right) -> Result<(), Stop> {
+        match right {
+            Right::Keys { span, access } => self.keys(*access, span),
+            _ if self.rights.has(right) => Ok(()),
+            _ => self.refuse(right),
+        }
+    }
+
+    /// Checks access to all keys of a lease. Jumps over those that one right covers, because there may be very many.
+    pub(super) fn lease(&self, lease: LeaseId, access: Access) -> Result<(), Stop> {
+        let prefix = keys::attached(lease, b"");
+        let mut cursor = self.store.cursor(true);
+        cursor.seek(&prefix);
+        while let Some((stored, _)) = cursor.entry().filter(|(stored, _)| stored.starts_with(&prefix)) {
+            match self.rights.reach(access, &stored[prefix.len()..]) {
+                Reach::Nowhere => {
+                    cov_mark::hit!(lease_with_foreign_keys);
+                    return self.refuse(&format!("{access} all keys of the lease {lease}"));
+                }
+                Reach::Upto(end) => cursor.seek(&keys::attached(lease, end)),
+                Reach::End => return Ok(()),
+            }
+        }
+        Ok(cursor.status()?)
+    }
+
+    fn put(&self, put: &Put) -> Result<(), Stop> {
+        let span = if put.sequential {
+            // Apply chooses the name.
+            Span::below(put.key.as_bytes())
+        } else {
+            Span::Key(put.key.clone())
+        };
+        self.keys(Access::Write, &span)?;
+        if put.return_previous || put.expect != Expect::Anything {
+            self.keys(Access::Read, &span)?;
+        }
+        if let Some(parent) = parent_of(put).filter(|_| put.must_have_parent) {
+            // A parent exists as a key, or because of the keys below it.
+            self.keys(Access::Read, &Span::Subtree(parent))?;
+        }
+        match put.owner {
+            Owner::Lease(lease) => self.lease(lease, Access::Write),
+            Owner::None | Owner::Keep | Owner::Ttl { .. } => Ok(()),
+        }
+    }
+
+    fn delete(&self, delete: &Delete) -> Result<(), Stop> {
+        self.keys(Access::Write, &delete.span)?;
+        if delete.return_previous || delete.expect != Expect::Anything {
+            self.keys(Access::Read, &delete.span)?;
+        }
+        match &delete.span {
+            Span::Key(key) if delete.must_be_empty => match Path::of(key) {
+                Some(path) => self.keys(Access::Read, &Span::Subtree(path)),
+                None => Ok(()),
+            },
+            span if delete.must_be_empty => self.keys(Access::Read, span),
+            _ => Ok(()),
+        }
+    }
+
+    fn txn(&self, txn: &Txn) -> Result<(), Stop> {
+        for compare in &txn.compares {
+            self.keys(Access::Read, &compare.span)?;
+        }
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            match op {
+                TxnOp::Range(query) => self.keys(Access::Read, &query.span)?,
+                TxnOp::Put(put) => self.put(put)?,
+                TxnOp::Delete(delete) => self.delete(delete)?,
+                TxnOp::Txn(nested) => self.txn(nested)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn copy_tree(&self, copy: &CopyTree) -> Result<(), Stop> {
+        let source = Span::Subtree(copy.from.clone());
+        self.keys(if copy.remove_source { Access::ReadWrite } else { Access::Read }, &source)?;
+        self.keys(Access::Write, &Span::Subtree(copy.to.clone()))?;
+        if !copy.keep_leases {
+            return Ok(());
+        }
+        let (mut leases, mut count) = (BTreeSet::new(), 0);
+        for bounds in history::bounds_of(&source) {
+            scan::scan_current(self.store, &bounds, false, |_, meta| {
+                leases.extend(meta.lease);
+                count += 1;
+                Ok(count <= copy.limit)
+            })?;
+        }
+        if count > copy.limit {
+            // The command will be rejected as too large.
+            return Ok(());
+        }
+        leases.into_iter().try_for_each(|lease| self.lease(lease, Access::Write))
+    }
+
+    fn refuse(&self, what: &dyn Display) -> Result<(), Stop> {
+        cov_mark::hit!(access_denied);
+        Err(AccessError::Denied(format!("{} may not {what}", self.who)).into())
+    }
+}
+
+/// The parent of the written path. `None`: it is the root, which always exists, or the key is no path.
+fn parent_of(put: &Put) -> Option<Path> {
+    let path = Path::of(&put.key)?;
+    if put.sequential { Some(path) } else { Path::new(Bytes::copy_from_slice(path.parent())).ok() }
+}

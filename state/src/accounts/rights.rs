@@ -1,0 +1,221 @@
+//! Compares the rights that a command or a read needs with those that roles grant.
+//!
+//! Invariants:
+//! - A range needs a right for each of its keys. Rights of several grants and roles count together, as in etcd: `a..c`
+//!   and `c..e` allow `b..d`, but `a..c` and `d..f` do not.
+//! - A right on one key never allows a range from that key on.
+//! - A range without keys needs the right on its first key, so that a principal without rights gets no answer at all.
+//! - A right on an instance of a service includes the records that discovery keeps beside the instance.
+//!
+//! Example: a right on all keys below `/services/web` also covers `quorate.maintenance/web/a` and `quorate.ttl/web/a/0`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Access, FIRST_KEY, Right, Role, is_empty, text};
+use crate::command::{Principal, Span};
+use crate::history::{self, Bounds};
+
+/// The instances of all services, and the records beside them.
+const INSTANCES: &[u8] = b"/services/";
+const RECORDS: [&[u8]; 2] = [b"quorate.maintenance/", b"quorate.ttl/"];
+
+/// What a principal may do, at one auth revision.
+#[derive(Debug)]
+pub(crate) struct Rights {
+    /// The principal has the role `root`, or is the cluster itself.
+    pub(super) everything: bool,
+    pub(super) roles: Vec<Arc<KnownRole>>,
+}
+
+/// A role, and its rights as ranges.
+#[derive(Debug)]
+pub(crate) struct KnownRole {
+    pub(super) name: String,
+    pub(super) role: Role,
+    readable: Ranges,
+    writable: Ranges,
+}
+
+/// Ranges of keys in order. They do not touch each other.
+#[derive(Debug)]
+struct Ranges(Vec<Bounds>);
+
+/// How far a principal has access to all keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reach<'r> {
+    /// Not even to the first one.
+    Nowhere,
+    Upto(&'r Bytes),
+    /// To the last one.
+    End,
+}
+
+/// Whether a principal may do something, and why.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    pub allowed: bool,
+    /// Names the roles and rights that allow it, or what is missing.
+    pub reason: String,
+}
+
+impl KnownRole {
+    pub(super) fn new(name: &str, role: Role) -> Self {
+        let ranges = |wanted| Ranges::of(&role.rights, wanted);
+        let (readable, writable) = (ranges(Access::Read), ranges(Access::Write));
+        Self { name: name.to_owned(), role, readable, writable }
+    }
+}
+
+impl Ranges {
+    fn of(rights: &[Right], wanted: Access) -> Self {
+        let mut granted: Vec<Bounds> = rights.iter().flat_map(|right| bounds_with(right, wanted)).collect();
+        granted.sort_unstable();
+        let mut ranges: Vec<Bounds> = Vec::new();
+        for (start, end) in granted {
+            match ranges.last_mut() {
+                Some((_, upto)) if upto.as_ref().is_none_or(|upto| start <= *upto) => {
+                    if upto.as_ref().is_some_and(|upto| end.as_ref().is_none_or(|end| end > upto)) {
+                        *upto = end;
+                    }
+                }
+                _ => ranges.push((start, end)),
+            }
+        }
+        Self(ranges)
+    }
+
+    fn around(&self, key: &[u8]) -> Option<&Bounds> {
+        let after = self.0.partition_point(|(start, _)| &start[..] <= key);
+        self.0[..after].last().filter(|bounds| history::is_within(bounds, key))
+    }
+}
+
+/// The keys to which a right gives the wanted access.
+fn bounds_with(right: &Right, wanted: Access) -> Vec<Bounds> {
+    let mut keys = match right {
+        Right::Keys { span, access } if access.includes(wanted) => history::bounds_of(span),
+        _ => return Vec::new(),
+    };
+    let records: Vec<Bounds> =
+        keys.iter().flat_map(|keys| RECORDS.iter().filter_map(|records| moved(keys, INSTANCES, records))).collect();
+    keys.extend(records);
+    keys
+}
+
+/// The keys that begin with `from`, with `to` in its place. Both end with a `/`.
+fn moved((start, end): &Bounds, from: &[u8], to: &[u8]) -> Option<Bounds> {
+    let ((first, after), (new_first, new_after)) = (history::below(from), history::below(to));
+    let key = |key: &Bytes| Some(Bytes::from([to, key.strip_prefix(from)?].concat()));
+    let start = if *start <= first { new_first } else { key(start)? };
+    let end = match end {
+        Some(end) if Some(end) < after.as_ref() => Some(key(end)?),
+        _ => new_after,
+    };
+    Some((start, end)).filter(|keys| !is_empty(keys))
+}
+
+impl Rights {
+    pub(super) fn allow(&self, access: Access, span: &Span) -> bool {
+        match (access, span) {
+            _ if self.everything => true,
+            (Access::ReadWrite, _) => self.allow(Access::Read, span) && self.allow(Access::Write, span),
+            (_, Span::Key(key)) => self.reach(access, key.as_bytes()) != Reach::Nowhere,
+            _ => history::bounds_of(span).iter().all(|bounds| self.cover(access, bounds)),
+        }
+    }
+
+    /// `access` is [`Access::Read`] or [`Access::Write`], here and below.
+    fn cover(&self, access: Access, (start, end): &Bounds) -> bool {
+        let mut at = first_key(start);
+        loop {
+            at = match self.reach(access, at) {
+                Reach::Nowhere => return false,
+                Reach::End => return true,
+                Reach::Upto(upto) if end.as_ref().is_some_and(|end| end <= upto) => return true,
+                Reach::Upto(upto) => &upto[..],
+            };
+        }
+    }
+
+    /// How far the rights of one role reach from the key `at` on.
+    pub(super) fn reach(&self, access: Access, at: &[u8]) -> Reach<'_> {
+        if self.everything {
+            return Reach::End;
+        }
+        self.roles.iter().map(|role| role.reach(access, at)).max().unwrap_or(Reach::Nowhere)
+    }
+
+    /// Whether a role has [`Right::Cluster`] or [`Right::Snapshot`].
+    pub(super) fn has(&self, right: &Right) -> bool {
+        self.everything || self.roles.iter().any(|role| role.role.rights.contains(right))
+    }
+
+    /// Explains whether `who` has a right, for people.
+    pub(super) fn explain(&self, who: &Principal, right: &Right) -> Decision {
+        if self.everything {
+            return Decision { allowed: true, reason: format!("{who} has the role root") };
+        }
+        let reasons = if let Right::Keys { span, access } = right {
+            self.explain_keys(span, *access)
+        } else {
+            let role = self.roles.iter().find(|role| role.role.rights.contains(right));
+            role.map(|role| vec![role.may(right)]).ok_or_else(|| "no role allows it".to_owned())
+        };
+        match reasons {
+            Ok(reasons) => Decision { allowed: true, reason: reasons.join(", ") },
+            Err(missing) => Decision { allowed: false, reason: format!("{who} may not {right}: {missing}") },
+        }
+    }
+
+    /// The rights that together allow access to all keys of a span, or the first key for which there is none.
+    fn explain_keys(&self, span: &Span, wanted: Access) -> Result<Vec<String>, String> {
+        let mut reasons = Vec::new();
+        for access in [Access::Read, Access::Write].into_iter().filter(|access| wanted.includes(*access)) {
+            let mut granted = Vec::new();
+            for role in &self.roles {
+                for right in role.role.shown() {
+                    granted.extend(bounds_with(&right, access).into_iter().map(|bounds| (role.may(&right), bounds)));
+                }
+            }
+            for (start, end) in history::bounds_of(span) {
+                let mut at = Bytes::copy_from_slice(first_key(&start));
+                loop {
+                    let around = granted.iter().filter(|(_, bounds)| history::is_within(bounds, &at));
+                    let longest = around.max_by_key(|(_, (_, end))| (end.is_none(), end.clone()));
+                    let Some((reason, (_, upto))) = longest else {
+                        return Err(format!("no role may {access} {}", text(&at)));
+                    };
+                    if !reasons.contains(reason) {
+                        reasons.push(reason.clone());
+                    }
+                    match upto {
+                        Some(upto) if end.as_ref().is_none_or(|end| end > upto) => at = upto.clone(),
+                        _ => break,
+                    }
+                }
+            }
+        }
+        Ok(reasons)
+    }
+}
+
+impl KnownRole {
+    fn may(&self, right: &Right) -> String {
+        format!("the role {} may {right}", self.name)
+    }
+
+    fn reach(&self, access: Access, at: &[u8]) -> Reach<'_> {
+        let ranges = if access == Access::Read { &self.readable } else { &self.writable };
+        match ranges.around(at) {
+            None => Reach::Nowhere,
+            Some((_, None)) => Reach::End,
+            Some((_, Some(end))) => Reach::Upto(end),
+        }
+    }
+}
+
+fn first_key(start: &Bytes) -> &[u8] {
+    if start.is_empty() { FIRST_KEY } else { &start[..] }
+}

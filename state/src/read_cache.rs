@@ -1,0 +1,486 @@
+//! Keeps ranges of the key space in memory that clients read often.
+//!
+//! In the store, a read of a range passes old versions and deleted keys. The read cache has only the newest versions,
+//! already decoded. It serves clients. While commands are applied, `store/cache.rs` does a similar job.
+//!
+//! Invariants:
+//! - A range in the cache has all its keys at the revision of the cache, with metadata and values. A key that is
+//!   missing there does not exist. Ranges do not overlap.
+//! - An answer from the store is added only if no entry was applied since.
+//! - By its own estimate, the cache never takes more memory than allowed.
+//! - The cache is not part of the state: members have different ranges in it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use quorate_proto::Key;
+
+use crate::accounts::Accounts;
+use crate::apply::{Applied, LogPosition, Machine};
+use crate::codec::records::Head;
+use crate::command::{RangeQuery, Refine};
+use crate::flaw::Flaw;
+use crate::history::{self, Bounds, RangeAnswer};
+use crate::outcome::{Change, ChangeKind, KeyValue, Meta, RangeDone};
+use crate::store::Store;
+
+/// New ranges have at most this many keys. They are split at twice as many. The number is small, because a change may
+/// have to copy them all.
+const RANGE_KEYS: usize = 32;
+/// The approximate memory of a key besides its bytes and value, and of a range besides its keys.
+const KEY_BYTES: usize = 192;
+const RANGE_BYTES: usize = 256;
+/// Longer answers are neither cached nor given, because a cached read must not occupy its thread for long.
+const KEYS_MAX: usize = 1_024;
+/// Nor are answers cached that need more than a quarter of the memory.
+const SHARE_MAX: usize = 4;
+
+/// A clone shares all memory, and does not change afterwards.
+#[derive(Debug, Clone)]
+pub struct ReadCache {
+    pub(crate) head: Head,
+    /// Users, roles and tokens, while access control is enabled.
+    pub(crate) accounts: Option<Arc<Accounts>>,
+    /// Each range by its first key.
+    ranges: OrdMap<Bytes, Arc<CachedRange>>,
+    bytes: usize,
+    bytes_max: usize,
+    /// Where [`Self::shrink`] continues.
+    hand: Bytes,
+}
+
+#[derive(Debug)]
+struct CachedRange {
+    /// Exclusive. `None`: the range has all keys from its start on.
+    end: Option<Bytes>,
+    kvs: Vec<KeyValue>,
+    /// Whether a client has read the range since [`ReadCache::shrink`] last looked at it.
+    was_read: AtomicBool,
+}
+
+/// The read cache does not have the whole answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Miss;
+
+/// An answer from the store, for the read cache.
+#[derive(Debug)]
+pub struct StoreAnswer {
+    head: Head,
+    bounds: Bounds,
+    kvs: Vec<KeyValue>,
+}
+
+impl ReadCache {
+    pub fn new<S: Store>(machine: &Machine<S>, bytes_max: usize) -> Self {
+        let (head, accounts) = (machine.head, machine.accounts_in_force());
+        Self { head, accounts, ranges: OrdMap::new(), bytes: 0, bytes_max, hand: Bytes::new() }
+    }
+
+    /// The last applied log entry.
+    pub fn applied(&self) -> Option<LogPosition> {
+        self.head.applied
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<&KeyValue>, Miss> {
+        let range = self.ranges.get_prev(key).map(|(_, range)| range).filter(|range| range.reaches(key));
+        let range = range.ok_or(Miss)?;
+        range.note_read();
+        Ok(range.position(key).ok().map(|at| &range.kvs[at]))
+    }
+
+    /// Answers a query for the newest versions.
+    pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeDone, Miss> {
+        if query.descending || query.refine != Refine::default() {
+            return Err(Miss);
+        }
+        let bounds = history::bounds_of(&query.span);
+        if query.count_only {
+            return Ok(RangeDone { count: self.count(&bounds)?, ..RangeDone::default() });
+        }
+        let mut answer = RangeAnswer::new(query);
+        for bounds in &bounds {
+            self.visit(bounds, |kv| {
+                let value = if query.keys_only { Bytes::new() } else { kv.value.clone() };
+                answer.take(KeyValue { key: kv.key.clone(), value, meta: kv.meta })
+            })?;
+            if answer.is_full() {
+                break;
+            }
+        }
+        answer.done(|| self.count(&bounds))
+    }
+
+    fn count(&self, bounds: &[Bounds]) -> Result<u64, Miss> {
+        let mut count = 0;
+        for bounds in bounds {
+            self.visit(bounds, |_| {
+                count += 1;
+                true
+            })?;
+        }
+        Ok(count)
+    }
+
+    /// Visits the keys of the bounds in order, until `visit` returns false.
+    fn visit(&self, (start, end): &Bounds, mut visit: impl FnMut(&KeyValue) -> bool) -> Result<(), Miss> {
+        let (first, range) = self.ranges.get_prev(start).ok_or(Miss)?;
+        if !range.reaches(start) {
+            return Err(Miss);
+        }
+        let (mut known_upto, mut left) = (first, KEYS_MAX);
+        for (from, range) in self.ranges.range(first.clone()..) {
+            if from != known_upto {
+                return Err(Miss);
+            }
+            range.note_read();
+            let before = if from == first { range.kvs.partition_point(|kv| kv.key.as_bytes() < start) } else { 0 };
+            left = left.checked_sub(range.kvs.len()).ok_or(Miss)?;
+            for kv in &range.kvs[before..] {
+                if end.as_ref().is_some_and(|end| kv.key.as_bytes() >= end) || !visit(kv) {
+                    return Ok(());
+                }
+            }
+            known_upto = match &range.end {
+                Some(upto) if end.as_ref().is_none_or(|end| upto < end) => upto,
+                _ => return Ok(()),
+            };
+        }
+        Err(Miss)
+    }
+
+    /// Applies the changes of these entries, which the machine has just applied.
+    pub fn follow<S: Store>(&mut self, machine: &Machine<S>, applied: &[Applied]) {
+        self.head = machine.head;
+        self.accounts = machine.accounts_in_force();
+        if self.ranges.is_empty() {
+            return;
+        }
+        let revisions = applied.iter().flat_map(|applied| &applied.changes.revisions);
+        for change in revisions.flat_map(|revision| &revision.changes) {
+            if !Flaw::StaleReadCache.happens(20) {
+                self.change(change);
+            }
+        }
+        self.shrink();
+    }
+
+    fn change(&mut self, change: &Change) {
+        let key = change.key.as_bytes();
+        // Checked first, because `get_prev_mut` copies what readers share, even if nothing is found.
+        let is_known = self.ranges.get_prev(key).is_some_and(|(_, range)| range.reaches(key));
+        let Some((_, range)) = self.ranges.get_prev_mut(key).filter(|_| is_known) else { return };
+        let range = Arc::make_mut(range);
+        self.bytes -= range.bytes();
+        match (&change.kind, range.position(key)) {
+            (ChangeKind::Put { meta, value }, Ok(at)) => range.kvs[at] = owned(&change.key, value, *meta),
+            (ChangeKind::Put { meta, value }, Err(at)) => range.kvs.insert(at, owned(&change.key, value, *meta)),
+            (ChangeKind::Delete { .. }, Ok(at)) => drop(range.kvs.remove(at)),
+            (ChangeKind::Delete { .. }, Err(_)) => {}
+        }
+        let cut_off = range.cut();
+        self.bytes += range.bytes();
+        if let Some((start, half)) = cut_off {
+            self.insert(start, half);
+        }
+    }
+
+    /// Adds answers from the store, unless entries were applied since.
+    pub fn learn(&mut self, found: impl IntoIterator<Item = StoreAnswer>) {
+        for found in found {
+            self.learn_one(found);
+        }
+    }
+
+    fn learn_one(&mut self, found: StoreAnswer) {
+        let StoreAnswer { head, bounds: (start, end), kvs } = found;
+        let bytes: usize = kvs.iter().map(bytes_of).sum();
+        let is_empty = end.as_ref().is_some_and(|end| *end <= start);
+        if is_empty || head.applied != self.head.applied || bytes > self.bytes_max / SHARE_MAX {
+            return;
+        }
+        let (mut start, end) = (Bytes::copy_from_slice(&start), end.as_deref().map(Bytes::copy_from_slice));
+        self.forget(&start, end.as_ref());
+        let mut parts = kvs.chunks(RANGE_KEYS).peekable();
+        loop {
+            let part = parts.next().unwrap_or_default().iter();
+            let part = part.map(|kv| owned(&kv.key, &kv.value, kv.meta)).collect();
+            let next = parts.peek().and_then(|part| part.first());
+            let next = next.map(|kv| Bytes::copy_from_slice(kv.key.as_bytes()));
+            self.insert(start, CachedRange::new(next.clone().or_else(|| end.clone()), part));
+            match next {
+                Some(next) => start = next,
+                None => break,
+            }
+        }
+        self.shrink();
+    }
+
+    fn insert(&mut self, start: Bytes, range: CachedRange) {
+        self.bytes += range.bytes();
+        self.ranges.insert(start, Arc::new(range));
+    }
+
+    /// Removes the keys of the bounds from the cache.
+    fn forget(&mut self, start: &Bytes, end: Option<&Bytes>) {
+        let before = self.ranges.get_prev(start).filter(|(from, range)| *from < start && range.reaches(start));
+        let mut at = before.map_or_else(|| start.clone(), |(from, _)| from.clone());
+        while let Some((from, _)) = self.ranges.get_next(&at) {
+            if end.is_some_and(|end| from >= end) {
+                return;
+            }
+            at = from.clone();
+            let Some(range) = self.remove(&at) else { return };
+            if at < *start {
+                let kept = range.kvs.partition_point(|kv| kv.key.as_bytes() < start);
+                self.insert(at.clone(), CachedRange::new(Some(start.clone()), range.kvs[..kept].to_vec()));
+                at = start.clone();
+            }
+            if let Some(end) = end.filter(|end| range.end.as_ref().is_none_or(|upto| upto > *end)) {
+                let kept = range.kvs.partition_point(|kv| kv.key.as_bytes() < end);
+                self.insert(end.clone(), CachedRange::new(range.end.clone(), range.kvs[kept..].to_vec()));
+            }
+        }
+    }
+
+    /// Panics if an invariant does not hold.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn audit(&self) {
+        let mut known_upto = Some(&Bytes::new());
+        let mut bytes = 0;
+        for (start, range) in &self.ranges {
+            let follows = known_upto.is_some_and(|upto| upto <= start);
+            let is_sorted = range.kvs.is_sorted_by(|left, right| left.key < right.key);
+            let is_within = range.kvs.iter().all(|kv| *start <= kv.key.as_bytes() && range.reaches(kv.key.as_bytes()));
+            assert!(follows && is_sorted && is_within && range.reaches(start), "{start:?} {range:?}");
+            (known_upto, bytes) = (range.end.as_ref(), bytes + range.bytes());
+        }
+        assert_eq!(bytes, self.bytes, "bytes are counted");
+        assert!(bytes <= self.bytes_max, "{bytes} bytes, {} may be", self.bytes_max);
+    }
+
+    fn remove(&mut self, start: &Bytes) -> Option<Arc<CachedRange>> {
+        let range = self.ranges.remove(start)?;
+        self.bytes -= range.bytes();
+        Some(range)
+    }
+
+    /// Removes ranges that were not read lately, with the clock algorithm of Corbató's "A paging experiment with the
+    /// Multics system" (1968).
+    fn shrink(&mut self) {
+        while self.bytes > self.bytes_max {
+            let next = self.ranges.get_next(&self.hand).or_else(|| self.ranges.iter().next());
+            let Some((start, range)) = next else { return };
+            let (start, stays) = (start.clone(), range.was_read.swap(false, Ordering::Relaxed));
+            if !stays {
+                self.remove(&start);
+            }
+            self.hand = Key::after(&start).into();
+        }
+    }
+}
+
+impl CachedRange {
+    fn new(end: Option<Bytes>, kvs: Vec<KeyValue>) -> Self {
+        Self { end, kvs, was_read: AtomicBool::new(false) }
+    }
+
+    /// Whether the range has a key, which must not be before its start.
+    fn reaches(&self, key: &[u8]) -> bool {
+        self.end.as_ref().is_none_or(|end| key < &end[..])
+    }
+
+    fn position(&self, key: &[u8]) -> Result<usize, usize> {
+        self.kvs.binary_search_by(|kv| kv.key.as_bytes().cmp(key))
+    }
+
+    fn note_read(&self) {
+        // A store would take the cache line away from other threads, and is mostly not needed.
+        if !self.was_read.load(Ordering::Relaxed) {
+            self.was_read.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Splits off the upper half with its start, if the range is too long.
+    fn cut(&mut self) -> Option<(Bytes, Self)> {
+        if self.kvs.len() <= 2 * RANGE_KEYS {
+            return None;
+        }
+        let half = Self::new(self.end.take(), self.kvs.split_off(RANGE_KEYS));
+        let start = half.kvs.first()?.key.to_bytes();
+        self.end = Some(start.clone());
+        Some((start, half))
+    }
+
+    fn bytes(&self) -> usize {
+        RANGE_BYTES + self.kvs.iter().map(bytes_of).sum::<usize>()
+    }
+}
+
+impl Clone for CachedRange {
+    fn clone(&self) -> Self {
+        let was_read = AtomicBool::new(self.was_read.load(Ordering::Relaxed));
+        Self { end: self.end.clone(), kvs: self.kvs.clone(), was_read }
+    }
+}
+
+impl StoreAnswer {
+    /// Makes cacheable ranges of the answer to a query for the newest versions.
+    pub(crate) fn in_answer(head: Head, query: &RangeQuery, done: &RangeDone) -> Vec<Self> {
+        let is_whole = !query.keys_only && !query.count_only && query.refine == Refine::default();
+        if !is_whole || query.descending || done.kvs.len() >= KEYS_MAX {
+            return Vec::new();
+        }
+        let upto = done.kvs.last().filter(|_| done.more).map(|last| Key::after(last.key.as_bytes()).into());
+        let mut found = Vec::new();
+        let mut kvs = &done.kvs[..];
+        for (start, end) in history::bounds_of(&query.span) {
+            let here = kvs.partition_point(|kv| end.as_ref().is_none_or(|end| kv.key.as_bytes() < end));
+            let (part, rest) = kvs.split_at(here);
+            if done.more && rest.is_empty() {
+                // The answer says nothing about keys after its last one.
+                found.extend(upto.map(|upto| Self { head, bounds: (start, Some(upto)), kvs: part.to_vec() }));
+                return found;
+            }
+            found.push(Self { head, bounds: (start, end), kvs: part.to_vec() });
+            kvs = rest;
+        }
+        found
+    }
+
+    pub(crate) fn of_key(head: Head, key: &Key, kv: Option<&KeyValue>) -> Self {
+        Self {
+            head,
+            bounds: (key.to_bytes(), Some(Key::after(key.as_bytes()).into())),
+            kvs: kv.into_iter().cloned().collect(),
+        }
+    }
+}
+
+/// Copies a key and its value, because the originals may keep a whole log entry or answer in memory.
+fn owned(key: &Key, value: &[u8], meta: Meta) -> KeyValue {
+    let both = Bytes::from([key.as_bytes(), value].concat());
+    let (copy, value) = (both.slice(..key.as_bytes().len()), both.slice(key.as_bytes().len()..));
+    KeyValue { key: Key::new(copy).unwrap_or_else(|_| key.clone()), value, meta }
+}
+
+fn bytes_of(kv: &KeyValue) -> usize {
+    KEY_BYTES + kv.key.as_bytes().len() + kv.value.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::Revision;
+
+    use super::*;
+    use crate::command::Span;
+    use crate::outcome::{Changes, RevisionChanges};
+    use crate::store::MemoryStore;
+
+    const META: Meta = Meta {
+        create_revision: Revision(1),
+        mod_revision: Revision(2),
+        version: 1,
+        lease: None,
+        created_ms: 0,
+        modified_ms: 0,
+    };
+
+    fn kv(key: &str) -> KeyValue {
+        KeyValue { key: Key::new(key.to_owned()).unwrap(), value: Bytes::from_static(b"v"), meta: META }
+    }
+
+    fn read_cache(bytes_max: usize) -> (Machine<MemoryStore>, ReadCache) {
+        let machine = Machine::open(MemoryStore::new()).unwrap();
+        let read_cache = ReadCache::new(&machine, bytes_max);
+        (machine, read_cache)
+    }
+
+    fn learn(read_cache: &mut ReadCache, start: &str, end: &str, keys: &[&str]) {
+        let bounds = (Bytes::from(start.to_owned()), Some(Bytes::from(end.to_owned())));
+        read_cache.learn([StoreAnswer {
+            head: read_cache.head,
+            bounds,
+            kvs: keys.iter().map(|key| kv(key)).collect(),
+        }]);
+        read_cache.audit();
+    }
+
+    fn range(read_cache: &ReadCache, start: &str, end: &str) -> Option<Vec<String>> {
+        let span = Span::Range { start: start.to_owned().into(), end: Some(end.to_owned().into()) };
+        let done = read_cache.range(&RangeQuery::all(span)).ok()?;
+        Some(done.kvs.iter().map(|kv| kv.key.to_string()).collect())
+    }
+
+    fn changed(kind: ChangeKind, key: &str) -> Applied {
+        let changes = vec![Change { kind, key: kv(key).key, previous: Revision(1) }];
+        let revisions = vec![RevisionChanges { revision: Revision(3), changes }];
+        Applied { changes: Changes { revisions, ..Changes::default() }, ..Applied::default() }
+    }
+
+    #[test]
+    fn neighbouring_ranges_answer_together_and_a_hole_does_not() {
+        let (_, mut read_cache) = read_cache(usize::MAX);
+        learn(&mut read_cache, "b", "d", &["b", "c"]);
+        learn(&mut read_cache, "d", "f", &["e"]);
+        learn(&mut read_cache, "g", "h", &[]);
+        assert_eq!(range(&read_cache, "b", "f").unwrap(), ["b", "c", "e"]);
+        assert_eq!(range(&read_cache, "bb", "e").unwrap(), ["c"]);
+        assert_eq!(range(&read_cache, "g", "h").unwrap(), [""; 0]);
+        assert!(range(&read_cache, "a", "c").is_none() && range(&read_cache, "b", "g").is_none());
+        assert!(range(&read_cache, "f", "g").is_none() && range(&read_cache, "g", "hh").is_none());
+        learn(&mut read_cache, "c", "gg", &["c", "e", "f"]);
+        assert_eq!(range(&read_cache, "b", "h").unwrap(), ["b", "c", "e", "f"]);
+    }
+
+    #[test]
+    fn changes_are_applied_and_clones_stay_the_same() {
+        let (machine, mut read_cache) = read_cache(usize::MAX);
+        learn(&mut read_cache, "b", "d", &["b", "c"]);
+        let before = read_cache.clone();
+        let put = ChangeKind::Put { meta: META, value: Bytes::from_static(b"new") };
+        read_cache.follow(&machine, &[changed(put.clone(), "bb"), changed(put, "x")]);
+        read_cache.follow(&machine, &[changed(ChangeKind::Delete { lease_ended: false }, "c")]);
+        read_cache.audit();
+        assert_eq!(range(&read_cache, "b", "d").unwrap(), ["b", "bb"]);
+        assert_eq!(read_cache.get(b"x"), Err(Miss), "no client has read it");
+        assert_eq!(
+            (read_cache.get(b"c"), read_cache.get(b"bb").unwrap().unwrap().value.as_ref()),
+            (Ok(None), &b"new"[..])
+        );
+        assert_eq!(range(&before, "b", "d").unwrap(), ["b", "c"]);
+    }
+
+    #[test]
+    fn a_long_range_is_split_and_an_unread_one_is_removed() {
+        let (machine, mut read_cache) = read_cache(40_000);
+        learn(&mut read_cache, "a", "b", &[]);
+        let put = |n: usize| changed(ChangeKind::Put { meta: META, value: Bytes::new() }, &format!("a{n:05}"));
+        for n in 0..=2 * RANGE_KEYS {
+            read_cache.follow(&machine, &[put(n)]);
+            read_cache.audit();
+        }
+        assert_eq!(read_cache.ranges.len(), 2);
+        learn(&mut read_cache, "x", "y", &["x1", "x2"]);
+        for n in 0..1_000 {
+            assert!(range(&read_cache, "x", "y").is_some(), "it is read each time");
+            learn(&mut read_cache, &format!("m{n:05}"), &format!("m{n:05}z"), &[]);
+        }
+        assert!(range(&read_cache, "a", "b").is_none(), "no client reads it");
+    }
+
+    #[test]
+    fn a_large_answer_is_not_cached() {
+        let (_, mut read_cache) = read_cache(1_000);
+        learn(&mut read_cache, "a", "b", &["a1", "a2"]);
+        assert_eq!(read_cache.bytes(), 0);
+        learn(&mut read_cache, "a", "b", &["a1"]);
+        assert!(read_cache.bytes() > 0);
+    }
+}

@@ -1,0 +1,313 @@
+//! What the state machine knows about its store without reading it.
+//!
+//! For one key, `RocksDB` searches all its tables in memory. Its cursors pass each deleted key until a compaction
+//! removes it. Most reads of the machine have one of three reasons, and the cache answers each:
+//! - An overwrite needs the stored record of the key. `records` has small records that were written lately.
+//! - A lock needs to know whether its queue is empty, where many contender keys were deleted. `empty_ranges` has ranges
+//!   of the store without any key.
+//! - A grant of a lease checks that its id does not exist. `lease_ids` has all ids.
+//!
+//! The cache changes in two places: [`StoreCache::note`] sees every write, and [`StoreCache::learn`] sees what cursors
+//! find.
+//!
+//! Invariants:
+//! - The cache agrees with the store: only the machine writes to the cached tables, and it notes each batch.
+//! - Results do not depend on the cache, only their cost does.
+//! - The cache is bounded. With too many leases, it forgets their ids until the store is opened again.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use quorate_proto::{Key, LeaseId};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Cursor, Read, StoreError, Write, WriteBatch, visit_prefix};
+use crate::codec::keys::{self, table};
+use crate::outcome::Fault;
+
+/// The hash of a key says which slot its record takes. A newer record replaces an older one.
+const SLOTS: usize = 1 << 15;
+/// Longer records are not kept.
+const BYTES_MAX: usize = 256;
+/// This many ids take 3 MiB.
+const LEASE_IDS_MAX: usize = 256 * 1024;
+/// All ranges are forgotten when there are more, because each write searches them.
+const RANGES_MAX: usize = 1024;
+
+/// The value of a key, or `None` if there is no such key.
+type Value = Option<Bytes>;
+
+#[derive(Debug, Clone)]
+struct Record {
+    key: Vec<u8>,
+    value: Value,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoreCache {
+    records: Vec<Option<Box<Record>>>,
+    /// The end of each range (exclusive), by its start. Ranges do not touch each other.
+    empty_ranges: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// `None`: there are, or were, too many.
+    lease_ids: Option<BTreeSet<LeaseId>>,
+}
+
+/// Tables whose records are small and are read again.
+fn has_records(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(table::CURRENT | table::DIRECTORY | table::CHILD | table::LEASE | table::ATTACHED)))
+}
+
+/// Tables that the machine scans while keys come and go.
+fn has_ranges(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(table::CURRENT | table::ATTACHED)))
+}
+
+fn lease_id(key: &[u8]) -> Option<LeaseId> {
+    key.starts_with(&[table::LEASE]).then(|| keys::split_lease(key).ok()).flatten()
+}
+
+fn slot(key: &[u8]) -> usize {
+    let [high, low, ..] = xxh3_64(key).to_be_bytes();
+    usize::from(u16::from_be_bytes([high, low])) % SLOTS
+}
+
+impl StoreCache {
+    /// Reads the lease ids. The rest is learnt later.
+    pub(crate) fn open<R: Read>(store: &R) -> Result<Self, Fault> {
+        let mut lease_ids = BTreeSet::new();
+        visit_prefix(store, &[table::LEASE], &[table::LEASE], |key, _| {
+            lease_ids.insert(keys::split_lease(key)?);
+            Ok(lease_ids.len() <= LEASE_IDS_MAX)
+        })?;
+        let lease_ids = (lease_ids.len() <= LEASE_IDS_MAX).then_some(lease_ids);
+        Ok(Self { records: vec![None; SLOTS], empty_ranges: BTreeMap::new(), lease_ids })
+    }
+
+    /// Notes a batch that is about to be written.
+    pub(crate) fn note(&mut self, batch: &WriteBatch) {
+        for write in &batch.writes {
+            let (key, value) = match write {
+                Write::Put { key, value } => (key, Some(value)),
+                Write::Delete { key } => (key, None),
+                // Only history is deleted in ranges, and it is not cached.
+                Write::DeleteRange { .. } => continue,
+            };
+            if has_records(key) {
+                self.keep(key, value.cloned());
+            }
+            if has_ranges(key) {
+                if value.is_some() { self.split_range(key) } else { self.add_range(key, &Key::after(key)) }
+            }
+            if let (Some(lease), Some(ids)) = (lease_id(key), &mut self.lease_ids) {
+                if value.is_some() {
+                    ids.insert(lease)
+                } else {
+                    ids.remove(&lease)
+                };
+            }
+        }
+        self.lease_ids.take_if(|ids| ids.len() > LEASE_IDS_MAX);
+    }
+
+    /// Notes that a cursor searched from `start` on, and found this entry first or reached the end of the table.
+    fn learn(&mut self, start: &[u8], found: Option<(&[u8], &[u8])>) {
+        let table_end = [start[0] + 1];
+        let end = found.map_or(&table_end[..], |(key, _)| key);
+        let last = self.empty_ranges.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(end))).next_back();
+        // Where no key was deleted lately, a cursor is fast and the range is not worth keeping.
+        if last.is_none_or(|(_, last_end)| &last_end[..] < start) {
+            return;
+        }
+        self.add_range(start, end);
+        if let Some((key, value)) = found {
+            self.keep(key, Some(Bytes::copy_from_slice(value)));
+        }
+    }
+
+    /// `None` if the cache does not know.
+    fn get(&self, key: &[u8]) -> Option<Value> {
+        if let (Some(lease), Some(ids)) = (lease_id(key), &self.lease_ids)
+            && !ids.contains(&lease)
+        {
+            return Some(None);
+        }
+        let record = self.records[slot(key)].as_deref().filter(|record| record.key == key);
+        record.map(|record| record.value.clone()).or_else(|| self.range_around(key).map(|_| None))
+    }
+
+    fn keep(&mut self, key: &[u8], value: Value) {
+        let slot = &mut self.records[slot(key)];
+        if key.len() + value.as_ref().map_or(0, Bytes::len) <= BYTES_MAX {
+            *slot = Some(Box::new(Record { key: key.to_vec(), value }));
+        } else if slot.as_deref().is_some_and(|record| record.key == key) {
+            *slot = None;
+        }
+    }
+
+    /// The empty range that `key` lies in.
+    fn range_around(&self, key: &[u8]) -> Option<(&Vec<u8>, &Vec<u8>)> {
+        let last = self.empty_ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        last.filter(|(_, end)| &end[..] > key)
+    }
+
+    /// Takes `key` out of the empty range that it lies in.
+    fn split_range(&mut self, key: &[u8]) {
+        if let Some((start, end)) = self.range_around(key).map(|(start, end)| (start.clone(), end.clone())) {
+            self.empty_ranges.remove(&start);
+            self.insert_range(start, key.to_vec());
+            self.insert_range(Key::after(key), end);
+        }
+    }
+
+    /// Adds an empty range, and merges it with those that it touches.
+    fn add_range(&mut self, start: &[u8], end: &[u8]) {
+        let (mut start, mut end) = (start.to_vec(), end.to_vec());
+        while let Some((other, other_end)) =
+            self.empty_ranges.range::<[u8], _>((Bound::Unbounded, Bound::Included(&end[..]))).next_back()
+            && *other_end >= start
+        {
+            let other = other.clone();
+            end = end.max(self.empty_ranges.remove(&other).unwrap_or_default());
+            start = start.min(other);
+        }
+        self.insert_range(start, end);
+    }
+
+    fn insert_range(&mut self, start: Vec<u8>, end: Vec<u8>) {
+        if self.empty_ranges.len() >= RANGES_MAX {
+            self.empty_ranges.clear();
+        }
+        if start < end {
+            self.empty_ranges.insert(start, end);
+        }
+    }
+}
+
+/// A store that is read through its cache.
+#[derive(Debug)]
+pub(crate) struct CachedStore<'s, S> {
+    pub(crate) store: &'s S,
+    pub(crate) cache: &'s RefCell<StoreCache>,
+}
+
+impl<S: Read> Read for CachedStore<'_, S> {
+    type Cursor<'a>
+        = CachedCursor<'a, S>
+    where
+        Self: 'a;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let known = if has_records(key) { self.cache.borrow().get(key) } else { None };
+        known.map_or_else(|| self.store.get(key), Ok)
+    }
+
+    fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        self.store.multi_get(keys)
+    }
+
+    fn cursor(&self, fill_cache: bool) -> CachedCursor<'_, S> {
+        let Self { store, cache } = self;
+        CachedCursor { store, cache, fill_cache, cursor: None, position: Position::Store }
+    }
+}
+
+/// A cursor that asks the store only for what the cache does not know. Where the cache has ranges, a search forward
+/// ends at the end of the table.
+pub(crate) struct CachedCursor<'a, S: Read + 'a> {
+    store: &'a S,
+    cache: &'a RefCell<StoreCache>,
+    fill_cache: bool,
+    /// Opened when it is first needed, which is the most expensive part of a short scan.
+    cursor: Option<S::Cursor<'a>>,
+    position: Position,
+}
+
+enum Position {
+    /// Where the store's cursor is.
+    Store,
+    /// At a key with its value, both from the cache.
+    Known(Vec<u8>, Bytes),
+    TableEnd,
+}
+
+impl<'a, S: Read> CachedCursor<'a, S> {
+    /// The cursor of the store, which has the position from now on.
+    fn of_store(&mut self) -> &mut S::Cursor<'a> {
+        self.position = Position::Store;
+        self.cursor.get_or_insert_with(|| self.store.cursor(self.fill_cache))
+    }
+
+    /// Moves to the first key from `start` on. `step` moves the store's cursor there.
+    fn advance(&mut self, start: &[u8], step: impl FnOnce(&mut S::Cursor<'a>)) {
+        let cache = self.cache;
+        let first = cache.borrow().range_around(start).map_or_else(|| start.to_vec(), |(_, end)| end.clone());
+        if first[0] != start[0] {
+            self.position = Position::TableEnd;
+            return;
+        }
+        if let Some(Some(value)) = cache.borrow().get(&first) {
+            cov_mark::hit!(scanned_without_a_cursor);
+            self.position = Position::Known(first, value);
+            return;
+        }
+        let cursor = self.of_store();
+        if first == start {
+            step(cursor);
+        } else {
+            cursor.seek(&first);
+        }
+        if cursor.status().is_ok() {
+            cache.borrow_mut().learn(&first, cursor.entry().filter(|(key, _)| key[0] == start[0]));
+        }
+    }
+}
+
+impl<S: Read> Cursor for CachedCursor<'_, S> {
+    fn seek(&mut self, key: &[u8]) {
+        if has_ranges(key) {
+            self.advance(key, |cursor| cursor.seek(key));
+        } else {
+            self.of_store().seek(key);
+        }
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8]) {
+        self.of_store().seek_for_prev(key);
+    }
+
+    fn next(&mut self) {
+        let Some((key, _)) = self.entry() else { return };
+        if !has_ranges(key) {
+            return self.of_store().next();
+        }
+        let after = Key::after(key);
+        match self.position {
+            Position::Store => self.advance(&after, S::Cursor::next),
+            _ => self.seek(&after),
+        }
+    }
+
+    fn prev(&mut self) {
+        if let Position::Known(key, _) = std::mem::replace(&mut self.position, Position::Store) {
+            self.of_store().seek_for_prev(&key);
+        }
+        self.of_store().prev();
+    }
+
+    fn entry(&self) -> Option<(&[u8], &[u8])> {
+        match &self.position {
+            Position::Store => self.cursor.as_ref()?.entry(),
+            Position::Known(key, value) => Some((key, value)),
+            Position::TableEnd => None,
+        }
+    }
+
+    fn status(&self) -> Result<(), StoreError> {
+        self.cursor.as_ref().map_or(Ok(()), S::Cursor::status)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,91 @@
+//! Certificates for tests, right ones and wrong ones.
+//!
+//! Invariants:
+//! - A CA signs whatever a test asks for. The checks belong to the product.
+
+use std::path::Path;
+
+use quorate_server::security::pem::encode;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair,
+};
+
+/// A certificate authority.
+pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+/// A certificate and its key, as PEM.
+pub struct Signed {
+    pub certificate: String,
+    pub key: String,
+}
+
+/// The parameters of a member's certificate for these hosts.
+pub fn wanted(name: &str, hosts: &[&str]) -> CertificateParams {
+    let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+    let mut wanted = CertificateParams::new(hosts).expect("names of hosts");
+    wanted.distinguished_name = DistinguishedName::new();
+    wanted.distinguished_name.push(DnType::CommonName, name);
+    wanted.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    wanted
+}
+
+fn wanted_authority(name: &str) -> CertificateParams {
+    let mut wanted = wanted(name, &[]);
+    wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    wanted.extended_key_usages.clear();
+    wanted
+}
+
+fn key() -> KeyPair {
+    KeyPair::generate().expect("make a key")
+}
+
+impl Authority {
+    /// A CA that signs its own certificate.
+    pub fn new(name: &str) -> Self {
+        Self(CertifiedIssuer::self_signed(wanted_authority(name), key()).expect("make a CA"))
+    }
+
+    /// An intermediate CA, which this one signs.
+    #[must_use]
+    pub fn intermediate(&self, name: &str) -> Self {
+        Self(CertifiedIssuer::signed_by(wanted_authority(name), key(), &self.0).expect("make an intermediate CA"))
+    }
+
+    /// The certificate of the CA, as PEM.
+    pub fn certificate(&self) -> String {
+        encode("CERTIFICATE", self.0.der())
+    }
+
+    pub fn sign(&self, wanted: &CertificateParams) -> Signed {
+        let key = key();
+        let certificate = wanted.signed_by(&key, &self.0).expect("sign a certificate");
+        Signed {
+            certificate: encode("CERTIFICATE", certificate.der()),
+            key: encode("PRIVATE KEY", key.serialized_der()),
+        }
+    }
+
+    /// A certificate that only clients may use.
+    pub fn sign_client(&self, name: &str) -> Signed {
+        let mut wanted = wanted(name, &[]);
+        wanted.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(&wanted)
+    }
+
+    /// Writes the folder of a member with these hosts, as `--tls-dir` names it.
+    pub fn write_member(&self, dir: &Path, hosts: &[&str]) {
+        self.sign(&wanted("member", hosts)).write(dir, &self.certificate());
+    }
+}
+
+impl Signed {
+    /// Writes the folder of a member with this certificate.
+    pub fn write(&self, dir: &Path, authorities: &str) {
+        std::fs::create_dir_all(dir).expect("make a folder");
+        for (name, text) in [("ca.crt", authorities), ("member.crt", &self.certificate), ("member.key", &self.key)] {
+            std::fs::write(dir.join(name), text).expect("write a certificate");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Third-party clients: where `scripts/foreign-clients` installs them, and how a test runs them.
+//!
+//! Invariants:
+//! - The source tree stays unchanged.
+
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use tokio::process::Command;
+
+/// A client that takes longer hangs.
+const PATIENCE: Duration = Duration::from_mins(3);
+
+/// The root of this workspace.
+pub fn root() -> PathBuf {
+    // Several checkouts may share a target directory, so the path of the compiler may be wrong.
+    let package =
+        std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);
+    package.parent().expect("the workspace").to_path_buf()
+}
+
+/// The directory of the installed clients, in the target directory.
+pub fn installed() -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this program");
+    let target = test.ancestors().find(|dir| dir.join("debug").is_dir() || dir.join("release").is_dir());
+    target.expect("tests are built into a target directory").join("foreign-clients")
+}
+
+pub async fn install() {
+    let output = output(Command::new(root().join("scripts/foreign-clients")).arg(installed()), PATIENCE).await;
+    assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
+}
+
+/// Runs a program of `tests/conformance`, which must succeed. `certificates` is a folder for clients that use TLS.
+pub async fn succeeds(interpreter: &Path, name: &str, members: &[String], certificates: Option<&Path>) {
+    let mut command = Command::new(interpreter);
+    command.arg(root().join("tests/conformance").join(name));
+    command.env("ENDPOINTS", members.join(",")).env("MODULES", installed().join("node"));
+    command.envs(certificates.map(|folder| ("CERTIFICATES", folder)));
+    let output = output(&mut command, PATIENCE).await;
+    assert!(output.status.success(), "{name} ended with {}:\n{}", output.status, text(&output));
+    println!("{}", text(&output));
+}
+
+/// Runs a command until it ends.
+pub async fn output(command: &mut Command, patience: Duration) -> Output {
+    let (hangs, missing) = (format!("{:?} hangs", command.as_std()), format!("{:?} does not start", command.as_std()));
+    let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    tokio::time::timeout(patience, running).await.expect(&hangs).expect(&missing)
+}
+
+/// The output of a program on stdout and stderr.
+pub fn text(output: &Output) -> String {
+    [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
+}
