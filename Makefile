@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example test flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned bench clean
+.PHONY: help setup build demo example test flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
 
 help:
 	@echo "make demo    build, then show a three-member cluster at work on this machine"
@@ -27,6 +27,7 @@ help:
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
 	@echo "make release-tuned  the same with less CPU for each request; it takes twice as long, and needs llvm-profdata"
+	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
 	@echo "make bench   compare with etcd on this machine (QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
 
@@ -106,6 +107,9 @@ release: setup
 
 release-tuned: setup
 	scripts/release-tuned
+
+package: release
+	scripts/package $(RELEASE) $(CARGO_TARGET_DIR)/package
 
 bench: export QUICK := $(QUICK)
 bench: export WORKS := $(WORKS)

@@ -8,8 +8,8 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
-    at, auth, cert, chaos, compact, completions, demo, elect, kv, lease, lock, member, recover, role, serve, service,
-    snapshot, status, token, tree, txn, user, watch,
+    at, auth, cert, chaos, compact, completions, demo, doctor, elect, import, kv, lease, lock, manual, member, recover,
+    reload, role, serve, service, snapshot, status, token, tree, txn, user, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -111,10 +111,19 @@ pub enum Command {
     /// Show each member: leader, term, revision, applied index, digest, store size
     #[command(after_help = status::EXAMPLES)]
     Status(status::StatusArgs),
+    /// Examine all members, and say what is wrong and what to do
+    #[command(after_help = doctor::EXAMPLES)]
+    Doctor(doctor::DoctorArgs),
+    /// Make the members read their settings again
+    #[command(after_help = reload::EXAMPLES)]
+    Reload(reload::ReloadArgs),
+    /// Copy the data of another system into this cluster
+    #[command(subcommand, after_help = import::EXAMPLES)]
+    Import(import::ImportCommand),
     /// List the clusters that have a name, for --at
     #[command(after_help = at::EXAMPLES)]
     At,
-    /// Save a snapshot of a running cluster, or start a new cluster from one
+    /// Save a snapshot of a running cluster, check one, or start a new cluster from one
     #[command(subcommand, after_help = snapshot::EXAMPLES)]
     Snapshot(snapshot::SnapshotCommand),
     /// Make certificates for TLS: a CA, and those of members and clients
@@ -141,6 +150,9 @@ pub enum Command {
     /// Print a completion script for a shell
     #[command(after_help = completions::EXAMPLES)]
     Completions(completions::CompletionsArgs),
+    /// Write the man pages into a directory
+    #[command(after_help = manual::EXAMPLES)]
+    Manual(manual::ManualArgs),
 }
 
 #[cfg(test)]

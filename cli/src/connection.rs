@@ -87,6 +87,14 @@ impl Connection {
         }
     }
 
+    /// The API token that the client presents.
+    pub fn token(&self) -> Option<&str> {
+        match &self.credentials {
+            Credentials::Token(token) => Some(token),
+            Credentials::None | Credentials::User { .. } => None,
+        }
+    }
+
     /// The same cluster, with another time limit.
     pub fn within(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }

@@ -1,4 +1,4 @@
-//! Calls for operators: the status, digest and snapshot of a member.
+//! Calls for operators: the status, digest, disk, settings and snapshot of a member.
 //!
 //! Invariants:
 //! - A call that names an endpoint is sent only to that endpoint.
@@ -75,6 +75,24 @@ pub struct Status {
     pub alarms: Vec<String>,
     /// The member has no vote, or not yet.
     pub learner: bool,
+    /// The member's wall clock, in milliseconds since the Unix epoch. Older members do not report it.
+    pub now_unix_ms: Option<i64>,
+    /// The number of watches that are so far behind that they read stored history.
+    pub slow_watches: u64,
+    /// With less free disk space, writes that grow the store are refused.
+    pub disk_reserve_bytes: u64,
+    /// With a larger store, writes that grow it are refused.
+    pub quota_bytes: Option<u64>,
+}
+
+/// The names of the settings whose values have changed; made by [`Client::reload`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reloaded {
+    /// These have their new values.
+    pub applied: Vec<String>,
+    /// These keep their old values until the member restarts.
+    pub need_restart: Vec<String>,
 }
 
 impl From<v1::StatusResponse> for Status {
@@ -99,6 +117,10 @@ impl From<v1::StatusResponse> for Status {
             watches: status.watches,
             alarms: status.alarms,
             learner: status.learner,
+            now_unix_ms: Some(status.now_unix_ms).filter(|now| *now != 0),
+            slow_watches: status.slow_watches,
+            disk_reserve_bytes: status.disk_reserve_bytes,
+            quota_bytes: Some(status.quota_bytes).filter(|bytes| *bytes != 0),
         }
     }
 }
@@ -181,6 +203,20 @@ impl Client {
         let request = v1::DigestRequest { log_index: log_index.into().unwrap_or(0) };
         let answer = self.once(&endpoint, request).await?;
         Ok(Digest { header: answer.header.into(), log_index: answer.log_index, digest: answer.digest })
+    }
+
+    /// Measures how long the disk of the member at this address needs to write and sync one page. It needs the right
+    /// `cluster`, but no quorum.
+    pub async fn measure_disk(&self, address: impl AsRef<str>) -> Result<Duration> {
+        let endpoint = self.endpoint(address.as_ref())?;
+        Ok(Duration::from_micros(self.once(&endpoint, v1::MeasureDiskRequest {}).await?.sync_us))
+    }
+
+    /// Makes the member at this address read its settings again. It needs the right `cluster`, but no quorum.
+    pub async fn reload(&self, address: impl AsRef<str>) -> Result<Reloaded> {
+        let endpoint = self.endpoint(address.as_ref())?;
+        let v1::ReloadResponse { applied, need_restart } = self.once(&endpoint, v1::ReloadRequest {}).await?;
+        Ok(Reloaded { applied, need_restart })
     }
 
     /// Reads a snapshot archive of the whole store, which includes all writes acknowledged before the call. The start

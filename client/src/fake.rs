@@ -438,6 +438,8 @@ impl v1::admin_server::Admin for Script {
 
     missing! {
         digest, DigestRequest => DigestResponse;
+        measure_disk, MeasureDiskRequest => MeasureDiskResponse;
+        reload, ReloadRequest => ReloadResponse;
     }
 }
 

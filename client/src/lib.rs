@@ -87,7 +87,7 @@ mod types;
 mod watch;
 mod write_id;
 
-pub use admin::{Digest, Snapshot, Status};
+pub use admin::{Digest, Reloaded, Snapshot, Status};
 pub use auth::{Access, ApiToken, Auth, AuthStatus, Decision, Grant, KeySet, NewApiToken, Role, Session, User};
 pub use bytes::Bytes;
 pub use client::Client;

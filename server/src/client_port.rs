@@ -1,4 +1,5 @@
-//! The client port: accepts connections, distributes them over the client runtimes, serves gRPC on them, and drains.
+//! The client port: accepts connections, distributes them over the client runtimes, serves gRPC and HTTP on them,
+//! and drains.
 //!
 //! Each client runtime has one thread. All streams that were woken queue their frames before the connection writes, so
 //! many small messages leave in one write call.
@@ -9,36 +10,46 @@
 //!   out of reach.
 //! - Draining answers the requests that are in flight, sends GOAWAY, and ends within its timeout.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::Either;
 use http::Request;
 use hyper::body::Incoming;
-use hyper::server::conn::http2;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
+use tonic::body::Body;
 use tonic::service::Routes;
-use tower::ServiceExt as _;
+use tower::Service as _;
 
-use crate::api::CompatibleErrors;
+use crate::api::http::{Gateway, is_grpc};
+use crate::api::{CompatibleErrors, native};
 use crate::authority::LenientSocket;
+use crate::config::HttpAccess;
 use crate::connection::{Connection, MonitoredSocket};
+use crate::discovery::Discovery;
+use crate::locks::Locks;
+use crate::member::Member;
 use crate::open_files::{Caller, has_room};
 use crate::overflow::Overflow;
-use crate::security::admission::{Counted, CountedBody, Identified};
+use crate::security::admission::{Counted, Identified};
 use crate::security::call::Calls;
 use crate::security::layer::Authenticated;
 use crate::security::socket::Socket;
-use crate::security::tls::Tls;
 use crate::socket::{GatheringSocket, pause_after};
 use crate::sync::latest;
-use crate::tasks::{Task, Tasks};
+use crate::tasks::Task;
 
 /// hyper buffers at most this much for a stream whose client does not read.
 const SEND_BUFFER_BYTES_MAX: usize = 32 << 10;
@@ -54,9 +65,40 @@ const RESETS_MAX: usize = 1 << 20;
 const CONNECTIONS_MAX: usize = 10_000;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The head of a request in HTTP/1 must fit into this.
+const HTTP1_BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// All services, inside the layers that find out who sends a request.
-pub type Services = Authenticated<Identified<Routes>>;
+/// Everything that the client port serves.
+pub struct Services {
+    /// Inside the layers that find out who sends a request.
+    routes: Authenticated<Identified<Routes>>,
+    member: Arc<Member>,
+    calls: Arc<Calls>,
+    access: Arc<HttpAccess>,
+}
+
+impl Services {
+    pub fn new(
+        locks: &Locks,
+        discovery: &Arc<Discovery>,
+        calls: &Arc<Calls>,
+        access: &HttpAccess,
+    ) -> Result<Self, tonic_reflection::server::Error> {
+        let member = Arc::clone(&locks.member);
+        let routes = Identified(native::with_reflection(native::routes(locks, discovery))?);
+        let routes = Authenticated::new(routes, &member.authenticator);
+        Ok(Self { routes, member, calls: Arc::clone(calls), access: Arc::new(access.clone()) })
+    }
+
+    /// The services for one connection.
+    fn gateway(&self, socket: &Socket) -> Arc<Gateway> {
+        let connection = Connection::new(socket.certificate());
+        let client = self.calls.client(&connection, socket.peer_address());
+        let grpc = CompatibleErrors(Counted::new(self.routes.clone(), Arc::clone(&client)));
+        let (member, access) = (Arc::clone(&self.member), Arc::clone(&self.access));
+        Arc::new(Gateway { grpc, member, access, connection, client, has_tls: matches!(socket, Socket::Tls(_)) })
+    }
+}
 
 /// The open client port of a member.
 pub struct ClientPort {
@@ -67,16 +109,14 @@ pub struct ClientPort {
 }
 
 impl ClientPort {
-    /// Serves `routes` on every connection to `listener`, on `threads` runtimes. `accept_on` accepts the connections.
+    /// Serves every connection to `listener`, on `threads` runtimes. `accept_on` accepts the connections.
     pub fn open(
         listener: std::net::TcpListener,
-        tls: &Tls,
-        routes: &Services,
-        calls: &Arc<Calls>,
+        services: Services,
         threads: usize,
-        tasks: &Tasks,
         accept_on: &Handle,
     ) -> io::Result<Self> {
+        let tasks = services.member.tasks.clone();
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let drain = latest::Sender::new(None);
@@ -85,16 +125,8 @@ impl ClientPort {
         for _ in 0..threads.max(1) {
             runtimes.push(tasks.own_runtime(Task::ClientRuntime, "q-read")?);
         }
-        let accept = Accept {
-            runtimes,
-            tls: tls.clone(),
-            routes: routes.clone(),
-            calls: Arc::clone(calls),
-            drain: drain.subscribe(),
-            connections: connections.clone(),
-            overflow: Overflow::default(),
-            tasks: tasks.clone(),
-        };
+        let port = Port { services: Arc::new(services), drain: drain.subscribe() };
+        let accept = Accept { runtimes, port, connections: connections.clone(), overflow: Overflow::default() };
         let entered = accept_on.enter();
         let listener = TcpListener::from_std(listener)?;
         drop(entered);
@@ -119,24 +151,25 @@ impl ClientPort {
 
 struct Accept {
     runtimes: Vec<Handle>,
-    tls: Tls,
-    routes: Services,
-    calls: Arc<Calls>,
-    drain: latest::Receiver<Option<Instant>>,
+    port: Port,
     connections: TaskTracker,
     overflow: Overflow,
-    tasks: Tasks,
+}
+
+/// What each connection knows of its port.
+#[derive(Clone)]
+struct Port {
+    services: Arc<Services>,
+    drain: latest::Receiver<Option<Instant>>,
 }
 
 impl Accept {
     async fn run(mut self, listener: TcpListener) -> io::Result<()> {
-        let tasks = self.tasks.clone();
-        let mut drain = self.drain.clone();
+        let port = self.port.clone();
         for runtime in self.runtimes.clone().iter().cycle() {
             tokio::select! {
                 biased;
-                () = tasks.stopped() => break,
-                _ = drain.wait_for(Option::is_some) => break,
+                _ = port.closing() => break,
                 () = self.accept(&listener, runtime) => {}
             }
         }
@@ -151,7 +184,8 @@ impl Accept {
         };
         let connections = self.connections.len();
         if connections >= CONNECTIONS_MAX || !has_room(&stream, Caller::Client) {
-            return self.overflow.refuse(stream, &self.tls, connections, &self.tasks);
+            let member = &self.port.services.member;
+            return self.overflow.refuse(stream, &member.tls.clients, connections, &member.tasks);
         }
         self.overflow.accepted();
         if let Err(error) = self.serve(stream, runtime) {
@@ -162,46 +196,91 @@ impl Accept {
     /// Moves a connection to a client runtime and serves it there.
     fn serve(&self, stream: TcpStream, runtime: &Handle) -> io::Result<()> {
         stream.set_nodelay(true)?;
+        // HTTP/1 has no pings that would find a client whose machine is gone.
+        let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_INTERVAL * 3).with_interval(KEEP_ALIVE_INTERVAL);
+        SockRef::from(&stream).set_tcp_keepalive(&keep_alive)?;
         let stream = stream.into_std()?;
         let entered = runtime.enter();
         let stream = TcpStream::from_std(stream)?;
         drop(entered);
-        let (tls, routes, drain, tasks) =
-            (self.tls.clone(), self.routes.clone(), self.drain.clone(), self.tasks.clone());
-        let calls = Arc::clone(&self.calls);
-        let connection = async move {
-            match secure(stream, &tls, drain.clone(), &tasks).await {
-                Some(socket) => serve_connection(socket, routes, &calls, drain, tasks).await,
-                None => Ok(()),
-            }
-        };
-        self.tasks.spawn(Task::Connection, runtime, self.connections.track_future(connection));
+        let connection = self.connections.track_future(self.port.clone().serve(stream));
+        self.port.services.member.tasks.spawn(Task::Connection, runtime, connection);
         Ok(())
     }
 }
 
-/// Completes the TLS handshake, unless the port closes before that.
-async fn secure(
-    stream: TcpStream,
-    tls: &Tls,
-    mut drain: latest::Receiver<Option<Instant>>,
-    tasks: &Tasks,
-) -> Option<Socket> {
-    tokio::select! {
-        biased;
-        socket = tls.accept(stream) => socket,
-        _ = drain.wait_for(Option::is_some) => None,
-        () = tasks.stopped() => None,
+impl Port {
+    /// Completes when the port closes, with the end of draining. `None`: the member was dropped without draining, so its
+    /// clients get no answers.
+    async fn closing(&self) -> Option<Instant> {
+        let mut drain = self.drain.clone();
+        tokio::select! {
+            biased;
+            until = drain.wait_for(Option::is_some) => until.ok().and_then(|until| *until),
+            () = self.services.member.tasks.stopped() => None,
+        }
+    }
+
+    async fn serve(self, stream: TcpStream) -> Result<(), hyper::Error> {
+        let member = &self.services.member;
+        let greeting = async {
+            let socket = member.tls.clients.accept(stream).await?;
+            let gateway = self.services.gateway(&socket);
+            let mut socket =
+                MonitoredSocket::new(socket, gateway.connection.clone(), Arc::clone(&member.tasks.metrics));
+            Some((socket.speaks_http1().await.ok()?, socket, gateway))
+        };
+        let greeted = tokio::select! {
+            biased;
+            greeted = greeting => greeted,
+            _ = self.closing() => None,
+        };
+        let Some((is_http1, socket, gateway)) = greeted else { return Ok(()) };
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            if is_grpc(&request) {
+                request.extensions_mut().insert(gateway.connection.clone());
+                // The routes are always ready.
+                Either::Left(gateway.grpc.clone().call(request))
+            } else {
+                Either::Right(Arc::clone(&gateway).serve(request.map(Body::new)).map(Ok::<_, Infallible>).boxed())
+            }
+        });
+        if is_http1 {
+            let mut builder = http1::Builder::new();
+            // An idle connection stays open. If the member closed it, a client might just be sending a write.
+            builder.header_read_timeout(None).max_buf_size(HTTP1_BUFFER_BYTES_MAX);
+            let connection = builder.serve_connection(TokioIo::new(socket), service);
+            self.run(connection, http1::Connection::graceful_shutdown).await
+        } else {
+            let socket = GatheringSocket::new(LenientSocket::new(socket));
+            let connection = http2_builder().serve_connection(TokioIo::new(socket), service);
+            self.run(connection, http2::Connection::graceful_shutdown).await
+        }
+    }
+
+    /// Runs a connection until it ends. When the port closes, `finish` lets it end after the requests in flight.
+    async fn run<C: Future<Output = Result<(), hyper::Error>>>(
+        &self,
+        connection: C,
+        finish: fn(Pin<&mut C>),
+    ) -> C::Output {
+        let mut connection = pin!(connection);
+        let until = tokio::select! {
+            biased;
+            done = connection.as_mut() => return done,
+            until = self.closing() => until,
+        };
+        let Some(until) = until else { return Ok(()) };
+        finish(connection.as_mut());
+        tokio::select! {
+            biased;
+            done = timeout_at(until, connection) => done.unwrap_or(Ok(())),
+            () = self.services.member.tasks.stopped() => Ok(()),
+        }
     }
 }
 
-async fn serve_connection(
-    socket: Socket,
-    routes: Services,
-    calls: &Arc<Calls>,
-    mut drain: latest::Receiver<Option<Instant>>,
-    tasks: Tasks,
-) -> Result<(), hyper::Error> {
+fn http2_builder() -> http2::Builder<TokioExecutor> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
@@ -213,28 +292,5 @@ async fn serve_connection(
         .max_local_error_reset_streams(RESETS_MAX)
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-    let state = Connection::new(socket.certificate());
-    let client = calls.client(&state, socket.peer_address());
-    let socket = GatheringSocket::new(LenientSocket::new(MonitoredSocket::new(socket, state.clone())));
-    let routes = routes.map_request(move |mut request: Request<CountedBody<Incoming>>| {
-        request.extensions_mut().insert(state.clone());
-        request
-    });
-    let service = TowerToHyperService::new(CompatibleErrors(Counted::new(routes, client)));
-    let connection = builder.serve_connection(TokioIo::new(socket), service);
-    let mut connection = std::pin::pin!(connection);
-    let until = tokio::select! {
-        biased;
-        done = connection.as_mut() => return done,
-        until = drain.wait_for(Option::is_some) => until.ok().and_then(|until| *until),
-        () = tasks.stopped() => None,
-    };
-    // `None`: the member was dropped without draining, so its clients get no answers.
-    let Some(until) = until else { return Ok(()) };
-    connection.as_mut().graceful_shutdown();
-    tokio::select! {
-        biased;
-        done = timeout_at(until, connection) => done.unwrap_or(Ok(())),
-        () = tasks.stopped() => Ok(()),
-    }
+    builder
 }

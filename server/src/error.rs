@@ -28,7 +28,7 @@ pub enum ConsensusError {
     /// A member that the quorum needs is short of disk space.
     #[error(
         "disk space is short on member {member}: nothing that grows is taken; delete keys and compact (quorate compact --keep 1), \
-         or give it more disk, and it clears by itself"
+         or give it more disk or quota-bytes, and it clears by itself"
     )]
     DiskSpace { member: MemberId },
     #[error("the deadline passed while waiting for {waiting_for}")]

@@ -1,6 +1,6 @@
-//! Refuses an HTTP/2 connection with a reason.
+//! Refuses a connection with a reason.
 //!
-//! The client gets a GOAWAY frame with the reason, and no SETTINGS frame before it. After SETTINGS, gRPC libraries
+//! A client of HTTP/1 gets an ordinary answer. All others get a GOAWAY frame with the reason, and no SETTINGS frame before it. After SETTINGS, gRPC libraries
 //! count the connection as established, and reconnect here at once. Without it, they take the next address, and wait
 //! longer before each further attempt.
 //!
@@ -10,8 +10,11 @@
 use std::io;
 use std::time::Duration;
 
+use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
+
+use crate::connection::is_http1;
 
 const GOAWAY: u8 = 7;
 /// tonic reports this code as `UNAVAILABLE`.
@@ -20,10 +23,17 @@ const REFUSED_STREAM: u32 = 7;
 /// would be reset, and the client might never see the reason.
 pub const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends the reason, and waits until the client has closed the connection.
-pub async fn say_goodbye(mut stream: impl AsyncRead + AsyncWrite + Unpin, reason: &str) {
+/// A client has this long to show that it speaks HTTP/1.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Sends the reason, and waits until the client has closed the connection. `status` is for clients of HTTP/1.
+pub async fn say_goodbye(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: StatusCode, reason: &str) {
     let goodbye = async {
-        stream.write_all(&goaway(reason)).await?;
+        let mut first = [0; 3];
+        // A silent client counts as one of HTTP/2.
+        let _ = timeout(FIRST_BYTES_TIMEOUT, stream.read_exact(&mut first)).await;
+        let http1 = || format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{reason}\n").into_bytes();
+        stream.write_all(&if is_http1(first) { http1() } else { goaway(reason) }).await?;
         stream.shutdown().await?;
         let mut unread = [0; 1024];
         while stream.read(&mut unread).await? > 0 {}

@@ -51,7 +51,7 @@ impl Overflow {
                 let _permit = permit;
                 let goodbye = async {
                     if let Some(socket) = tls.accept(stream).await {
-                        say_goodbye(socket, &reason).await;
+                        say_goodbye(socket, http::StatusCode::SERVICE_UNAVAILABLE, &reason).await;
                     }
                 };
                 // The connection is closed, whether the goodbye was in time or not.

@@ -16,6 +16,8 @@ use quorate_proto::{MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
 use quorate_state::restore::{REVISION_STEP, RebaseOptions, Rebased, rebase};
+pub use quorate_state::rewind::{Point, Rewound};
+use quorate_state::rewind::{RewindError, rewind};
 use quorate_state::store::StoreError;
 use rocksdb::Cache;
 
@@ -49,6 +51,8 @@ pub enum RestoreError {
     Archive(#[from] ArchiveError),
     #[error(transparent)]
     State(#[from] Fault),
+    #[error(transparent)]
+    Rewind(#[from] RewindError),
     /// The member has no data.
     #[error("{}: this member has no data; there is nothing to go on with", .0.display())]
     Nothing(PathBuf),
@@ -71,11 +75,19 @@ pub struct Restored {
     pub revision: Revision,
     /// The number of leases.
     pub leases: u64,
+    /// Where the restore has stopped, if it was asked to.
+    pub rewound: Option<Rewound>,
 }
 
 /// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member. The data directory may be
 /// the root of a file system. So the new content is made in a subdirectory and moved when it is complete.
-pub fn restore(archive: &Path, data_dir: &Path, first_member: Node) -> Result<Restored, RestoreError> {
+/// With `until`, changes after this point are undone.
+pub fn restore(
+    archive: &Path,
+    data_dir: &Path,
+    first_member: Node,
+    until: Option<Point>,
+) -> Result<Restored, RestoreError> {
     if data_dir.exists() && entries(data_dir)?.iter().any(|name| name != RESTORING && !is_system_entry(name)) {
         return Err(RestoreError::NotEmpty(data_dir.to_owned()));
     }
@@ -86,7 +98,9 @@ pub fn restore(archive: &Path, data_dir: &Path, first_member: Node) -> Result<Re
         // An earlier restore was interrupted.
         fs::remove_dir_all(&made)?;
     }
-    let restored = restore_into(archive, &made, first_member)?;
+    // The next restore would remove the rest too, but a member would refuse to start beside it.
+    let restored =
+        restore_into(archive, &made, first_member, until).inspect_err(|_| drop(fs::remove_dir_all(&made)))?;
     // A member refuses to start from parts without this file, so it moves last.
     let parts = entries(&made)?.into_iter().filter(|name| name != FORMAT_FILE);
     for name in parts.chain([FORMAT_FILE.to_owned()]) {
@@ -98,7 +112,12 @@ pub fn restore(archive: &Path, data_dir: &Path, first_member: Node) -> Result<Re
     Ok(restored)
 }
 
-fn restore_into(archive: &Path, data_dir: &Path, first_member: Node) -> Result<Restored, RestoreError> {
+fn restore_into(
+    archive: &Path,
+    data_dir: &Path,
+    first_member: Node,
+    until: Option<Point>,
+) -> Result<Restored, RestoreError> {
     let dir = DataDir::open(data_dir, &first_member.name)?;
     let unpacked = dir.snapshots().join("restore");
     fs::create_dir_all(&unpacked)?;
@@ -109,7 +128,8 @@ fn restore_into(archive: &Path, data_dir: &Path, first_member: Node) -> Result<R
     fs::remove_dir_all(&unpacked)?;
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
     let log = RocksLogDisk::open(&dir.log())?;
-    begin_cluster(&dir, &store, &log, first_member)
+    let rewound = until.map(|point| rewind(&store, point)).transpose()?;
+    Ok(Restored { rewound, ..begin_cluster(&dir, &store, &log, first_member)? })
 }
 
 /// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
@@ -171,7 +191,7 @@ fn begin_cluster(dir: &DataDir, store: &RocksStore, log: &RocksLogDisk, node: No
     )?;
     store.flush(true)?;
     continue_log(log, &rebased)?;
-    Ok(Restored { member, revision: rebased.revision, leases: rebased.leases })
+    Ok(Restored { member, revision: rebased.revision, leases: rebased.leases, rewound: None })
 }
 
 /// Removes the content of a directory.

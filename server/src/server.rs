@@ -13,13 +13,16 @@ use std::time::Duration;
 
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::versions::STATE_VERSION;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use crate::addresses::{Addresses, UnknownAddress};
 use crate::api::{self, dns};
-use crate::client_port::ClientPort;
-use crate::config::Config;
+use crate::backups;
+use crate::client_port::{ClientPort, Services};
+use crate::config::{Backups, Config};
 use crate::consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
+use crate::consensus::cluster::disk_space::DiskSpace;
 use crate::consensus::start::assemble::{Assembled, Assembly};
 use crate::consensus::store::read_cache::Caches;
 use crate::consensus::store::snapshotter::SnapshotRules;
@@ -30,13 +33,12 @@ use crate::discovery::Discovery;
 use crate::error::ConsensusError;
 use crate::leader::{LeaderJobs, Lessor, Listeners};
 use crate::locks::Locks;
-use crate::member::{Identity, Member};
-use crate::security::admission::Identified;
+use crate::member::{Identity, Member, Reloaded};
 use crate::security::call::Calls;
-use crate::security::layer::Authenticated;
 use crate::security::pem::Unusable;
 use crate::security::sessions::SessionKey;
 use crate::security::tls::MemberTls;
+use crate::sync::latest;
 use crate::tasks::{MemberRuntime, Task, Tasks};
 use crate::watch::Hub;
 
@@ -56,6 +58,7 @@ pub struct Server {
     client_port: ClientPort,
     calls: Arc<Calls>,
     member: Arc<Member>,
+    reloadable: Reloadable,
     tasks: Tasks,
     _runtime: MemberRuntime,
     /// Dropped last. Another process may then open the directory.
@@ -67,14 +70,14 @@ impl Server {
     /// other members as long as it takes. Drop the future to give up.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let mut tls = MemberTls::open(&config)?;
-        let calls = Calls::open(&config)?;
+        let tasks = Tasks::default();
+        let calls = Calls::open(&config, Arc::clone(&tasks.metrics))?;
         check_new_member(&config)?;
         let data_dir = Arc::new(DataDir::open(&config.data_dir, &config.name)?);
         let ports = Ports::bind(&config)?;
         let peer_address = ports.peers.local_addr()?;
         tls.check_ports(ports.clients.local_addr()?, peer_address);
 
-        let tasks = Tasks::default();
         let runtime = tasks.start_runtime()?;
         let hub = Arc::new(Hub::new(config.watch_window_bytes));
         let lessor = Arc::new(Lessor::default());
@@ -102,12 +105,10 @@ impl Server {
         }
         let discovery = Discovery::start(&member, config.check_networks.clone())?;
         let dns_address = ports.dns.map(|sockets| serve_dns(sockets, &discovery, &config, &tasks)).transpose()?;
-        let routes = api::native::with_reflection(api::native::routes(&Locks::new(&member), &discovery))
+        let reloadable = Reloadable::start(&config, &member, &calls, runtime.handle())?;
+        let services = Services::new(&Locks::new(&member), &discovery, &calls, &config.http)
             .map_err(|error| StartError::Services(error.to_string()))?;
-        let routes = Authenticated::new(Identified(routes), &member.authenticator);
-        let threads = config.door_threads;
-        let client_port =
-            ClientPort::open(ports.clients, &tls.clients, &routes, &calls, threads, &tasks, runtime.handle())?;
+        let client_port = ClientPort::open(ports.clients, services, config.door_threads, runtime.handle())?;
         let (id, clients) = (identity.member_id, client_port.address());
         tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
         Ok(Self {
@@ -116,10 +117,17 @@ impl Server {
             client_port,
             calls,
             member,
+            reloadable,
             tasks,
             _runtime: runtime,
             _data_dir: data_dir,
         })
+    }
+
+    /// Makes those checks of [`Server::start`] that change nothing: of the certificates, and of a new member's addresses.
+    pub fn check(config: &Config) -> Result<(), StartError> {
+        MemberTls::open(config)?;
+        check_new_member(config)
     }
 
     /// The id of this member.
@@ -147,6 +155,26 @@ impl Server {
         &self.member.consensus
     }
 
+    /// Says how to read the settings again, for [`Server::reload`] and `quorate reload`. `read` returns the new
+    /// configuration, and what has changed. The member takes the [`RELOADABLE`](crate::config::RELOADABLE) settings from
+    /// it, except `log`. Only the first call has an effect.
+    pub fn on_reload(&self, read: impl Fn() -> Result<(Config, Reloaded), String> + Send + Sync + 'static) {
+        let reloadable = self.reloadable.clone();
+        self.member.operations.on_reload(Box::new(move || {
+            let read = read().inspect_err(|error| tracing::warn!(error, "the settings stay as they are"));
+            let (config, reloaded) = read?;
+            reloadable.apply(&config);
+            let (applied, need_restart) = (reloaded.applied.join(","), reloaded.need_restart.join(","));
+            tracing::info!(applied, need_restart, "the settings were read again");
+            Ok(reloaded)
+        }));
+    }
+
+    /// Reads the settings again, as [`Server::on_reload`] has said. After an error, nothing has changed.
+    pub fn reload(&self) -> Result<Reloaded, String> {
+        self.member.operations.reload()
+    }
+
     /// Completes when the member cannot go on, with the reason. Stop the member then.
     pub async fn failed(&self) -> String {
         failure(&self.tasks).await
@@ -164,6 +192,35 @@ impl Server {
         self.tasks.ended().await;
         self.calls.flush();
         tracing::info!(id = %self.id(), "stopped");
+    }
+}
+
+/// The parts whose settings can change while the member runs.
+#[derive(Clone)]
+struct Reloadable {
+    calls: Arc<Calls>,
+    disk: Arc<DiskSpace>,
+    backups: Arc<latest::Sender<Option<Backups>>>,
+}
+
+impl Reloadable {
+    fn start(config: &Config, member: &Arc<Member>, calls: &Arc<Calls>, raft: &Handle) -> io::Result<Self> {
+        let disk = Arc::clone(member.consensus.disk());
+        let parts = Self { calls: Arc::clone(calls), disk, backups: Arc::default() };
+        parts.apply(config);
+        let (tasks, name) = (&member.tasks, || config.name.clone());
+        let backups = backups::run(Arc::clone(member), name(), parts.backups.subscribe());
+        tasks.spawn_until_stopped(Task::Backups, raft, backups);
+        // Encoding a message of traces takes milliseconds, which must not delay a heartbeat.
+        let own = tasks.own_runtime(Task::Traces, "q-traces")?;
+        tasks.spawn_until_stopped(Task::Traces, &own, calls.requests.tracer().export(name()));
+        Ok(parts)
+    }
+
+    fn apply(&self, config: &Config) {
+        self.calls.requests.configure(config);
+        self.disk.set_quota(config.quota_bytes);
+        self.backups.send_replace(config.backups.clone());
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::task::JoinError;
 use tokio_util::task::TaskTracker;
 
 use crate::sync::latest;
+use crate::telemetry::metrics::Metrics;
 
 /// When a member is dropped, its tasks have this long to end.
 const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
@@ -130,6 +131,10 @@ table! {
     Certificates,   "q-certs",        Logged;
     /// Tells the cluster the public key that verifies the sessions of this member.
     SessionKey,     "q-session-key",  Logged;
+    /// Sends traces to a collector.
+    Traces,         "q-traces",       Logged;
+    /// Saves snapshots on a schedule, on blocking threads.
+    Backups,        "q-backups",      EndsMember;
 }
 
 /// Work that blocks its thread for a while.
@@ -169,6 +174,8 @@ pub struct Tasks {
     stop: Arc<latest::Sender<bool>>,
     failed: Arc<latest::Sender<Option<String>>>,
     simulated: Option<Arc<dyn Simulated>>,
+    /// All tasks of a member report here.
+    pub metrics: Arc<Metrics>,
 }
 
 impl Tasks {

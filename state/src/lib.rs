@@ -28,6 +28,7 @@ pub mod range_counts;
 pub mod read_cache;
 mod refine;
 pub mod restore;
+pub mod rewind;
 mod scan;
 pub mod scrub;
 pub mod store;

@@ -1,5 +1,6 @@
 //! Runs clients of both APIs against three real members for hours, with faults for a tenth of the time. Each minute is
-//! a separate run: its history is checked, and the memory, files, disk space and latencies are printed.
+//! a separate run: its history is checked, and the memory, files, disk space and latencies are printed. The members
+//! are scraped, send traces and save backups, as in production.
 //!
 //! `make soak HOURS=8` or `make soak MINUTES=5`. `QUORATE_SEED=7` repeats the schedule of a run.
 //!
@@ -10,12 +11,15 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_tests::chaos::{Figures, Load, Plan, Recorder, Rng, percentile};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::clear;
 use quorate_tests::watchdog::Watchdog;
+use quorate_tests::web::{self, Collector, Web};
 
 /// The time for requests in each minute. The rest is for leases to end, and for checks.
 const ASKING: Duration = Duration::from_secs(50);
@@ -25,6 +29,7 @@ const WRONG: Duration = Duration::from_secs(3);
 const MINUTE_MAX: Duration = Duration::from_mins(10);
 /// Growth is judged from this many rows.
 const ROWS_MIN: usize = 9;
+const BACKUPS_KEPT: usize = 2;
 
 #[derive(Debug, Clone, Copy)]
 struct Use {
@@ -59,8 +64,17 @@ const BOUNDS: [Bound; 3] = [
 async fn main() {
     let minutes: usize = std::env::args().nth(1).map_or(60, |minutes| minutes.parse().expect("minutes, a number"));
     let rng = Rng::from_environment();
-    let mut cluster = Cluster::start(3).await;
+    let (collector, backups) = (Collector::start().await, tempfile::tempdir().unwrap());
+    let backup_dir = backups.path().to_str().unwrap();
+    let flags = ["--trace-url", &collector.url, "--trace-percent", "1", "--backup-dir", backup_dir];
+    let keep = BACKUPS_KEPT.to_string();
+    let flags = [&flags[..], &["--backup-interval-s", "30", "--backup-keep", &keep]].concat();
+    let mut cluster = Cluster::start_with(3, &flags).await;
     let client = cluster.client().await;
+    let (scrapes, mut spans) = (Arc::new(AtomicU64::new(0)), 0);
+    for endpoint in cluster.endpoints() {
+        tokio::spawn(scrape(Web::new(&endpoint), Arc::clone(&scrapes)));
+    }
     println!(
         "{:>6} {:>8} {:>7} {:>8} {:>8} {:>8}   memory MiB / files / disk MiB of each member",
         "minute", "done", "unknown", "p50 ms", "p99 ms", "max ms"
@@ -74,6 +88,7 @@ async fn main() {
         let used: Vec<Use> = (0..3).map(|member| usage(&mut cluster, member)).collect();
         print(minute, &figures, &used);
         rows.push(used);
+        spans += collector.take().iter().map(|message| web::spans(message).len()).sum::<usize>();
         drop(watchdog);
         if let Some(left) = Duration::from_mins(1).checked_sub(began.elapsed()) {
             tokio::time::sleep(left).await;
@@ -82,7 +97,23 @@ async fn main() {
     cluster.assert_same_digests().await;
     let wrong: Vec<String> = BOUNDS.iter().filter_map(|bound| judge(bound, &rows)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let (scrapes, files) = (scrapes.load(Ordering::Relaxed), std::fs::read_dir(backups.path()).unwrap().count());
+    println!("{scrapes} scrapes, {spans} spans, {files} files of backups");
+    // Each member may be writing one more file.
+    assert!(scrapes > 0 && spans > 0 && (3..=3 * (BACKUPS_KEPT + 1)).contains(&files));
     println!("no guarantee was broken, and the use of resources is bounded");
+}
+
+/// Reads the metrics of a member every second. A member that is killed or paused misses some.
+async fn scrape(member: Web, scrapes: Arc<AtomicU64>) {
+    loop {
+        if let Ok(reply) = member.send("GET /metrics", "").await
+            && reply.rest().await.is_ok_and(|page| page.contains("quorate_has_leader"))
+        {
+            scrapes.fetch_add(1, Ordering::Relaxed);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Runs the clients and faults of one minute, and checks the history.

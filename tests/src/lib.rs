@@ -25,3 +25,4 @@ pub mod restart;
 pub mod tmpfs;
 pub mod wait;
 pub mod watchdog;
+pub mod web;

@@ -42,16 +42,25 @@ impl Process {
         Self::start_by(command, arguments, output)
     }
 
-    fn start_by(command: Command, arguments: &[String], output: &Path) -> Self {
+    /// Starts another program, which is killed on drop like a member.
+    pub fn start_program(program: &Path, arguments: &[String], output: &Path) -> Self {
+        Self::spawn(Command::new(program), arguments, output)
+    }
+
+    fn start_by(mut command: Command, arguments: &[String], output: &Path) -> Self {
+        command.arg("serve");
+        Self::spawn(command, arguments, output)
+    }
+
+    fn spawn(command: Command, arguments: &[String], output: &Path) -> Self {
         let file = File::options().create(true).append(true).open(output).expect("open the output file");
         let child = without_settings(command)
-            .arg("serve")
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(file.try_clone().expect("clone the output file"))
             .stderr(file)
             .spawn()
-            .expect("start quorate");
+            .expect("start the program");
         Self { child, output: output.to_owned() }
     }
 
@@ -72,8 +81,18 @@ impl Process {
 
     /// Stops the process with SIGTERM and waits for its end.
     pub fn stop(&mut self) -> ExitStatus {
-        kill_process(self.pid(), Signal::TERM).expect("signal the process");
+        self.terminate();
         self.child.wait().expect("wait for the process")
+    }
+
+    /// Sends SIGTERM.
+    pub fn terminate(&self) {
+        kill_process(self.pid(), Signal::TERM).expect("signal the process");
+    }
+
+    /// Sends SIGHUP.
+    pub fn hang_up(&self) {
+        kill_process(self.pid(), Signal::HUP).expect("signal the process");
     }
 
     /// Pauses the process with SIGSTOP.

@@ -11,15 +11,19 @@ pub mod chaos;
 pub mod compact;
 pub mod completions;
 pub mod demo;
+pub mod doctor;
 pub mod elect;
 pub mod grants;
 pub mod hold;
+pub mod import;
 pub mod kv;
 pub mod lease;
 pub mod lock;
+pub mod manual;
 pub mod member;
 pub mod paged;
 pub mod recover;
+pub mod reload;
 pub mod role;
 pub mod serve;
 pub mod service;
@@ -44,16 +48,21 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     let output = Output::new(cli.global.output);
     let global = &cli.global;
     match cli.command {
-        Command::Serve(args) => serve::run(&args),
+        Command::Serve(args) => serve::run(*args, output),
+        Command::Manual(args) => manual::run(&args),
         Command::Completions(args) => completions::run(&args),
         Command::Cert(verb) => cert::run(verb, output),
         Command::Recover(args) => recover::run(&args, output),
         Command::Snapshot(SnapshotCommand::Restore(args)) => snapshot::restore(&args, output),
+        Command::Snapshot(SnapshotCommand::Verify(args)) => snapshot::verify(&args, output),
         Command::Demo(args) => block_on(demo::run(args, output)),
         Command::At => at::run(&global.target, output),
         Command::Chaos(args) => block_on(chaos::run(*args, &global.connection()?, output)),
-        // It reports silent members itself.
+        // These report silent members themselves.
         Command::Status(args) => block_on(until_interrupted(status::run(args, &global.connection()?, output))),
+        Command::Doctor(args) => block_on(until_interrupted(doctor::run(args, &global.connection()?, output))),
+        Command::Reload(args) => block_on(until_interrupted(reload::run(args, &global.connection()?, output))),
+        Command::Import(verb) => block_on(until_interrupted(import::run(verb, &global.connection()?, output))),
         Command::Lock(args) => hold::in_two_processes(!args.command.is_empty(), || {
             let connection = &global.connection()?;
             block_on(naming_silent_members(lock::run(*args, connection, output), connection, output))

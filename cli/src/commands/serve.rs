@@ -5,6 +5,8 @@
 //! - A flag wins over a `QUORATE_*` variable, the variable over the file, and the file over the default.
 
 mod log;
+mod reload;
+mod systemd;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -13,22 +15,26 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use quorate_server::Server;
-use quorate_server::config::{Config, SETTINGS, Setting, Settings, Source};
+use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::failure::Failure;
+use crate::output::Output;
 use crate::signals::Signals;
 use crate::stderr;
+use reload::Reloader;
 
 pub const EXAMPLES: &str = "\
 Every setting is also a variable (--peer-listen is QUORATE_PEER_LISTEN) and an entry of the TOML file of --config \
 (peer-listen = \"127.0.0.1:2380\"). A flag wins over a variable, and a variable over the file. Durations and sizes may \
 have units: 5s, 24h, 64MiB. Unknown and contradictory settings are refused. On SIGTERM and Ctrl-C, the member transfers \
-leadership and stops (exit code 0). SIGHUP does nothing.
+leadership and stops (exit code 0). On SIGHUP, it reads its settings again.
 
 Examples:
   quorate serve                                   a single durable member on 127.0.0.1:2379
   quorate serve --config /etc/quorate.toml
+  quorate serve --config /etc/quorate.toml --check   print the settings in force, and do not start
   quorate serve --name n1 --data-dir d1 --listen 127.0.0.1:12379 --peer-listen 127.0.0.1:12380 \\
       --cluster n1=127.0.0.1:12380,n2=127.0.0.1:22380,n3=127.0.0.1:32380
   quorate serve --name n4 --data-dir d4 --listen 127.0.0.1:42379 --peer-listen 127.0.0.1:42380 \\
@@ -49,6 +55,9 @@ struct OwnArgs {
     /// TOML file with settings, whose names are those of the flags. `QUORATE_CONFIG` names the file too
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Check the settings and certificates, print each setting with its source, and do not start
+    #[arg(long, conflicts_with = "force_new_cluster")]
+    check: bool,
     /// After the loss of a majority: continue as a cluster of one, with the data of this member. Asks first
     #[arg(long)]
     force_new_cluster: bool,
@@ -114,12 +123,18 @@ fn unit(setting: &Setting) -> &'static str {
     }
 }
 
-pub fn run(args: &ServeArgs) -> Result<(), Failure> {
-    let config = configuration(args, std::env::vars_os())?;
-    if args.own.force_new_cluster && !args.own.yes {
+pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
+    let settings = settings(&args, std::env::vars_os())?;
+    let config = settings.resolve().map_err(|error| refused(&error))?;
+    if args.own.check {
+        return check(&settings, &config, output);
+    }
+    let force_new_cluster = args.own.force_new_cluster;
+    if force_new_cluster && !args.own.yes {
         confirm_new_cluster(&config)?;
     }
-    let repeats = log::start(&config.log)?;
+    let (filter, repeats) = log::start(&config)?;
+    let reloader = Reloader::new(args, &settings, filter);
     quorate_server::open_files::raise_limit();
     // With huge pages, a new member needs 60 MiB more, because each thread touches pages that it does not fill.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
@@ -129,15 +144,33 @@ pub fn run(args: &ServeArgs) -> Result<(), Failure> {
     let runtime = runtime.map_err(|error| Failure::io("cannot start", &error))?;
     runtime.block_on(async {
         tokio::select! {
-            served = serve(config, args.own.force_new_cluster) => served,
+            served = serve(config, force_new_cluster, reloader) => served,
             never = repeats.report() => match never {},
         }
     })
 }
 
+/// Prints the settings, if a member could start with them. It opens no port and no data directory.
+fn check(settings: &Settings, config: &Config, output: Output) -> Result<(), Failure> {
+    log::parse(&config.log)?;
+    Server::check(config).map_err(|error| Failure::Failed(error.to_string()))?;
+    let rows =
+        settings.effective().map(|(name, value, source)| (name, value, source.unwrap_or_else(|| "default".to_owned())));
+    if output.is_json() {
+        return output
+            .json(&rows.map(|(name, value, source)| (name, json!({"value": value, "source": source}))).collect());
+    }
+    let rows: Vec<_> = rows.map(|(name, value, source)| vec![name.to_owned(), source, value]).collect();
+    output.table(&["SETTING", "SOURCE", "VALUE"], &rows)
+}
+
+fn refused(error: &ConfigError) -> Failure {
+    Failure::Usage(error.to_string())
+}
+
 /// Reads flags, environment and file, in this order. An earlier source wins.
-fn configuration(args: &ServeArgs, environment: impl Iterator<Item = (OsString, OsString)>) -> Result<Config, Failure> {
-    let refused = |error: quorate_server::config::ConfigError| Failure::Usage(error.to_string());
+fn settings(args: &ServeArgs, environment: impl Iterator<Item = (OsString, OsString)>) -> Result<Settings, Failure> {
+    let refused = |error| refused(&error);
     let mut settings = Settings::default();
     for (name, value) in &args.given {
         settings.set(name, value.clone(), Source::Flag).map_err(refused)?;
@@ -159,7 +192,7 @@ fn configuration(args: &ServeArgs, environment: impl Iterator<Item = (OsString, 
     if let Some(file) = file {
         settings.read_file(&file).map_err(refused)?;
     }
-    settings.resolve().map_err(refused)
+    Ok(settings)
 }
 
 /// `quorate lock` and `quorate elect` set these variables for the command that they run, which may be a member.
@@ -195,7 +228,7 @@ fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
 }
 
 /// Runs until a signal stops the member, or until the member fails.
-async fn serve(config: Config, force_new_cluster: bool) -> Result<(), Failure> {
+async fn serve(config: Config, force_new_cluster: bool, reloader: Reloader) -> Result<(), Failure> {
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
     if force_new_cluster {
         let new = quorate_server::restore::force_new_cluster(&config);
@@ -204,31 +237,35 @@ async fn serve(config: Config, force_new_cluster: bool) -> Result<(), Failure> {
     }
     let server = tokio::select! {
         biased;
-        () = stop_signal(&mut signals) => return Ok(()),
+        () = stop_signal(&mut signals, None) => return Ok(()),
         started = Server::start(config) => started.map_err(|error| Failure::Failed(error.to_string()))?,
     };
+    server.on_reload(move || reloader.read());
+    systemd::notify("READY=1");
     let failed = tokio::select! {
         biased;
-        () = stop_signal(&mut signals) => None,
+        () = stop_signal(&mut signals, Some(&server)) => None,
         reason = server.failed() => Some(reason),
     };
+    systemd::notify("STOPPING=1");
     // A second signal ends the member at once.
     tokio::select! {
         () = server.stop() => {}
-        () = stop_signal(&mut signals) => return Err(Failure::Interrupted),
+        () = stop_signal(&mut signals, None) => return Err(Failure::Interrupted),
     }
     failed.map_or(Ok(()), |reason| Err(Failure::Failed(reason)))
 }
 
-/// Waits until a signal stops the member. Safe to cancel.
+/// Waits until a signal stops the member. Safe to cancel. `server` is `None` while the member starts or stops.
 ///
 /// | signal | sent by | reaction |
 /// |---|---|---|
 /// | SIGTERM, SIGINT | systemd, containers, Ctrl-C | stops cleanly; a second signal ends the member at once |
 /// | SIGQUIT | Ctrl-\\ | ends at once, with a core dump if they are enabled |
-/// | SIGHUP, SIGUSR1, SIGUSR2 | a closed terminal, logrotate, scripts that reload a service | logs the signal and continues |
+/// | SIGHUP | `systemctl reload`, logrotate, a closed terminal | reads the settings again |
+/// | SIGUSR1, SIGUSR2 | scripts for other services | logs the signal and continues |
 /// | SIGPIPE, SIGWINCH | a closed pipe, a resized terminal | continues; Rust and the kernel ignore these signals |
-async fn stop_signal(signals: &mut Signals) {
+async fn stop_signal(signals: &mut Signals, server: Option<&Server>) {
     loop {
         let signal = match signals.next().await {
             Signal::HUP => "SIGHUP",
@@ -236,11 +273,13 @@ async fn stop_signal(signals: &mut Signals) {
             Signal::USR2 => "SIGUSR2",
             _ => return,
         };
-        tracing::info!(
-            signal,
-            "ignored: the member reads its settings only at start, loads changed certificates by itself, and keeps no \
-             log file open"
-        );
+        if let Some(server) = server.filter(|_| signal == "SIGHUP") {
+            tracing::info!(signal, "reading the settings again");
+            // The member logs the result.
+            let _ = server.reload();
+        } else {
+            tracing::info!(signal, "ignored: only SIGHUP makes a member that serves read its settings again");
+        }
     }
 }
 
@@ -254,7 +293,8 @@ mod tests {
     fn configured(flags: &[&str], variables: &[(&str, &str)]) -> Result<Config, Failure> {
         let cli = Cli::try_parse_from([&["quorate", "serve"], flags].concat()).unwrap();
         let Command::Serve(args) = cli.command else { panic!("not serve") };
-        configuration(&args, variables.iter().map(|(name, value)| (name.into(), value.into())))
+        let settings = settings(&args, variables.iter().map(|(name, value)| (name.into(), value.into())))?;
+        settings.resolve().map_err(|error| refused(&error))
     }
 
     #[test]

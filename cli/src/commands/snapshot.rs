@@ -1,4 +1,4 @@
-//! `quorate snapshot`: saves the state of a running cluster, and restores it into a new one.
+//! `quorate snapshot`: saves the state of a running cluster, checks such a file, and restores it into a new one.
 //!
 //! Invariants:
 //! - A regular file gets its final name only when the archive is complete.
@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use futures::StreamExt;
-use quorate::{Client, Snapshot};
+use prost_types::Timestamp;
+use quorate::{Client, Revision, Snapshot};
+use quorate_server::restore::Point;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
 use crate::failure::Failure;
-use crate::output::{Output, byte_count};
+use crate::output::{Output, byte_count, note};
 use crate::output_file::{self, OutputFile};
 use crate::progress::Progress;
 
@@ -21,6 +23,7 @@ pub const EXAMPLES: &str = "\
 Examples:
   quorate snapshot save backup.quorate
   quorate snapshot save - | gzip > backup.quorate.gz
+  quorate snapshot verify backup.quorate
   quorate snapshot restore backup.quorate --data-dir d1";
 
 #[derive(Debug, Subcommand)]
@@ -28,6 +31,11 @@ pub enum SnapshotCommand {
     /// Save the state of a running cluster to a file, including all writes acknowledged before
     #[command(after_help = "Examples:\n  quorate snapshot save backup.quorate")]
     Save(SaveArgs),
+    /// Check that a snapshot file is complete and undamaged; needs no running cluster
+    #[command(
+        after_help = "Examples:\n  quorate snapshot verify backup.quorate\n  zcat backup.gz | quorate snapshot verify -"
+    )]
+    Verify(VerifyArgs),
     /// Create a data directory from a snapshot file; needs no running cluster
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
@@ -41,7 +49,8 @@ the member, and let others join:
 Examples:
   quorate snapshot restore backup.quorate --data-dir d1 --name n1
   quorate serve --name n1 --data-dir d1
-  quorate serve --name n2 --data-dir d2 --listen … --peer-listen … --join 127.0.0.1:2379";
+  quorate serve --name n2 --data-dir d2 --listen … --peer-listen … --join 127.0.0.1:2379
+  quorate snapshot restore backup.quorate --data-dir d1 --time 2027-01-31T12:00:00Z    undo later changes";
 
 #[derive(Debug, Args)]
 pub struct SaveArgs {
@@ -50,6 +59,12 @@ pub struct SaveArgs {
     /// Replace the file if it exists
     #[arg(long)]
     pub overwrite: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// File from `quorate snapshot save`; - for stdin
+    pub file: PathBuf,
 }
 
 #[derive(Debug, Args)]
@@ -70,6 +85,21 @@ pub struct RestoreArgs {
     #[arg(long, env = "QUORATE_PEER_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:2380")]
     #[arg(hide_env_values = true)]
     pub peer_listen: String,
+    /// Give the keys the values that they had at this revision
+    #[arg(long, value_name = "REVISION")]
+    pub revision: Option<i64>,
+    /// The same for the last put up to this time, such as 2027-01-31T12:00:00Z or "2027-01-31 13:00:00+01:00"
+    #[arg(long, value_name = "TIME", value_parser = unix_ms, conflicts_with = "revision")]
+    pub time: Option<i64>,
+}
+
+/// Parses a time. Without a zone, the user and the program might mean different hours.
+fn unix_ms(text: &str) -> Result<i64, String> {
+    let text = text.trim().to_ascii_uppercase().replace(" UTC", "Z");
+    let has_zone = text.get("2027-01-31T".len()..).is_some_and(|time| time.contains(['Z', '+', '-']));
+    let time = text.parse::<Timestamp>().ok().filter(|_| has_zone);
+    let time = time.ok_or("write a date, a time with seconds and a zone, such as 2027-01-31T12:00:00Z")?;
+    Ok(time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000)))
 }
 
 pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -111,6 +141,21 @@ async fn receive(mut snapshot: Snapshot, file: &mut OutputFile, name: &Path) -> 
     Ok(bytes)
 }
 
+pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
+    let name = args.file.display();
+    let input = output_file::read(&args.file).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
+    let contents =
+        quorate_server::archive::verify(input).map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
+    let bytes: u64 = contents.files.iter().map(|(_, bytes)| bytes).sum();
+    // The note is `cluster <id> revision <number>`.
+    let after = |word: &str| contents.note.split(' ').skip_while(|each| *each != word).nth(1);
+    let revision = after("revision").and_then(|revision| revision.parse::<i64>().ok());
+    output.either(
+        || format!("{name} is intact: {}, {}", contents.note, byte_count(bytes)),
+        || json!({"file": name.to_string(), "bytes": bytes, "cluster_id": after("cluster"), "revision": revision}),
+    )
+}
+
 pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let first_member = quorate_server::consensus::types::Node {
         name: args.name.clone(),
@@ -120,8 +165,15 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let failure = |error: String| Failure::Failed(format!("cannot restore {}: {error}", args.file.display()));
     let copy = copy_of_stream(args).map_err(|error| failure(error.to_string()))?;
     let file = copy.as_ref().map_or(args.file.as_path(), |copy| copy.path());
-    let restored = quorate_server::restore::restore(file, &args.data_dir, first_member);
-    restored.map_err(|error| failure(error.to_string()))?;
+    let until = args.revision.map(|revision| Point::Revision(Revision(revision))).or(args.time.map(Point::Time));
+    let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, until);
+    let rewound = restored.map_err(|error| failure(error.to_string()))?.rewound;
+    if let Some(rewound) = rewound.filter(|_| !output.is_json()) {
+        note(&format!("the keys have their values of revision {}", rewound.revision));
+        if rewound.keys_of_ended_leases > 0 {
+            note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));
+        }
+    }
     output.either(
         || {
             let RestoreArgs { data_dir, name, listen, peer_listen, .. } = args;
@@ -131,7 +183,14 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
                  --peer-listen {peer_listen}"
             )
         },
-        || json!({"data_dir": args.data_dir.display().to_string(), "name": args.name}),
+        || {
+            let mut document = json!({"data_dir": args.data_dir.display().to_string(), "name": args.name});
+            if let Some(rewound) = rewound {
+                document["stopped_at_revision"] = rewound.revision.get().into();
+                document["keys_of_ended_leases"] = rewound.keys_of_ended_leases.into();
+            }
+            document
+        },
     )
 }
 

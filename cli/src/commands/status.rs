@@ -32,24 +32,31 @@ pub struct StatusArgs {
     pub only_endpoints: bool,
 }
 
-struct Row {
-    endpoint: String,
+/// The answer of one member.
+pub struct Row {
+    pub endpoint: String,
     name: Option<String>,
-    status: Result<Status, Failure>,
+    pub status: Result<Status, Failure>,
 }
 
 pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let rows = of_members(connection, args.only_endpoints).await?;
+    let printed = if output.is_json() { print_json(&rows, output) } else { print_table(&rows, output) };
+    printed?;
+    verdict(&rows)
+}
+
+/// Asks the endpoints, and all other members that they know. The rows are in the order of the names.
+pub async fn of_members(connection: &Connection, only_endpoints: bool) -> Result<Vec<Row>, Failure> {
     let connection = connection.within(connection.timeout.min(PATIENCE));
     let client = connection.client()?;
     let mut rows = ask_endpoints(&client, &connection).await;
-    if !args.only_endpoints && rows.iter().any(|row| row.status.is_ok()) {
+    if !only_endpoints && rows.iter().any(|row| row.status.is_ok()) {
         let others = other_members(&client, &mut rows).await;
         rows.extend(ask(&client, others).await);
     }
     rows.sort_by_key(Row::order);
-    let printed = if output.is_json() { print_json(&rows, output) } else { print_table(&rows, output) };
-    printed?;
-    verdict(&rows)
+    Ok(rows)
 }
 
 /// A single member answers at once or not at all, so this wait is shorter than that for a quorum.
@@ -102,7 +109,8 @@ async fn other_members(client: &Client, asked: &mut [Row]) -> Vec<(Option<String
     found.members.into_iter().filter(unknown).map(|member| (Some(member.name), member.client_address)).collect()
 }
 
-fn verdict(rows: &[Row]) -> Result<(), Failure> {
+/// Fails if no member answers, or if none knows a leader.
+pub fn verdict(rows: &[Row]) -> Result<(), Failure> {
     let mut answers = rows.iter().filter_map(|row| row.status.as_ref().ok()).peekable();
     if answers.peek().is_none() {
         let reasons = rows.iter().filter_map(|row| row.status.as_ref().err()).map(ToString::to_string);
@@ -115,6 +123,12 @@ fn verdict(rows: &[Row]) -> Result<(), Failure> {
 }
 
 impl Row {
+    /// The name of the member, or its address if the name is not known.
+    pub fn label(&self) -> String {
+        let (name, endpoint) = self.order();
+        if name.is_empty() { endpoint } else { name }
+    }
+
     fn order(&self) -> (String, String) {
         let name = match &self.status {
             Ok(status) => status.member.name.clone(),

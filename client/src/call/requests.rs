@@ -156,6 +156,8 @@ calls! {
     discovery.set_maintenance, SetMaintenanceRequest => SetMaintenanceResponse, Same;
     admin.status, StatusRequest => StatusResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
+    admin.measure_disk, MeasureDiskRequest => MeasureDiskResponse, Read;
+    admin.reload, ReloadRequest => ReloadResponse, Same;
     auth.login, LoginRequest => LoginResponse, Read;
     auth.status, AuthStatusRequest => AuthStatusResponse, Read;
     auth.enable, AuthEnableRequest => AuthEnableResponse, Id, write;

@@ -44,7 +44,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    fn new(code: Code, kind: Kind, happened: Happened, message: impl Into<String>) -> Self {
+    pub(super) fn new(code: Code, kind: Kind, happened: Happened, message: impl Into<String>) -> Self {
         let detail = ErrorDetail { kind: kind.into(), happened: happened.into(), ..ErrorDetail::default() };
         Self { code, message: message.into(), detail }
     }

@@ -29,6 +29,7 @@ const TIMEOUTS: u32 = 3;
 
 /// Reports to the hub whether contact with the leader is lost. Logs this, and who leads.
 pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout: Duration, tasks: &Tasks, on: &Handle) {
+    let metrics = Arc::clone(&tasks.metrics);
     tasks.spawn_until_stopped(Task::Contact, on, async move {
         let started = Instant::now();
         let mut leadership = consensus.leadership();
@@ -40,7 +41,9 @@ pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout:
             if hub.set_contact_lost(lost) && consensus.is_initialised() {
                 log_quorum(lost);
             }
+            let before = logged;
             log_leader(&consensus, &mut logged);
+            metrics.leader_changes.inc_by(u64::from(logged != before));
             // An error means that consensus has ended, and with it this member.
             if let Ok(Err(_)) = timeout(election_timeout / 2, leadership.changed()).await {
                 return Ok::<(), Infallible>(());

@@ -1,5 +1,5 @@
-//! The APIs for clients: native gRPC, etcd's gRPC, and DNS. They decode and validate requests, and translate them to
-//! commands and reads.
+//! The APIs for clients: native gRPC, etcd's gRPC, both as JSON, and DNS. They decode and validate requests, and
+//! translate them to commands and reads.
 //!
 //! Invariants:
 //! - All checks that need only the request are made here, before anything is proposed. Other parts of the member rely
@@ -15,6 +15,7 @@ pub mod dns;
 mod errors;
 mod etcd;
 mod health;
+pub(crate) mod http;
 mod limits;
 pub mod native;
 mod streams;

@@ -5,12 +5,13 @@
 //!
 //! Invariants:
 //! - A [`Config`] is valid: every value is within its limits, and no two values contradict each other.
-//! - There are at most 40 settings. A value that nobody should need to change is a constant where it is used.
+//! - There are at most 50 settings. A value that nobody should need to change is a constant where it is used.
 
 mod file;
 mod log_filter;
+mod operations;
 mod parse;
-mod quantity;
+pub(crate) mod quantity;
 mod table;
 
 use ipnet::IpNet;
@@ -21,7 +22,8 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
-pub use table::{SETTINGS, Setting};
+pub use operations::{Backups, HttpAccess, LogFormat, Traces};
+pub use table::{RELOADABLE, SETTINGS, Setting};
 
 /// Networks that health checks may connect to.
 #[derive(Debug, Clone, Default)]
@@ -82,6 +84,18 @@ pub struct Config {
     pub audit_reads: bool,
     /// A filter in the syntax of `tracing`. It is for the program that runs the member and sets up its log.
     pub log: String,
+    /// The form of the lines of the log. Like `log`, it is for the program that runs the member.
+    pub log_format: LogFormat,
+    /// Writes that grow the store are refused while it is larger than this. `None`: only the disk limits it.
+    pub quota_bytes: Option<u64>,
+    /// Requests that take this long are logged. `None`: none are.
+    pub slow_request: Option<Duration>,
+    /// Where traces go. `None`: there are no traces.
+    pub traces: Option<Traces>,
+    /// Scheduled backups. `None`: there are none.
+    pub backups: Option<Backups>,
+    /// Which requests the JSON APIs accept.
+    pub http: HttpAccess,
 }
 
 /// TLS on one port of a member, and on its connections to the same port of other members.
@@ -274,6 +288,12 @@ impl Settings {
             }
         }
         Ok(())
+    }
+
+    /// Each setting with its value, and the source of that value as the user wrote it. `None`: it is the default.
+    pub fn effective(&self) -> impl Iterator<Item = (&'static str, String, Option<String>)> {
+        let source = |name| self.values.get(name).map(|(source, _)| source.origin(name));
+        SETTINGS.iter().map(move |setting| (setting.name, self.text(setting.name), source(setting.name)))
     }
 
     /// Checks all values and fills in the defaults.

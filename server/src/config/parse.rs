@@ -13,7 +13,7 @@ use super::Networks;
 use super::table::{SETTINGS, Setting};
 use super::{
     AuditTarget, AutoCompaction, Config, ConfigError, Limits, PortTls, Settings, Source, Start, Timing, UsageLimits,
-    log_filter, quantity,
+    log_filter, operations, quantity,
 };
 
 /// The longest DNS domain in bytes.
@@ -62,6 +62,12 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         audit_log: audit_log(settings),
         audit_reads: audit_reads(settings)?,
         log: log_filter::parse(&settings.text("log")).map_err(|reason| settings.refuse("log", &reason))?,
+        log_format: operations::log_format(settings)?,
+        quota_bytes: Some(settings.number("quota-bytes")?).filter(|bytes| *bytes > 0),
+        slow_request: Some(settings.number("slow-request-ms")?).filter(|ms| *ms > 0).map(Duration::from_millis),
+        traces: operations::traces(settings)?,
+        backups: operations::backups(settings)?,
+        http: operations::http_access(settings),
     })
 }
 
@@ -291,7 +297,7 @@ impl Settings {
         (setting, self.values.get(name))
     }
 
-    fn text(&self, name: &str) -> String {
+    pub(super) fn text(&self, name: &str) -> String {
         let (setting, value) = self.entry(name);
         value.map_or_else(|| setting.default.to_owned(), |(_, text)| text.trim().to_owned())
     }
@@ -301,7 +307,7 @@ impl Settings {
         value.map_or_else(|| name.to_owned(), |(source, _)| source.origin(name))
     }
 
-    fn refuse(&self, name: &str, reason: &str) -> ConfigError {
+    pub(super) fn refuse(&self, name: &str, reason: &str) -> ConfigError {
         ConfigError::Value { origin: self.origin(name), value: self.text(name), reason: reason.to_owned() }
     }
 
@@ -313,7 +319,7 @@ impl Settings {
         if self.text(name).is_empty() { Ok(None) } else { self.address(name).map(Some) }
     }
 
-    fn number(&self, name: &str) -> Result<u64, ConfigError> {
+    pub(super) fn number(&self, name: &str) -> Result<u64, ConfigError> {
         let (setting, _) = self.entry(name);
         let (least, most) = setting.bounds.unwrap_or((0, u64::MAX));
         let number = quantity::parse(&self.text(name), setting.value).filter(|n| (least..=most).contains(n));
@@ -328,7 +334,7 @@ impl Settings {
         })
     }
 
-    fn size(&self, name: &str) -> Result<usize, ConfigError> {
+    pub(super) fn size(&self, name: &str) -> Result<usize, ConfigError> {
         let number = self.number(name)?;
         usize::try_from(number).map_err(|_| self.refuse(name, "this machine cannot address so much"))
     }

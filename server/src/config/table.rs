@@ -25,6 +25,18 @@ impl Setting {
     }
 }
 
+/// The settings that a reload changes. All others need a restart.
+pub const RELOADABLE: &[&str] = &[
+    "quota-bytes",
+    "backup-dir",
+    "backup-interval-s",
+    "backup-keep",
+    "log",
+    "slow-request-ms",
+    "trace-url",
+    "trace-percent",
+];
+
 /// `QUORATE_*` variables of the client commands and of `serve` itself.
 pub const NOT_SETTINGS: &[&str] = &[
     "endpoints",
@@ -147,6 +159,16 @@ pub const SETTINGS: &[Setting] = &[
         "If a member that the quorum needs has less free disk space, writes that grow the store are refused.",
     ),
     number(
+        "quota-bytes",
+        "BYTES",
+        "0",
+        (0, 1_099_511_627_776),
+        "While the store is larger, writes that grow it are refused; 0: only the disk limits it. Give all members the same value.",
+    ),
+    text("backup-dir", "DIR", "", "Where this member saves snapshots on a schedule; empty: nowhere. Use another disk."),
+    number("backup-interval-s", "SECONDS", "3600", (1, 31_536_000), "The time between two scheduled backups."),
+    number("backup-keep", "COUNT", "24", (1, 100_000), "How many of the newest scheduled backups are kept."),
+    number(
         "snapshot-log-bytes",
         "BYTES",
         "268435456",
@@ -220,6 +242,18 @@ pub const SETTINGS: &[Setting] = &[
         "Like connection-limits, for all connections of a user or an API token to one member. Lower a limit when teams share a cluster.",
     ),
     text(
+        "http-origins",
+        "ORIGIN,...",
+        "",
+        "Origins of web pages that may use the JSON APIs, such as https://ops.example; *: all. Programs outside a browser need no entry.",
+    ),
+    text(
+        "http-hosts",
+        "HOST,...",
+        "*",
+        "Host names that JSON requests without TLS may name; IP addresses and localhost always work. List the names of the member to prevent DNS rebinding.",
+    ),
+    text(
         "audit-log",
         "FILE",
         "off",
@@ -231,6 +265,26 @@ pub const SETTINGS: &[Setting] = &[
         "FILTER",
         "info",
         "What is logged to stderr: off, error, warn, info, debug, trace, or levels of single modules as in `warn,quorate_server=info`.",
+    ),
+    text("log-format", "FORMAT", "text", "text: lines for people; json: one JSON object in each line."),
+    number(
+        "slow-request-ms",
+        "MS",
+        "500",
+        (0, 3_600_000),
+        "A request that takes this long is logged, with the time of each step; 0: none is.",
+    ),
+    text(
+        "trace-url",
+        "URL",
+        "",
+        "An OpenTelemetry collector for traces (OTLP over HTTP), such as http://127.0.0.1:4318; empty: no traces.",
+    ),
+    text(
+        "trace-percent",
+        "PERCENT",
+        "1",
+        "The share of the requests that are traced, unless their caller has decided.",
     ),
 ];
 

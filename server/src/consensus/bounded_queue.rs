@@ -63,6 +63,11 @@ impl<T> QueueSender<T> {
         sent
     }
 
+    /// The items that wait.
+    pub(crate) fn len(&self) -> usize {
+        self.items.max_capacity() - self.items.capacity()
+    }
+
     /// The error of a caller that a full queue refuses.
     pub(crate) fn overloaded(&self) -> ConsensusError {
         ConsensusError::Overloaded { queue: self.name, retry_after: RETRY_AFTER }

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::consensus::Committed;
 use crate::error::ConsensusError;
+use crate::telemetry::WriteStages;
 
 type Answer = oneshot::Sender<Result<Committed, ConsensusError>>;
 
@@ -25,7 +26,7 @@ pub fn answer_before_commit(envelopes: &[Bytes], answers: Vec<Answer>, term: u64
     for ((answer, put), revision) in answers.into_iter().zip(puts.into_iter().flatten()).zip(revision + 1..) {
         let done = Done::Put(PutDone { key: put.key, lease: None, previous: None });
         let outcome = Outcome { revision: Revision(revision), replayed: false, result: Ok(done) };
-        let _ = answer.send(Ok(Committed { outcome, log_index: 0, term }));
+        let _ = answer.send(Ok(Committed { outcome, log_index: 0, term, stages: WriteStages::default() }));
     }
     Vec::new()
 }

@@ -37,6 +37,7 @@ use quorate_state::accounts::AuthStatus;
 use quorate_state::outcome::{Changes, LeaseChange, Outcome};
 
 use crate::error::ConsensusError;
+use crate::telemetry::WriteStages;
 
 /// A command that was committed and applied. Its outcome may still be a refusal by the state machine.
 #[derive(Debug, Clone)]
@@ -46,6 +47,7 @@ pub struct Committed {
     pub log_index: u64,
     /// Term of the leader that answered.
     pub term: u64,
+    pub stages: WriteStages,
 }
 
 /// Receives the changes of every applied entry, in order, once they are in the store. Runs on the apply thread, so it

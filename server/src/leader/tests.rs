@@ -79,7 +79,7 @@ impl Quorum for FakeQuorum {
             };
             self.lessor.lease_changes(&changes);
             let outcome = Outcome { revision: Revision(2), replayed: false, result: Ok(Done::LeaseCheckpoint) };
-            Ok(Committed { outcome, log_index: 9, term })
+            Ok(Committed { outcome, log_index: 9, term, stages: crate::telemetry::WriteStages::default() })
         })
     }
 }

@@ -3,6 +3,8 @@
 
 mod access;
 mod closing;
+mod export;
+mod operations;
 mod read;
 mod request_ids;
 mod scan;
@@ -24,7 +26,7 @@ use crate::consensus::Consensus;
 use crate::due;
 use crate::error::{ConsensusError, Happened, RequestError};
 use crate::security::Authenticator;
-use crate::security::call::PendingWrite;
+use crate::security::call::{self, PendingWrite};
 use crate::security::tls::MemberTls;
 use crate::sync::latest;
 use crate::tasks::Tasks;
@@ -32,6 +34,7 @@ use crate::wake_batcher::WakeBatchers;
 use crate::watch::{ConsensusHistory, Hub, OnContactLoss, Session};
 
 pub(crate) use access::reading;
+pub use operations::{Operations, Reloaded};
 pub use read::{StoreView, Weight};
 use request_ids::RequestIds;
 pub use scan::scan;
@@ -56,6 +59,7 @@ pub struct Member {
     pub tls: MemberTls,
     pub authenticator: Arc<Authenticator>,
     pub tasks: Tasks,
+    pub operations: Operations,
     request_ids: RequestIds,
     /// The newest revision in any response of this member. A follower may still have to apply it.
     newest_answered: AtomicI64,
@@ -93,6 +97,7 @@ impl Member {
             tls,
             authenticator: Arc::new(authenticator),
             tasks,
+            operations: Operations::default(),
             request_ids: RequestIds::default(),
             newest_answered: AtomicI64::new(Revision::ZERO.get()),
             wake_batchers: WakeBatchers::default(),
@@ -135,12 +140,6 @@ impl Member {
             revision: revision.get(),
             raft_term,
         }
-    }
-
-    /// The free bytes of the disk that holds the store. 0 if this is unknown.
-    pub fn disk_free_bytes(&self) -> u64 {
-        let disk = rustix::fs::statvfs(self.consensus.store().path());
-        disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     /// A committed log index. Writes that are submitted from now on get a higher one.
@@ -195,7 +194,10 @@ impl Member {
 
     async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Written, RequestError> {
         self.refuse_stranger(&envelope.principal, deadline).await?;
-        let submitted = self.consensus.submit(envelope, deadline).await.map_err(|error| self.explain(error))?;
+        let (step, _pending) = (call::step("waiting for the leader"), self.tasks.metrics.pending_write());
+        let submitted = self.consensus.submit(envelope, deadline).await.map_err(|error| self.explain(error));
+        let submitted = submitted.inspect_err(|_| self.tasks.metrics.writes_failed.inc())?;
+        step.written(submitted.stages);
         let header = self.header_in_term(submitted.outcome.revision, submitted.term);
         let done = submitted.outcome.result?;
         Ok(Written { header, done, replayed: submitted.outcome.replayed, log_index: submitted.log_index })

@@ -18,6 +18,7 @@ use crate::consensus::store::rocks::RocksStore;
 use crate::consensus::store::state_dir::CachedStore;
 use crate::due;
 use crate::error::{ConsensusError, Happened, RequestError};
+use crate::security::call;
 use crate::tasks::{Tasks, Work};
 
 /// A view of this member's store.
@@ -35,6 +36,7 @@ pub enum Weight {
 impl Member {
     /// Waits until the local store has everything that was acknowledged before the call.
     pub async fn barrier(&self, deadline: Instant) -> Result<(), ConsensusError> {
+        let _step = call::step("read barrier");
         self.consensus.read_barrier(deadline).await.map_err(|error| self.explain(error))
     }
 
@@ -66,6 +68,7 @@ impl Member {
             self.barrier(deadline).await?;
         }
         if options.min_revision > 0 {
+            let _step = call::step("waiting for min_revision");
             let reached = self.consensus.wait_revision(Revision(options.min_revision), deadline).await;
             reached.map_err(|error| self.explain(error))?;
         }
@@ -88,6 +91,7 @@ impl Member {
             let view = View::new(Pinned::now(&*opened.store, &opened.counts))?;
             read_and_cache(&opened, view.at_time(now_ms), &read)
         };
+        let _step = call::step("read from the store");
         let done = match weight {
             Weight::Light => read(),
             Weight::Heavy => match self.tasks.blocking(Work::Read, read).await {

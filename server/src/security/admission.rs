@@ -1,5 +1,5 @@
 //! The layers around all services of the client port that count each request, refuse those above a limit, and tell the
-//! audit log how each one ended.
+//! audit log and the metrics how each one ended.
 //!
 //! [`Counted`] is around authentication, so that it also limits and notes requests with wrong credentials. [`Identified`]
 //! is inside, where the user is known.
@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use quorate_state::command::Principal;
@@ -53,6 +53,7 @@ impl<S> Counted<S> {
 
 fn refusal(call: &Call, reached: LimitReached) -> Status {
     call.refused(&reached.to_string());
+    call.ended(Code::ResourceExhausted);
     api::refusal(call.path(), reached.into())
 }
 
@@ -71,6 +72,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let call = self.client.call(request.uri().path_and_query().cloned());
+        call.measure(request.uri().path(), request.headers().get("traceparent").map(HeaderValue::as_bytes));
         if let Err(reached) = call.begin() {
             return Either::Left(ready(Ok(refusal(&call, reached).into_http())));
         }
@@ -85,29 +87,31 @@ where
     }
 }
 
-/// Tells the audit log how the call ended. The refusal of a stream may be at its end.
+/// Notes how the call ended. The result of a stream is at its end.
 fn noted(call: Arc<Call>, response: Response<Body>) -> Response<Body> {
-    if !call.is_audited() {
-        return response;
-    }
     if let Some(status) = response.extensions().get::<Status>() {
-        note_failure(&call, status);
+        note_result(&call, status);
         return response;
     }
     call.succeeded();
+    if !call.is_stream() {
+        call.ended(Code::Ok);
+        return response;
+    }
     response.map(|body| {
         Body::new(body.map_frame(move |frame| {
             if let Some(status) = frame.trailers_ref().and_then(Status::from_header_map) {
-                note_failure(&call, &status);
+                note_result(&call, &status);
             }
             frame
         }))
     })
 }
 
-fn note_failure(call: &Call, status: &Status) {
+fn note_result(call: &Call, status: &Status) {
     let code = if api::asks_for_login(status) { Code::Unauthenticated } else { status.code() };
     call.failed(code, status.message());
+    call.ended(status.code());
 }
 
 impl<S, B> Service<Request<B>> for Identified<S>

@@ -8,6 +8,7 @@
 //! - Work that no client asked for has no call. It has no limits, and no lines in the audit log.
 //! - A refused request has one line, however many parts of the member refuse it.
 
+mod step;
 mod write;
 
 use std::io;
@@ -27,6 +28,9 @@ use super::lease_counts::LeaseCounts;
 use super::limits::{LimitReached, Resource, Sender, Usage, Users};
 use crate::config::{Config, UsageLimits};
 use crate::connection::Connection;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::requests::{Measurement, Requests};
+pub use step::step;
 pub use write::PendingWrite;
 
 tokio::task_local! {
@@ -45,6 +49,7 @@ pub struct Calls {
     leases: Arc<LeaseCounts>,
     audit: Option<AuditLog>,
     audit_reads: bool,
+    pub requests: Requests,
 }
 
 /// A connection of a client.
@@ -73,17 +78,19 @@ pub struct Call {
     has_written: AtomicBool,
     /// The audit log says already that the call was refused.
     is_refused: AtomicBool,
+    measurement: OnceLock<Measurement>,
 }
 
 impl Calls {
     /// Opens the audit log.
-    pub fn open(config: &Config) -> io::Result<Arc<Self>> {
+    pub fn open(config: &Config, metrics: Arc<Metrics>) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             connection_limits: config.connection_limits,
             users: Users::new(config.user_limits),
             leases: Arc::default(),
             audit: AuditLog::open(&config.audit_log)?,
             audit_reads: config.audit_reads,
+            requests: Requests::new(metrics),
         }))
     }
 
@@ -138,12 +145,32 @@ impl Call {
             reads: Mutex::default(),
             has_written: AtomicBool::default(),
             is_refused: AtomicBool::default(),
+            measurement: OnceLock::new(),
         })
     }
 
     /// A request of the stream that this call has opened.
     pub fn request(&self) -> Arc<Self> {
         Self::new(&self.client, self.path.clone(), self.sender.clone(), self.who.clone())
+    }
+
+    /// Begins to measure this call, as a request of the method at this path.
+    pub fn measure(&self, path: &str, traceparent: Option<&[u8]>) {
+        if let Some(measurement) = self.client.calls.requests.begin(path, traceparent, self.client.address) {
+            self.measurement.get_or_init(|| measurement);
+        }
+    }
+
+    /// Whether the result of this call comes at the end of a stream.
+    pub fn is_stream(&self) -> bool {
+        self.measurement.get().is_some_and(|measurement| !measurement.is_unary())
+    }
+
+    /// The client gets this code as the result.
+    pub fn ended(&self, code: Code) {
+        if let Some(measurement) = self.measurement.get() {
+            measurement.end(code);
+        }
     }
 
     pub fn path(&self) -> &str {
@@ -220,11 +247,11 @@ impl Call {
         }
     }
 
-    /// Changes of the members have no command of the state machine, and a snapshot has everything.
+    /// Changes of members and settings have no command of the state machine, and a snapshot has everything.
     fn is_grave(&self) -> bool {
         let path = self.path();
         let changes_members = path.contains(".Cluster/") && !path.ends_with("/MemberList");
-        changes_members || path.ends_with("/MoveLeader") || path.ends_with("/Snapshot")
+        changes_members || ["/MoveLeader", "/Reload", "/Snapshot"].iter().any(|method| path.ends_with(method))
     }
 
     /// Whether there is an audit log.

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Uri;
+use http::{StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use tokio::io::AsyncBufReadExt as _;
@@ -141,6 +141,12 @@ impl MemberTls {
         self.certificate_alarms().into_iter().chain(plain).chain(self.exposure.clone()).collect()
     }
 
+    /// When the first of this member's certificates expires, in seconds since 1970.
+    pub fn first_expiry(&self) -> Option<i64> {
+        let first = |port: &Arc<SecurePort>| port.loaded.read().certificates.ends.iter().map(|(_, ends)| *ends).min();
+        self.ports().filter_map(first).min()
+    }
+
     fn certificate_alarms(&self) -> BTreeSet<String> {
         let now = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
         self.ports().flat_map(|port| port.alarms(now)).collect()
@@ -245,7 +251,7 @@ fn configure(certificates: &Certificates, must_authenticate: bool) -> Result<(Se
     let own = Arc::new(SingleCertAndKey::from(Arc::clone(own)));
     let server = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
-    server.alpn_protocols = vec![b"h2".to_vec()];
+    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     let client = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
@@ -321,7 +327,8 @@ impl SecurePort {
                 let counted = self.plain.count(stream.peer_addr()?.ip().to_canonical());
                 return Ok(Socket::Plain(stream, Some(counted)));
             }
-            say_goodbye(stream, &format!("{NEEDS_TLS}; name the CA of the cluster, and connect again")).await;
+            let reason = format!("{NEEDS_TLS}; name the CA of the cluster, and connect again");
+            say_goodbye(stream, StatusCode::BAD_REQUEST, &reason).await;
             return Err(io::Error::other("it does not use TLS"));
         }
         let loaded = self.loaded.read().clone();

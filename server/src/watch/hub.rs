@@ -36,6 +36,7 @@ pub struct Hub {
     newest: AtomicI64,
     next_id: AtomicU64,
     open: AtomicUsize,
+    open_internal: AtomicUsize,
     contact_lost: latest::Sender<bool>,
     accounts: latest::Sender<AuthStatus>,
 }
@@ -81,6 +82,7 @@ impl Hub {
             newest: AtomicI64::new(Revision::ZERO.get()),
             next_id: AtomicU64::new(1),
             open: AtomicUsize::new(0),
+            open_internal: AtomicUsize::new(0),
             contact_lost: latest::Sender::new(false),
             accounts: latest::Sender::new(auth),
         }
@@ -98,11 +100,6 @@ impl Hub {
 
     pub fn revision(&self) -> Revision {
         Revision(self.newest.load(Ordering::Acquire))
-    }
-
-    /// The number of open watches, without internal ones.
-    pub fn watches(&self) -> usize {
-        self.open.load(Ordering::Relaxed)
     }
 
     /// True while this member has had no contact with a leader for so long that its clients must watch at another
@@ -129,14 +126,14 @@ impl Hub {
 
     /// Creates a watch. It gets changes after [`Hub::join`].
     pub(super) fn open(&self, tag: u64, interest: Interest, mailbox: &Arc<Mailbox>, is_internal: bool) -> Arc<Watcher> {
-        self.open.fetch_add(usize::from(!is_internal), Ordering::Relaxed);
+        self.count(is_internal).fetch_add(1, Ordering::Relaxed);
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         Arc::new(Watcher::new(id, tag, interest, Arc::clone(mailbox)))
     }
 
     pub(super) fn close(&self, watcher: &Watcher, is_internal: bool) {
         self.state.lock().index.remove(watcher);
-        self.open.fetch_sub(usize::from(!is_internal), Ordering::Relaxed);
+        self.count(is_internal).fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Makes the watch live from the revision `from` on, or from the next one. Returns the newest revision. `None`: the

@@ -28,7 +28,6 @@ pub struct Index {
 }
 
 impl Index {
-    #[cfg(test)]
     pub fn len(&self) -> usize {
         self.all.len()
     }

@@ -693,13 +693,10 @@ async fn hashes_change_with_the_readable_history() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unsupported_calls_name_an_alternative() {
     let server = TestServer::single().await;
-    let mut cluster = pb::cluster_client::ClusterClient::new(server.channel());
     let mut maintenance = maintenance(&server);
     let answers = [
-        cluster.member_add(pb::MemberAddRequest::default()).await.map(drop),
         maintenance.snapshot(pb::SnapshotRequest {}).await.map(drop),
-        maintenance.defragment(pb::DefragmentRequest {}).await.map(drop),
-        maintenance.alarm(pb::AlarmRequest { action: 2, ..Default::default() }).await.map(drop),
+        maintenance.alarm(pb::AlarmRequest { action: 1, ..Default::default() }).await.map(drop),
     ];
     for answer in answers {
         let status = answer.unwrap_err();

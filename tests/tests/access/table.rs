@@ -126,7 +126,13 @@ const CLUSTER: &[Rpc] = &[
     fails("TransferLeader", Cluster, "to: 7", Code::FailedPrecondition),
 ];
 
-const ADMIN: &[Rpc] = &[rpc("Status", Nothing, ""), rpc("Digest", Cluster, ""), rpc("Snapshot", Snapshot, "")];
+const ADMIN: &[Rpc] = &[
+    rpc("Status", Nothing, ""),
+    rpc("Digest", Cluster, ""),
+    rpc("Snapshot", Snapshot, ""),
+    rpc("MeasureDisk", Cluster, ""),
+    rpc("Reload", Cluster, ""),
+];
 
 const AUTH: &[Rpc] = &[
     rpc("Login", Nothing, "name: 'root' password: 'correct horse 17'"),
@@ -169,22 +175,22 @@ const ETCD_LEASE: &[Rpc] = &[
 ];
 
 const ETCD_CLUSTER: &[Rpc] = &[
-    fails("MemberAdd", Cluster, "peerURLs: 'http://127.0.0.1:1'", Code::Unimplemented),
-    fails("MemberRemove", Cluster, "ID: 7", Code::Unimplemented),
-    fails("MemberUpdate", Cluster, "ID: 7 peerURLs: 'http://127.0.0.1:1'", Code::Unimplemented),
+    fails("MemberAdd", Cluster, "peerURLs: 'no URL'", Code::InvalidArgument),
+    fails("MemberRemove", Cluster, "ID: 7", Code::NotFound),
+    fails("MemberUpdate", Cluster, "ID: 7 peerURLs: 'http://127.0.0.1:1'", Code::NotFound),
     rpc("MemberList", Login, ""),
-    fails("MemberPromote", Cluster, "ID: 7", Code::Unimplemented),
+    fails("MemberPromote", Cluster, "ID: 7", Code::NotFound),
 ];
 
 const ETCD_MAINTENANCE: &[Rpc] = &[
     rpc("Alarm", Login, ""),
     rpc("Status", Nothing, ""),
-    fails("Defragment", Cluster, "", Code::Unimplemented),
+    rpc("Defragment", Cluster, ""),
     rpc("Hash", Cluster, ""),
     rpc("HashKV", Cluster, ""),
     fails("Snapshot", Snapshot, "", Code::Unimplemented),
-    fails("MoveLeader", Cluster, "targetID: 7", Code::Unimplemented),
-    fails("Downgrade", Cluster, "version: '3.5'", Code::Unimplemented),
+    fails("MoveLeader", Cluster, "targetID: 7", Code::FailedPrecondition),
+    fails("Downgrade", Cluster, "version: '3.5'", Code::InvalidArgument),
 ];
 
 const ETCD_AUTH: &[Rpc] = &[

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_server::config::{Config, LogFormat};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use crate::failure::Failure;
 use crate::output::note;
@@ -29,18 +30,35 @@ const DEFAULT_FILTER: &str = "openraft=off";
 const LINES_MAX: usize = 10;
 const PERIOD: Duration = Duration::from_mins(1);
 
-pub fn start(filter: &str) -> Result<Repeats, Failure> {
-    let filter = EnvFilter::try_new(format!("{DEFAULT_FILTER},{filter}"))
-        .map_err(|error| Failure::Usage(format!("the log filter {filter:?} is not valid: {error}")))?;
+pub fn start(config: &Config) -> Result<(Filter, Repeats), Failure> {
+    let (filter, handle) = reload::Layer::new(parse(&config.log)?);
     let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     if let Err(error) = stderr::write_in_background() {
         note(&format!("cannot start the log thread, so a full pipe on stderr would stop this member: {error}"));
     }
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(ansi).with_writer(|| LogWriter);
+    let lines = tracing_subscriber::fmt::layer().with_writer(|| LogWriter);
+    let lines = match config.log_format {
+        LogFormat::Text => lines.with_ansi(ansi).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
+    };
     let repeats = Repeats::default();
-    let log = lines.finish().with(repeats.clone());
+    let log = Registry::default().with(filter).with(lines).with(repeats.clone());
     log.try_init().map_err(|error| Failure::Failed(format!("cannot log: {error}")))?;
-    Ok(repeats)
+    Ok((Filter(handle), repeats))
+}
+
+/// Changes what is logged while the member runs.
+pub struct Filter(reload::Handle<EnvFilter, Registry>);
+
+impl Filter {
+    pub fn set(&self, filter: &str) -> Result<(), Failure> {
+        self.0.reload(parse(filter)?).map_err(|error| Failure::Failed(format!("cannot change the log: {error}")))
+    }
+}
+
+pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
+    EnvFilter::try_new(format!("{DEFAULT_FILTER},{filter}"))
+        .map_err(|error| Failure::Usage(format!("the log filter {filter:?} is not valid: {error}")))
 }
 
 /// Drops and counts repeated lines. The key is the name of the event, which is unique for each log statement.
@@ -116,7 +134,6 @@ impl Visit for Line {
 #[cfg(test)]
 mod tests {
     use tracing::subscriber::with_default;
-    use tracing_subscriber::Registry;
 
     use super::*;
 

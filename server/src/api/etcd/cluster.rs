@@ -1,21 +1,25 @@
-//! `Cluster`: the list of members. Changes of the membership need the command `quorate member`.
+//! `Cluster`: the list of members, and changes of it.
 //!
 //! Invariants:
 //! - Headers of this service have no revision, as in etcd.
+//! - A member brings its own id. So `MemberAdd` only lists its peer address, and the member replaces this entry when it
+//!   joins.
 
 use std::sync::Arc;
 
-use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::cluster_server::Cluster;
+use quorate_proto::{MemberId, Revision};
 use quorate_state::accounts::Right;
 use quorate_state::command::Principal;
+use quorate_state::versions::STATE_VERSION;
 use tokio::time::Instant;
-use tonic::Request;
+use tonic::{Code, Request};
 
-use super::errors::EtcdError;
-use super::{header, unary_for, unserved};
+use super::errors::{self, EtcdError, Result};
+use super::{header, unary_for};
 use crate::api::Reply;
+use crate::chance;
 use crate::consensus::MemberRecord;
 use crate::member::Member;
 use crate::security::tls::Tls;
@@ -32,47 +36,119 @@ async fn member_list(
         member.barrier(deadline).await?;
     }
     member.check(&who, Vec::new()).await?;
-    // Clients of etcd use TLS for an address only if its URL says so.
-    let scheme = |tls: &Tls| if tls.is_required() { "https" } else { "http" };
-    let schemes = (scheme(&member.tls.peers), scheme(&member.tls.clients));
-    let members = member.consensus.status().members.into_iter().map(|member| wire(member, schemes)).collect();
+    let members = listed(member, member.consensus.status().members);
     Ok(pb::MemberListResponse { header: Some(header(member, Revision::ZERO)), members })
 }
 
-fn wire(member: MemberRecord, (peers, clients): (&str, &str)) -> pb::Member {
-    let urls = |scheme, address: String| match address.as_str() {
-        "" => Vec::new(),
-        address => vec![format!("{scheme}://{address}")],
-    };
-    pb::Member {
-        id: member.id.get(),
-        name: member.name,
-        peer_ur_ls: urls(peers, member.peer_address),
-        client_ur_ls: urls(clients, member.client_address),
-        is_learner: member.learner,
-    }
+async fn add(
+    member: &Member,
+    who: Principal,
+    request: pb::MemberAddRequest,
+    deadline: Instant,
+) -> Result<pb::MemberAddResponse> {
+    member.authorise(&who, Right::Cluster, deadline).await?;
+    let (id, peer_address) = (chance::id(MemberId::new), peer_address(&request.peer_ur_ls)?);
+    let new = MemberRecord { id, name: String::new(), peer_address, client_address: String::new(), learner: true };
+    let members = member.consensus.add_learner(new, STATE_VERSION, deadline).await;
+    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::PEER_URL_EXISTS))?);
+    let added = members.iter().find(|listed| listed.id == id.get()).cloned();
+    // The entry is missing if this member has not applied the change in time.
+    let added = Some(added.ok_or(errors::TIMED_OUT)?);
+    Ok(pb::MemberAddResponse { header: Some(header(member, Revision::ZERO)), member: added, members })
 }
 
-impl ClusterService {
-    /// Refuses a change of the membership. Here, a member brings its own id and addresses, so it has to join by itself.
-    async fn elsewhere<Q, A>(&self, request: Request<Q>, what: &str, verb: &str) -> Reply<A> {
-        let refused = EtcdError::unimplemented(what, &format!("use `quorate {verb}`"));
-        unserved(&self.0, request, Right::Cluster, refused).await
+async fn remove(
+    member: &Member,
+    who: Principal,
+    request: pb::MemberRemoveRequest,
+    deadline: Instant,
+) -> Result<pb::MemberRemoveResponse> {
+    let known = changeable(member, &who, request.id, deadline).await?;
+    let members = member.consensus.remove(known.id, deadline).await;
+    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::NOT_ENOUGH_MEMBERS))?);
+    Ok(pb::MemberRemoveResponse { header: Some(header(member, Revision::ZERO)), members })
+}
+
+/// Changes the address of a member that does not run. A wrong address would cut a running one off.
+async fn update(
+    member: &Member,
+    who: Principal,
+    request: pb::MemberUpdateRequest,
+    deadline: Instant,
+) -> Result<pb::MemberUpdateResponse> {
+    let known = changeable(member, &who, request.id, deadline).await?;
+    let (peer_address, status) = (peer_address(&request.peer_ur_ls)?, member.consensus.status());
+    if status.members.iter().any(|other| other.id != known.id && other.peer_address == peer_address) {
+        return Err(errors::PEER_URL_EXISTS);
     }
+    let text =
+        "quorate: the member runs at its old address; restart it with the new peer-advertise, and the list follows";
+    let runs = EtcdError { code: Code::FailedPrecondition, text: text.into() };
+    if status.leader == Some(known.id) && known.peer_address != peer_address {
+        return Err(runs);
+    }
+    let members = member.consensus.add_learner(MemberRecord { peer_address, ..known }, STATE_VERSION, deadline).await;
+    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, runs))?);
+    Ok(pb::MemberUpdateResponse { header: Some(header(member, Revision::ZERO)), members })
+}
+
+/// Succeeds for a voter too, because a member that has joined asks for its vote itself.
+async fn promote(
+    member: &Member,
+    who: Principal,
+    request: pb::MemberPromoteRequest,
+    deadline: Instant,
+) -> Result<pb::MemberPromoteResponse> {
+    let known = changeable(member, &who, request.id, deadline).await?;
+    if known.learner && known.client_address.is_empty() {
+        return Err(errors::LEARNER_NOT_READY);
+    }
+    let members = member.consensus.promote(known.id, deadline).await;
+    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::LEARNER_NOT_READY))?);
+    Ok(pb::MemberPromoteResponse { header: Some(header(member, Revision::ZERO)), members })
+}
+
+/// The member with this id, for a caller that may change the cluster.
+async fn changeable(member: &Member, who: &Principal, id: u64, deadline: Instant) -> Result<MemberRecord> {
+    member.authorise(who, Right::Cluster, deadline).await?;
+    member.consensus.status().members.into_iter().find(|known| known.id.get() == id).ok_or(errors::MEMBER_NOT_FOUND)
+}
+
+/// `host:port` of the first URL. A member has one peer address.
+fn peer_address(urls: &[String]) -> Result<String> {
+    let url = urls.first().and_then(|url| url.parse::<http::Uri>().ok()).filter(|url| url.scheme().is_some());
+    let address = url.and_then(|url| Some(format!("{}:{}", url.host()?, url.port_u16()?)));
+    address.ok_or(errors::INVALID_MEMBER_URLS)
+}
+
+fn listed(member: &Member, records: Vec<MemberRecord>) -> Vec<pb::Member> {
+    // Clients of etcd use TLS for an address only if its URL says so.
+    let urls = |tls: &Tls, address: String| match address.as_str() {
+        "" => Vec::new(),
+        address => vec![format!("{}://{address}", if tls.is_required() { "https" } else { "http" })],
+    };
+    let wire = |record: MemberRecord| pb::Member {
+        id: record.id.get(),
+        name: record.name,
+        peer_ur_ls: urls(&member.tls.peers, record.peer_address),
+        client_ur_ls: urls(&member.tls.clients, record.client_address),
+        is_learner: record.learner,
+    };
+    records.into_iter().map(wire).collect()
 }
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Reply<pb::MemberAddResponse> {
-        self.elsewhere(request, "Cluster.MemberAdd", "serve --join").await
+        unary_for(&self.0, request, add).await
     }
 
     async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Reply<pb::MemberRemoveResponse> {
-        self.elsewhere(request, "Cluster.MemberRemove", "member remove").await
+        unary_for(&self.0, request, remove).await
     }
 
     async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Reply<pb::MemberUpdateResponse> {
-        self.elsewhere(request, "Cluster.MemberUpdate", "serve --peer-advertise").await
+        unary_for(&self.0, request, update).await
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Reply<pb::MemberListResponse> {
@@ -80,6 +156,6 @@ impl Cluster for ClusterService {
     }
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Reply<pb::MemberPromoteResponse> {
-        self.elsewhere(request, "Cluster.MemberPromote", "member promote").await
+        unary_for(&self.0, request, promote).await
     }
 }

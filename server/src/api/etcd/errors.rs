@@ -86,6 +86,15 @@ texts! {
     ROLE_NOT_FOUND = FailedPrecondition "role name not found";
     ROLE_NOT_GRANTED = FailedPrecondition "role is not granted to the user";
     PERMISSION_NOT_GRANTED = FailedPrecondition "permission is not granted to the role";
+    MEMBER_NOT_FOUND = NotFound "member not found";
+    INVALID_MEMBER_URLS = InvalidArgument "given member URLs are invalid";
+    PEER_URL_EXISTS = FailedPrecondition "Peer URLs already exists";
+    LEARNER_NOT_READY = FailedPrecondition "can only promote a learner member which is in sync with leader";
+    NOT_ENOUGH_MEMBERS = FailedPrecondition "re-configuration failed due to not enough started members";
+    BAD_TRANSFEREE = FailedPrecondition "bad leader transferee";
+    DOWNGRADE_VERSION_FORMAT = InvalidArgument "wrong downgrade target version format";
+    INVALID_DOWNGRADE_VERSION = InvalidArgument "invalid downgrade target version";
+    NO_DOWNGRADE = FailedPrecondition "no inflight downgrade job";
     NO_LEADER = Unavailable "no leader";
     STOPPED = Unavailable "server stopped";
     /// The request took too long, or its answer was lost. It may have happened.
@@ -116,6 +125,14 @@ impl EtcdError {
     /// `RangeStream` does not support this.
     pub fn not_streamed(what: &str) -> Self {
         Self { code: Code::Unimplemented, text: format!("RangeStream does not support {what}").into() }
+    }
+
+    /// The error of a change of the members. `refused` is etcd's text for a change that is not possible now.
+    pub fn of_change(error: ConsensusError, refused: Self) -> Self {
+        let ConsensusError::Membership { reason } = error else { return error.into() };
+        // Clients compare etcd's text, so the reason can only be logged.
+        tracing::info!(reason, "a change of the members was refused");
+        refused
     }
 
     /// Not available in this API. `instead` says what to use.

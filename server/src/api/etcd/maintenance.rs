@@ -1,12 +1,14 @@
-//! `Maintenance`: status, reading of alarms, hashes. Other tasks of an operator need the command `quorate`.
+//! `Maintenance`: status, alarms, hashes, and the choice of the leader.
 //!
 //! Invariants:
-//! - This member answers all requests alone, so they work when there is no quorum.
+//! - This member answers alone, so all calls except `MoveLeader` work when there is no quorum.
 //! - As in etcd, hashes need an administrator. Here, the right to change the cluster is enough.
 
 use std::sync::Arc;
 
 use quorate_proto::etcd::etcdserverpb as pb;
+use quorate_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::{MemberId, Revision};
 use quorate_state::accounts::Right;
@@ -15,14 +17,12 @@ use tokio::time::Instant;
 use tonic::Request;
 
 use super::errors::{self, EtcdError, Result};
-use super::{has_leader, header, unary, unary_for, unserved};
+use super::{WIRE_VERSION, has_leader, header, unary, unary_for};
 use crate::api::convert::count;
 use crate::api::{Reply, ReplyStream};
 use crate::error::RequestError;
 use crate::member::{Member, Weight};
-
-/// The version of the etcd API. Clients decide by it which requests they may send.
-const WIRE_VERSION: &str = "3.6.0";
+use crate::security::caller;
 
 /// The compaction revision in etcd's messages for a store that was never compacted.
 const NEVER_COMPACTED: i64 = -1;
@@ -55,8 +55,7 @@ async fn status(member: &Member, _: pb::StatusRequest, _: Instant) -> Result<pb:
         db_size_in_use: size,
         is_learner: own.is_some_and(|own| own.learner),
         storage_version: WIRE_VERSION.to_owned(),
-        // There is no quota. Only the disk limits the size.
-        db_size_quota: size.saturating_add(count(member.disk_free_bytes())),
+        db_size_quota: count(member.store_bytes_max()),
         downgrade_info: Some(pb::DowngradeInfo::default()),
     })
 }
@@ -74,13 +73,13 @@ fn alarms_of(member: &Member) -> Vec<pb::AlarmMember> {
 }
 
 async fn alarm(member: &Member, who: Principal, request: pb::AlarmRequest, _: Instant) -> Result<pb::AlarmResponse> {
-    let only_reads = request.action == pb::alarm_request::AlarmAction::Get as i32;
+    let only_reads = request.action == AlarmAction::Get as i32;
     member.check(&who, if only_reads { Vec::new() } else { vec![Right::Cluster] }).await?;
-    if !only_reads {
-        let instead = "alarms come and go with their cause";
-        return Err(EtcdError::unimplemented("Maintenance.Alarm other than GET", instead));
+    if request.action() == AlarmAction::Activate {
+        return Err(EtcdError::unimplemented("raising an alarm", "alarms come and go with their cause"));
     }
-    let mut alarms = alarms_of(member);
+    // To disarm an alarm has no effect: it stays as long as its cause.
+    let mut alarms = if only_reads { alarms_of(member) } else { Vec::new() };
     if request.alarm != pb::AlarmType::None as i32 {
         alarms.retain(|alarm| alarm.alarm == request.alarm);
     }
@@ -126,6 +125,46 @@ async fn hash_kv(
     })
 }
 
+/// There is nothing to do, because the store frees space by itself.
+async fn defragment(
+    member: &Member,
+    who: Principal,
+    _: pb::DefragmentRequest,
+    _: Instant,
+) -> Result<pb::DefragmentResponse> {
+    member.check(&who, vec![Right::Cluster]).await?;
+    Ok(pb::DefragmentResponse { header: Some(header(member, member.hub.revision())) })
+}
+
+async fn move_leader(
+    member: &Member,
+    who: Principal,
+    request: pb::MoveLeaderRequest,
+    deadline: Instant,
+) -> Result<pb::MoveLeaderResponse> {
+    member.authorise(&who, Right::Cluster, deadline).await?;
+    let to = MemberId::new(request.target_id).ok_or(errors::BAD_TRANSFEREE)?;
+    let moved = member.consensus.transfer_leader(Some(to), deadline).await;
+    moved.map_err(|error| EtcdError::of_change(error, errors::BAD_TRANSFEREE))?;
+    Ok(pb::MoveLeaderResponse { header: Some(header(member, member.hub.revision())) })
+}
+
+/// No version of etcd can open this store, so no target is valid.
+async fn downgrade(
+    member: &Member,
+    who: Principal,
+    request: pb::DowngradeRequest,
+    _: Instant,
+) -> Result<pb::DowngradeResponse> {
+    member.check(&who, vec![Right::Cluster]).await?;
+    let parts: Vec<_> = request.version.split('.').map(str::parse::<u32>).collect();
+    Err(match &parts[..] {
+        _ if request.action() == DowngradeAction::Cancel => errors::NO_DOWNGRADE,
+        [Ok(_), Ok(_)] | [Ok(_), Ok(_), Ok(_)] => errors::INVALID_DOWNGRADE_VERSION,
+        _ => errors::DOWNGRADE_VERSION_FORMAT,
+    })
+}
+
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
     type SnapshotStream = ReplyStream<pb::SnapshotResponse>;
@@ -139,8 +178,7 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Reply<pb::DefragmentResponse> {
-        let refused = EtcdError::unimplemented("Maintenance.Defragment", "the store gives space back by itself");
-        unserved(&self.0, request, Right::Cluster, refused).await
+        unary_for(&self.0, request, defragment).await
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Reply<pb::HashResponse> {
@@ -152,17 +190,15 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Reply<Self::SnapshotStream> {
-        let refused = EtcdError::unimplemented("Maintenance.Snapshot", "use `quorate snapshot save`");
-        unserved(&self.0, request, Right::Snapshot, refused).await
+        self.0.check(&caller(&request), vec![Right::Snapshot]).await.map_err(EtcdError::from)?;
+        Err(EtcdError::unimplemented("Maintenance.Snapshot", "use `quorate snapshot save`").into())
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Reply<pb::MoveLeaderResponse> {
-        let refused = EtcdError::unimplemented("Maintenance.MoveLeader", "use `quorate member transfer`");
-        unserved(&self.0, request, Right::Cluster, refused).await
+        unary_for(&self.0, request, move_leader).await
     }
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Reply<pb::DowngradeResponse> {
-        let refused = EtcdError::unimplemented("Maintenance.Downgrade", "install the other version, member by member");
-        unserved(&self.0, request, Right::Cluster, refused).await
+        unary_for(&self.0, request, downgrade).await
     }
 }

@@ -30,7 +30,6 @@ use futures::future::BoxFuture;
 use quorate_proto::Revision;
 use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use quorate_proto::v1;
-use quorate_state::accounts::Right;
 use quorate_state::command::Principal;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -49,6 +48,9 @@ use errors::{EtcdError, Result};
 
 /// The beginnings of the paths of this API.
 pub const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
+
+/// The version of the etcd API. Clients decide by it which requests they may send.
+pub const WIRE_VERSION: &str = "3.6.0";
 
 /// The refusal of a request that reaches no service.
 pub fn refusal(error: RequestError) -> Status {
@@ -95,13 +97,6 @@ where
 {
     let who = caller(&request);
     unary(member, request, |member, request, deadline| run(member, who, request, deadline)).await
-}
-
-/// Refuses a request that this API does not serve. As in etcd, a caller without the right does not learn that.
-async fn unserved<Q, A>(member: &Member, request: Request<Q>, right: Right, refused: EtcdError) -> Result<A, Status> {
-    let who = caller(&request);
-    member.check(&who, vec![right]).await.map_err(EtcdError::from)?;
-    Err(refused.into())
 }
 
 /// Handles one request. If the client requires a leader and there is none, the request is refused at once.
@@ -158,7 +153,7 @@ fn stream_over(member: &Arc<Member>, metadata: &MetadataMap) -> BoxFuture<'stati
 }
 
 /// Whether this member knows a leader, and has recently heard from it.
-fn has_leader(member: &Member) -> bool {
+pub fn has_leader(member: &Member) -> bool {
     let known = !matches!(*member.consensus.leadership().borrow(), Leadership::Following { leader: None });
     known && !*member.hub.contact_lost().borrow()
 }

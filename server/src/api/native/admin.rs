@@ -18,8 +18,9 @@ use tonic::{Request, Response};
 use super::archive_stream;
 use crate::api::errors::{Refusal, Result};
 use crate::api::{Reply, ReplyStream, convert, deadline};
-use crate::member::{Member, Weight};
+use crate::member::{Member, Reloaded, Weight};
 use crate::security::caller;
+use crate::tasks::Work;
 
 pub struct AdminService(pub Arc<Member>);
 
@@ -39,9 +40,12 @@ async fn status(member: &Member) -> Result<v1::StatusResponse> {
     if let Some(log_index) = member.consensus.diverged() {
         alarms.push(format!("digests differ at log index {log_index} without a majority; writes are refused"));
     }
-    if member.consensus.disk().is_short() {
-        alarms.push("disk space is short; writes that grow the store are refused".to_owned());
+    let disk = member.consensus.disk();
+    if disk.is_short() {
+        let cause = if disk.is_over_quota() { "the store is larger than quota-bytes" } else { "disk space is short" };
+        alarms.push(format!("{cause}; writes that grow the store are refused"));
     }
+    alarms.extend(member.operations.backup_failure.lock().clone());
     alarms.extend(member.tls.alarms());
     alarms.extend(member.tls.without_users().filter(|_| !member.authenticator.is_enabled()));
     if let Some(reason) = member.tasks.failed().borrow().clone() {
@@ -67,6 +71,10 @@ async fn status(member: &Member) -> Result<v1::StatusResponse> {
         watches: u64::try_from(member.hub.watches()).unwrap_or(u64::MAX),
         alarms,
         learner,
+        now_unix_ms: member.tasks.wall_ms(),
+        slow_watches: member.hub.slow_watches() as u64,
+        disk_reserve_bytes: disk.reserve_bytes(),
+        quota_bytes: disk.quota_bytes().unwrap_or(0),
     })
 }
 
@@ -90,6 +98,16 @@ async fn digest(member: &Member, who: Principal, log_index: u64) -> Result<v1::D
     Ok(v1::DigestResponse { header: Some(member.header(revision)), log_index: mark.index, digest: mark.digest })
 }
 
+impl AdminService {
+    /// Does work that blocks, for a caller with the right `cluster`. The check needs no quorum, because operators repair
+    /// a cluster with these calls.
+    async fn for_operator<T: Send + 'static>(&self, who: Principal, work: fn(&Member) -> T) -> Result<T> {
+        self.0.check(&who, vec![Right::Cluster]).await?;
+        let member = Arc::clone(&self.0);
+        self.0.tasks.blocking(Work::Look, move || work(&member)).await.map_err(|_| Refusal::shutting_down())
+    }
+}
+
 #[tonic::async_trait]
 impl Admin for AdminService {
     type SnapshotStream = ReplyStream<v1::SnapshotChunk>;
@@ -107,6 +125,19 @@ impl Admin for AdminService {
         let deadline = deadline::of_request(request.metadata())?;
         // This takes the read barrier that the snapshot needs, too.
         self.0.authorise(&caller(&request), Right::Snapshot, deadline).await.map_err(Refusal::from)?;
-        Ok(Response::new(Box::pin(archive_stream::open(&self.0))))
+        Ok(Response::new(Box::pin(archive_stream::open(Arc::clone(&self.0)))))
+    }
+
+    async fn measure_disk(&self, request: Request<v1::MeasureDiskRequest>) -> Reply<v1::MeasureDiskResponse> {
+        let took = self.for_operator(caller(&request), Member::measure_disk).await?;
+        let took = took.map_err(|error| Refusal::member_failed(format!("the disk cannot be written: {error}")))?;
+        Ok(Response::new(v1::MeasureDiskResponse { sync_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX) }))
+    }
+
+    async fn reload(&self, request: Request<v1::ReloadRequest>) -> Reply<v1::ReloadResponse> {
+        let reloaded = self.for_operator(caller(&request), |member| member.operations.reload()).await?;
+        let refused = |reason| Refusal::precondition(format!("the settings stay as they are: {reason}"));
+        let Reloaded { applied, need_restart } = reloaded.map_err(refused)?;
+        Ok(Response::new(v1::ReloadResponse { applied, need_restart }))
     }
 }

@@ -19,7 +19,7 @@ use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_server::Batch;
 use quorate_state::command::Principal;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Caller, kv, reads};
 use crate::api::ReplyStream;
@@ -118,12 +118,16 @@ async fn answer(
     item: v1::BatchItem,
 ) -> v1::BatchAnswer {
     let timeout = if item.timeout_ms == 0 { due::DEADLINE_DEFAULT } else { Duration::from_millis(item.timeout_ms) };
+    if let (Some(call), Some(request)) = (&call, &item.request) {
+        call.measure(method_of(request), None);
+    }
     let counted = call.as_ref().map_or(Ok(()), |call| call.begin_request(item.encoded_len()));
     let answer = match counted {
         Ok(()) => execute(&member, &who, due::after(timeout), item.request).await,
         Err(reached) => Err(reached.into()),
     };
     if let Some(call) = call {
+        call.ended(answer.as_ref().map_or_else(|refusal| refusal.code, |_| Code::Ok));
         match &answer {
             Ok(_) => call.succeeded(),
             Err(refusal) => call.failed(refusal.code, &refusal.message),
@@ -132,6 +136,18 @@ async fn answer(
     v1::BatchAnswer {
         tag: item.tag,
         answer: Some(answer.unwrap_or_else(|refusal| Answer::Error(refusal.into_batch_error()))),
+    }
+}
+
+/// Metrics count an item like the same request outside a batch.
+fn method_of(request: &v1::batch_item::Request) -> &'static str {
+    use v1::batch_item::Request;
+    match request {
+        Request::Get(_) => "/quorate.v1.Kv/Get",
+        Request::Put(_) => "/quorate.v1.Kv/Put",
+        Request::Delete(_) => "/quorate.v1.Kv/Delete",
+        Request::Range(_) => "/quorate.v1.Kv/Range",
+        Request::Txn(_) => "/quorate.v1.Kv/Txn",
     }
 }
 

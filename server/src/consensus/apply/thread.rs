@@ -44,6 +44,8 @@ const UNFLUSHED_BYTES_MAX: usize = 24 << 20;
 const UNFLUSHED_ENTRIES_MAX: usize = 10_000;
 const UNFLUSHED_COMMANDS_MAX: usize = 40_000;
 
+type Responder = ApplyResponder<TypeConfig>;
+
 pub struct ApplyThread {
     machine: Machine<Arc<RocksStore>>,
     dir: StateDir,
@@ -90,7 +92,7 @@ impl ApplyThread {
         while let Some(job) = jobs.recv().await {
             tasks.takes(Work::Apply).await;
             let (done, result) = match job {
-                ApplyJob::Apply { entries, done } => (done, self.apply(entries).await),
+                ApplyJob::Apply { entries, done } => (done, self.apply(entries, &tasks).await),
                 ApplyJob::Install { meta, snapshot, done } => (done, self.install(&meta, &snapshot)),
             };
             // openraft may have ended.
@@ -100,7 +102,8 @@ impl ApplyThread {
         self.machine.store().flush(true).map_err(io::Error::other)
     }
 
-    async fn apply(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
+    async fn apply(&mut self, entries: Vec<(Entry, Option<Responder>)>, tasks: &Tasks) -> io::Result<()> {
+        let began = tokio::time::Instant::now();
         let mut decoded = Vec::with_capacity(entries.len());
         let mut membership = None;
         let mut responders = Vec::with_capacity(entries.len());
@@ -115,6 +118,7 @@ impl ApplyThread {
         }
         let applied = self.write(&decoded).await?;
         let outcomes = self.publish(applied);
+        tasks.metrics.applied(began);
         {
             let mut positions = self.shared.positions.lock();
             positions.0 = last.or(positions.0);

@@ -5,7 +5,7 @@
 //! - Only the proposer checks disk space. Committed entries are always applied.
 //! - Databases merge tables only if that leaves the reserve free.
 //! - Growing writes are refused while this member is below the reserve, or while too few voters for a quorum are above
-//!   it. The refusal ends by itself.
+//!   it. They are also refused while the leader's store is larger than its quota. The refusal ends by itself.
 
 use std::collections::HashMap;
 use std::io;
@@ -57,6 +57,10 @@ pub struct DiskSpace {
     path: Option<PathBuf>,
     reserve_bytes: u64,
     free_bytes: AtomicU64,
+    /// `u64::MAX` without a quota.
+    quota_bytes: AtomicU64,
+    /// Measured only while there is a quota.
+    store_bytes: AtomicU64,
     databases: OnceLock<Databases>,
     /// Set by tests, instead of the real free space. `u64::MAX` when not set.
     pretended_bytes: AtomicU64,
@@ -79,6 +83,8 @@ impl DiskSpace {
             path,
             reserve_bytes,
             free_bytes: AtomicU64::new(u64::MAX),
+            quota_bytes: AtomicU64::new(u64::MAX),
+            store_bytes: AtomicU64::new(0),
             databases: OnceLock::new(),
             pretended_bytes: AtomicU64::new(u64::MAX),
         }
@@ -100,14 +106,26 @@ impl DiskSpace {
         self.reserve_bytes
     }
 
-    /// Whether free space is below the reserve.
-    pub fn is_short(&self) -> bool {
-        self.free_bytes() < self.reserve_bytes
+    pub fn quota_bytes(&self) -> Option<u64> {
+        Some(self.quota_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != u64::MAX)
     }
 
-    /// Whether free space is below 1.25 × the reserve. The member then starts to free disk space.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.quota_bytes.store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub fn is_over_quota(&self) -> bool {
+        self.store_bytes.load(Ordering::Relaxed) > self.quota_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether free space is below the reserve, or the store is above its quota.
+    pub fn is_short(&self) -> bool {
+        self.free_bytes() < self.reserve_bytes || self.is_over_quota()
+    }
+
+    /// Whether space is short, or free space is below 1.25 × the reserve. The member then starts to free disk space.
     pub fn is_nearly_short(&self) -> bool {
-        self.free_bytes() < self.reserve_bytes.saturating_add(self.reserve_bytes / 4)
+        self.free_bytes() < self.reserve_bytes.saturating_add(self.reserve_bytes / 4) || self.is_over_quota()
     }
 
     /// How much of the log to keep: `wished`, or less and less towards the reserve.
@@ -122,6 +140,9 @@ impl DiskSpace {
 
     /// Measures the free space and gives it.
     pub fn look(&self) -> u64 {
+        if let (Some(databases), Some(_)) = (self.databases.get(), self.quota_bytes()) {
+            self.store_bytes.store(databases.state.get().bytes(), Ordering::Relaxed);
+        }
         let Some(path) = &self.path else { return self.free_bytes() };
         match rustix::fs::statvfs(path) {
             Ok(stat) => {
@@ -137,7 +158,7 @@ impl DiskSpace {
     /// The member whose lack of space forbids growth, if any. This is the own member, or a voter without which no
     /// majority has space. A voter without a report counts as short too, but only if another one is known to be short.
     pub fn short_member(&self, own: MemberId, membership: &Membership, peers: &dyn Peers) -> Option<MemberId> {
-        if self.free_bytes() < self.reserve_bytes {
+        if self.is_short() {
             return Some(own);
         }
         membership.get_joint_config().iter().find_map(|voters| {

@@ -277,9 +277,13 @@ impl Consensus {
         let mut awaited = None;
         let others = metrics.membership_config.nodes().filter(|(other, _)| **other != id);
         for (other, known) in others {
-            if known.is_awaited() && known.name == node.name {
+            let has_name = !node.name.is_empty() && known.name == node.name;
+            let has_address = known.peer_address == node.peer_address;
+            // `MemberAdd` of etcd's API announces only the address of a member.
+            let is_announced = known.name.is_empty() && !node.name.is_empty() && has_address;
+            if known.is_awaited() && (has_name || is_announced) {
                 awaited = Some(BTreeSet::from([*other]));
-            } else if known.name == node.name || known.peer_address == node.peer_address {
+            } else if has_name || has_address {
                 return Err(refused(format!(
                     "the name {:?} or the address {} belongs to member {other:016x}; remove that one first, or choose \
                      others",

@@ -37,6 +37,11 @@ impl Consensus {
         }
     }
 
+    /// The commands that wait for a batch at this member.
+    pub fn queued_writes(&self) -> u64 {
+        self.parts.proposer.queue.len() as u64
+    }
+
     /// The current term. Cheaper than [`Consensus::status`].
     pub fn term(&self) -> u64 {
         self.parts.raft.metrics().borrow().current_term

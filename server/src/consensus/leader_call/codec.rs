@@ -15,11 +15,11 @@ use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::{LeaseId, MemberId};
 use quorate_state::codec::{decode_outcome, encode_outcome};
 
-use super::{LeaderAnswer, LeaderCall};
+use super::{EncodedCommand, LeaderAnswer, LeaderCall};
 use crate::consensus::Committed;
 use crate::consensus::errors::{no_quorum, unconfirmed};
-use crate::consensus::leader_call::EncodedCommand;
 use crate::error::{ConsensusError, Happened};
+use crate::telemetry::WriteStages;
 
 pub fn encode_call(call: &LeaderCall) -> Request {
     match call {
@@ -50,11 +50,10 @@ fn unknown() -> ConsensusError {
 
 pub fn encode_answer(tag: u64, answer: Result<LeaderAnswer, ConsensusError>) -> ForwardResponse {
     let response = match answer {
-        Ok(LeaderAnswer::Written(done)) => Response::Command(CommandDone {
-            outcome: encode_outcome(&done.outcome),
-            log_index: done.log_index,
-            term: done.term,
-        }),
+        Ok(LeaderAnswer::Written(Committed { outcome, log_index, term, stages })) => {
+            let (outcome, WriteStages { log_us, quorum_us, apply_us }) = (encode_outcome(&outcome), stages);
+            Response::Command(CommandDone { outcome, log_index, term, log_us, quorum_us, apply_us })
+        }
         Ok(LeaderAnswer::ReadIndex(index)) => Response::Barrier(index),
         Ok(LeaderAnswer::Renewed(ttl_ms)) => Response::KeepAliveTtlMs(ttl_ms),
         Ok(LeaderAnswer::TimeToLive(granted_ms, remaining_ms)) => {
@@ -70,7 +69,8 @@ pub fn decode_answer(response: ForwardResponse) -> Result<LeaderAnswer, Consensu
     Ok(match response.response {
         Some(Response::Command(done)) => {
             let outcome = decode_outcome(&done.outcome).map_err(|error| unreadable(&error.to_string()))?;
-            LeaderAnswer::Written(Committed { outcome, log_index: done.log_index, term: done.term })
+            let stages = WriteStages { log_us: done.log_us, quorum_us: done.quorum_us, apply_us: done.apply_us };
+            LeaderAnswer::Written(Committed { outcome, log_index: done.log_index, term: done.term, stages })
         }
         Some(Response::Barrier(index)) => LeaderAnswer::ReadIndex(index),
         Some(Response::KeepAliveTtlMs(ttl_ms)) => LeaderAnswer::Renewed(ttl_ms),

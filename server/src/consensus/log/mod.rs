@@ -219,8 +219,12 @@ impl LogWriter {
         }
         ops.extend(self.shared.tail.lock().take_committed(self.written_next).map(LogOp::Committed));
         let sync = waiting.iter().any(|waiting| !matches!(waiting, Waiting::Nothing));
+        let began = tokio::time::Instant::now();
         self.shared.tasks.takes(Work::LogWrite).await;
         let result = if ops.is_empty() { Ok(()) } else { self.shared.disk.write(&ops, sync) };
+        if sync {
+            self.shared.tasks.metrics.log_synced(began);
+        }
         self.shared.tasks.takes(Work::LogWritten).await;
         if result.is_ok() {
             let mut tail = self.shared.tail.lock();

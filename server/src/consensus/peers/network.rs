@@ -45,6 +45,7 @@ use crate::consensus::peers::snapshot_send;
 use crate::consensus::store::snapshotter::PurgeMark;
 use crate::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use crate::due;
+use crate::telemetry::metrics::{Metrics, PeerMetrics};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
@@ -65,6 +66,7 @@ pub struct NetworkFactory {
     pub links: Arc<Links>,
     /// Records which followers answer.
     pub contacts: Arc<Contacts>,
+    pub metrics: Arc<Metrics>,
 }
 
 /// Raft's connection to one other member, for one purpose.
@@ -74,6 +76,7 @@ pub struct PeerNetwork {
     address: String,
     purpose: Purpose,
     contacts: Arc<Contacts>,
+    metrics: PeerMetrics,
     kept: Option<AppendStream>,
 }
 
@@ -93,8 +96,8 @@ impl AppendStream {
 
 impl NetworkFactory {
     fn network(&self, target: u64, node: &Node, purpose: Purpose) -> PeerNetwork {
-        let (links, contacts) = (self.links.clone(), self.contacts.clone());
-        PeerNetwork { links, target, address: node.peer_address.clone(), purpose, contacts, kept: None }
+        let (links, contacts, metrics) = (self.links.clone(), self.contacts.clone(), self.metrics.peer(target));
+        PeerNetwork { links, target, address: node.peer_address.clone(), purpose, contacts, metrics, kept: None }
     }
 }
 
@@ -262,7 +265,7 @@ impl PeerNetwork {
         if self.purpose == Purpose::Heartbeat {
             self.links.note_heartbeats(self.target, answers.as_ref().err().map(|error| error as _));
         }
-        Ok(AppendStream { requests, answers: answers? })
+        Ok(AppendStream { requests, answers: answers.inspect_err(|_| self.metrics.failures.inc())? })
     }
 }
 
@@ -322,6 +325,7 @@ where
 impl<S> AppendCall<'_, S> {
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RpcError> {
         let frame = Frame { body: codec::encode_append(request) };
+        self.network.metrics.sent_bytes.inc_by(frame.body.len() as u64);
         let now = Instant::now();
         // The queue is as long as the number of appends in flight, so it is full only when the stream is dead.
         self.stream.requests.try_send(frame).map_err(|_| network("the stream of appends has ended"))?;
@@ -335,6 +339,9 @@ impl<S> AppendCall<'_, S> {
                 let Some(sent) = self.sent.pop_front() else { return Err(network("an answer to no append")) };
                 // When the two programs do not understand each other, an immediate retry cannot help.
                 let answer = codec::decode_appended(frame.body).map_err(unreachable)?;
+                if self.network.purpose == Purpose::Heartbeat {
+                    self.network.metrics.round_trip_seconds.observe(sent.elapsed().as_secs_f64());
+                }
                 if answer.is_ok() {
                     self.network.contacts.answered(self.network.target, sent);
                 }

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt as _};
 use openraft::errors::RaftError;
 use openraft::raft::SnapshotResponse;
 use quorate_proto::peer::peer_server::{Peer, PeerServer};
@@ -202,6 +202,8 @@ impl Peer for PeerService {
         // The refusal reaches the sender, so that it backs off.
         let (unread, refusal) = oneshot::channel();
         let mut unread = Some(unread);
+        let received = self.tasks.metrics.received_from(from.get());
+        let frames = frames.inspect_ok(move |frame| received.inc_by(frame.body.len() as u64));
         let decode = move |frame: Result<Frame, Status>| match codec::decode_append(frame.ok()?.body) {
             Ok(request) => {
                 heard.arrived();

@@ -34,6 +34,7 @@ use crate::consensus::{Committed, Leadership};
 use crate::error::{ConsensusError, Happened};
 use crate::sync::latest;
 use crate::tasks::Tasks;
+use crate::telemetry::WriteStages;
 
 const BATCH_COMMANDS_MAX: usize = 512;
 /// A single command may be larger, and then has a batch of its own.
@@ -46,7 +47,7 @@ const QUEUE_COMMANDS_MAX: usize = 8192;
 /// Hands commands to the proposer. Cheap to clone.
 #[derive(Clone)]
 pub struct ProposerHandle {
-    queue: QueueSender<Waiting>,
+    pub(crate) queue: QueueSender<Waiting>,
     applied: latest::Receiver<AppliedMark>,
 }
 
@@ -60,8 +61,10 @@ pub struct Proposer {
 /// Where the outcome of a command goes.
 pub(crate) type Answer = oneshot::Sender<Result<Committed, ConsensusError>>;
 
+type WriteResult = ClientWriteResult<TypeConfig>;
+
 /// A command in the queue.
-struct Waiting {
+pub(crate) struct Waiting {
     envelope: Bytes,
     /// Whether the command may make the store larger.
     grows: bool,
@@ -138,7 +141,7 @@ impl Proposer {
             };
             let Some(first) = first else { return Ok(()) };
             let batch = self.fill_batch(first);
-            self.run_batch(batch, tasks.wall_ms()).await;
+            self.run_batch(batch, &tasks).await;
         }
     }
 
@@ -166,25 +169,25 @@ impl Proposer {
     }
 
     /// Proposes a batch as one log entry, waits until the entry is applied, and answers the callers.
-    async fn run_batch(&self, batch: Vec<Waiting>, stamp_ms: i64) {
+    async fn run_batch(&self, batch: Vec<Waiting>, tasks: &Tasks) {
         let (term, envelopes, answers) = self.claim(batch);
         if envelopes.is_empty() {
             return;
         }
-        let data = EncodedBatch(encode_batch(stamp_ms, &envelopes));
+        let data = EncodedBatch(encode_batch(tasks.wall_ms(), &envelopes));
         let answers = if Flaw::AnswersBeforeCommit.is_put_in() {
             flaws::answer_before_commit(&envelopes, answers, term, self.context.applied.borrow().revision)
         } else {
             answers
         };
         drop(envelopes);
-        let (responder, answered) = ProgressResponder::complete_only();
+        let ((responder, answered), proposed) = (ProgressResponder::complete_only(), Instant::now());
         let sent = self.context.raft.write(data).responder(responder).with_leader(term).await;
-        let result: Result<ClientWriteResult<TypeConfig>, _> = match sent {
+        let result = match sent {
             Ok(()) => answered.await.map_err(|_| "it lost track of the write".to_owned()),
             Err(fatal) => Err(fatal.to_string()),
         };
-        answer_callers(term, result, answers);
+        answer_callers(term, tasks.metrics.stages_since(proposed), result, answers);
     }
 
     /// Claims the commands that may be proposed now, and refuses the others. Also gives the term in which this member
@@ -229,14 +232,14 @@ impl Proposer {
 }
 
 /// Sends the outcome of a log entry to the callers of its commands.
-fn answer_callers(term: u64, result: Result<ClientWriteResult<TypeConfig>, String>, answers: Vec<Answer>) {
+fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<Answer>) {
     let error = match result {
         Ok(Ok(_)) if answers.is_empty() => return,
         Ok(Ok(done)) if done.data.outcomes.len() == answers.len() => {
             let log_index = done.log_id.index;
             for (answer, outcome) in answers.into_iter().zip(done.data.outcomes) {
                 // The caller may be gone.
-                let _ = answer.send(Ok(Committed { outcome, log_index, term }));
+                let _ = answer.send(Ok(Committed { outcome, log_index, term, stages }));
             }
             return;
         }

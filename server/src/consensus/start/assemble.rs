@@ -97,7 +97,11 @@ impl Assembly {
             tasks: tasks.clone(),
             runtime: runtime.clone(),
             sink: self.sink,
-            network: NetworkFactory { links: links.clone(), contacts: contacts.clone() },
+            network: NetworkFactory {
+                links: links.clone(),
+                contacts: contacts.clone(),
+                metrics: tasks.metrics.clone(),
+            },
             contacts,
             peers: leader_stream.clone(),
             disk: disk.clone(),

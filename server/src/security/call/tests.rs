@@ -22,7 +22,7 @@ impl Test {
         let dir = tempfile::tempdir().unwrap();
         let audit_log = AuditTarget::File(Self::file(&dir));
         let config = Config { connection_limits: limits, audit_log, audit_reads, ..Config::default() };
-        let calls = Calls::open(&config).unwrap();
+        let calls = Calls::open(&config, Arc::default()).unwrap();
         let client = calls.client(&Connection::default(), Some("[::ffff:10.0.0.8]:5000".parse().unwrap()));
         Self { dir, calls, client }
     }

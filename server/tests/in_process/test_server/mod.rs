@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_proto::v1;
 use quorate_proto::{Key, MemberId, Revision};
 use quorate_server::api;
-use quorate_server::client_port::ClientPort;
+use quorate_server::client_port::{ClientPort, Services};
 use quorate_server::config::Timing;
 use quorate_server::config::{AutoCompaction, Config, Limits};
 use quorate_server::consensus::cluster::disk_space::DiskSpace;
@@ -27,10 +27,8 @@ use quorate_server::discovery::{Discovery, Networks};
 use quorate_server::leader::{LeaderJobs, Lessor, Listeners};
 use quorate_server::locks::Locks;
 use quorate_server::member::{Identity, Member};
-use quorate_server::security::admission::Identified;
 use quorate_server::security::call::Calls;
-use quorate_server::security::layer::Authenticated;
-use quorate_server::security::tls::{MemberTls, Tls};
+use quorate_server::security::tls::MemberTls;
 use quorate_server::tasks::Tasks;
 use quorate_server::watch::Hub;
 use quorate_state::store::Store as _;
@@ -91,7 +89,7 @@ impl TestServer {
 
     /// Starts a cluster of one member with the audit log and the limits for clients of this configuration.
     pub async fn single_that_counts(config: &Config) -> Self {
-        let calls = Calls::open(config).unwrap();
+        let calls = Calls::open(config, Arc::default()).unwrap();
         let dir = tempfile::tempdir().unwrap();
         Self::start_alone(ServerSetup { calls, ..ServerSetup::new(1, dir.path(), &Net::new()) }, dir).await
     }
@@ -200,10 +198,8 @@ impl ServerSetup {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let locks = Locks::new(&member);
         let discovery = Discovery::start(&member, networks).unwrap();
-        let routes = api::native::with_reflection(api::native::routes(&locks, &discovery)).unwrap();
-        let routes = Authenticated::new(Identified(routes), &member.authenticator);
-        let client_port = ClientPort::open(listener, &Tls::default(), &routes, &calls, 2, &tasks, &Handle::current());
-        let client_port = client_port.unwrap();
+        let services = Services::new(&locks, &discovery, &calls, &Config::default().http).unwrap();
+        let client_port = ClientPort::open(listener, services, 2, &Handle::current()).unwrap();
         let channel = Endpoint::new(format!("http://{}", client_port.address())).unwrap().connect_lazy();
         TestServer { consensus, member, locks, discovery, client_port, tasks, channel, dir: None }
     }

@@ -32,7 +32,12 @@ fn the_leaders_shutdown_is_not_this_members() {
 
 #[test]
 fn an_answer_that_cannot_be_read_may_have_happened() {
-    let unreadable = Some(Response::Command(CommandDone { outcome: vec![0xff].into(), log_index: 1, term: 1 }));
+    let unreadable = Some(Response::Command(CommandDone {
+        outcome: vec![0xff].into(),
+        log_index: 1,
+        term: 1,
+        ..CommandDone::default()
+    }));
     for response in [None, unreadable] {
         let error = decode_answer(ForwardResponse { tag: 1, response }).unwrap_err();
         assert_eq!(error.happened(), Happened::Unknown);

@@ -56,7 +56,7 @@ async fn test(manner: Manner) -> Test {
     let local = LocalMember::new(MemberId::new(1).unwrap(), "one".into(), String::new(), ClusterId::new(7));
     let links = Arc::new(Links::new(Arc::new(local), Timing::default(), MemberTls::default()));
     let contacts = Arc::<Contacts>::default();
-    let factory = NetworkFactory { links, contacts: contacts.clone() };
+    let factory = NetworkFactory { links, contacts: contacts.clone(), metrics: Arc::default() };
     let node = Node { name: "two".into(), peer_address: address, client_address: String::new() };
     let network = factory.network(2, &node, Purpose::Append);
     Test { network, manner, streams, contacts }

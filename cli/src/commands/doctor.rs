@@ -1,0 +1,90 @@
+//! `quorate doctor`: examines all members, and says what is wrong and what to do.
+//!
+//! Invariants:
+//! - It needs no quorum, and changes nothing.
+//! - The exit code is 0 only if nothing was found.
+
+mod findings;
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use quorate::Client;
+use serde_json::json;
+
+use super::status::{self, Row};
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::input;
+use crate::output::{Output, note};
+use findings::{Answer, Examined, Facts};
+
+pub const EXAMPLES: &str = "\
+Checks the quorum, disks, free space, clocks, versions, certificates, backups and watches. Exit code 0: nothing was \
+found; 1: something needs attention; 5: the cluster has no quorum. The disks are measured only for a caller with the \
+right `cluster`.
+
+Examples:
+  quorate doctor
+  quorate doctor --quiet          for cron: prints nothing while all is well";
+
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// Print only problems
+    #[arg(long, short)]
+    pub quiet: bool,
+    /// A disk is slow if it needs this long to write and sync one page
+    #[arg(long, value_name = "DURATION", default_value = "25ms", value_parser = input::duration)]
+    pub slow_disk: Duration,
+    /// The clocks of two members may differ by this much
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = input::duration)]
+    pub clock_difference: Duration,
+}
+
+pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let rows = status::of_members(connection, false).await?;
+    let client = connection.client()?;
+    let mut members = Vec::new();
+    // One after the other, because members may share a disk.
+    for row in &rows {
+        members.push(Examined { name: row.label(), answer: examine(&client, row, args.quiet).await });
+    }
+    let findings = findings::of(&members, args.slow_disk, args.clock_difference);
+    if output.is_json() {
+        output.json(&json!({"members": members.len(), "findings": findings.iter().map(findings::Finding::json).collect::<Vec<_>>()}))?;
+    } else if findings.is_empty() && !args.quiet {
+        output.line(&findings::all_well(&members))?;
+    } else {
+        findings.iter().try_for_each(|finding| output.line(&finding.to_string()))?;
+    }
+    status::verdict(&rows)?;
+    match findings.len() {
+        0 => Ok(()),
+        1 => Err(Failure::Failed("1 problem was found".to_owned())),
+        count => Err(Failure::Failed(format!("{count} problems were found"))),
+    }
+}
+
+async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
+    row.status.as_ref().map_err(ToString::to_string)?;
+    let sync = client.measure_disk(&row.endpoint).await;
+    let (sync, disk_error) = match sync {
+        Ok(took) => (Some(took), None),
+        Err(error) if findings::is_about_the_caller(&error) => {
+            if !quiet {
+                note(&format!("the disk of {} was not measured: {error}", row.label()));
+            }
+            (None, None)
+        }
+        Err(error) => (None, Some(error.to_string())),
+    };
+    // The connection is open now, so the round trip is short and says much about the member's clock.
+    let sent_ms = now_ms();
+    let status = client.status_of(&row.endpoint).await.map_err(|error| error.to_string())?;
+    let clock_ahead_ms = status.now_unix_ms.map(|clock| (clock - now_ms(), clock - sent_ms));
+    Ok(Facts { sync, disk_error, clock_ahead_ms, ..Facts::from(status) })
+}
+
+fn now_ms() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,236 @@
+//! The rules of `quorate doctor`: from facts about the members to problems and advice.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use quorate::{Error, Reason, Status};
+use serde_json::{Value as Json, json};
+
+use crate::output::byte_count;
+
+/// A member that lacks this many log entries is behind. A healthy one lacks a few.
+const LAG_ENTRIES: u64 = 10_000;
+/// A store that has reached this share of its quota, in percent, is nearly full.
+const QUOTA_PERCENT: u64 = 80;
+
+pub struct Examined {
+    pub name: String,
+    pub answer: Answer,
+}
+
+/// The error says why the member does not answer.
+pub type Answer = Result<Facts, String>;
+
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    pub has_leader: bool,
+    pub version: String,
+    pub applied_index: u64,
+    pub store_bytes: u64,
+    pub quota_bytes: Option<u64>,
+    pub disk_free_bytes: u64,
+    pub disk_reserve_bytes: u64,
+    pub slow_watches: u64,
+    pub alarms: Vec<String>,
+    /// The time for one write with a sync, if it was measured.
+    pub sync: Option<Duration>,
+    pub disk_error: Option<String>,
+    /// The member's clock is ahead of this machine's by at least the first value, and at most the second.
+    pub clock_ahead_ms: Option<(i64, i64)>,
+}
+
+impl From<Status> for Facts {
+    fn from(status: Status) -> Self {
+        Self {
+            has_leader: status.leader.is_some(),
+            version: status.version,
+            applied_index: status.applied_index,
+            store_bytes: status.store_bytes,
+            quota_bytes: status.quota_bytes,
+            disk_free_bytes: status.disk_free_bytes,
+            disk_reserve_bytes: status.disk_reserve_bytes,
+            slow_watches: status.slow_watches,
+            alarms: status.alarms,
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Finding {
+    /// A name for scripts.
+    kind: &'static str,
+    /// `None`: it concerns the whole cluster.
+    member: Option<String>,
+    problem: String,
+    advice: &'static str,
+}
+
+impl Finding {
+    pub fn json(&self) -> Json {
+        json!({"kind": self.kind, "member": self.member, "problem": self.problem, "advice": self.advice})
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.member.as_deref().unwrap_or("cluster"), self.problem)?;
+        if self.advice.is_empty() { Ok(()) } else { write!(f, "\n    {}", self.advice) }
+    }
+}
+
+/// Whether a member has refused a measurement because of the caller's rights, or because its program is older.
+pub fn is_about_the_caller(error: &Error) -> bool {
+    matches!(error.reason(), Some(Reason::Unauthenticated | Reason::PermissionDenied | Reason::Unimplemented))
+}
+
+pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {
+    let answers: Vec<(&str, &Facts)> =
+        members.iter().filter_map(|member| Some((member.name.as_str(), member.answer.as_ref().ok()?))).collect();
+    let whole = [quorum(members, &answers), versions(&answers), clocks(&answers, clock_difference)];
+    let mut findings: Vec<Finding> = whole.into_iter().flatten().collect();
+    let newest = answers.iter().map(|(_, facts)| facts.applied_index).max().unwrap_or(0);
+    for Examined { name, answer } in members {
+        let mut found =
+            |kind, problem, advice| findings.push(Finding { kind, member: Some(name.clone()), problem, advice });
+        match answer {
+            Ok(facts) => {
+                disk(facts, slow_disk, &mut found);
+                service(facts, newest, &mut found);
+            }
+            Err(reason) => {
+                let advice =
+                    "Start it, or check the network. If its disk is lost, remove it and let a new member join.";
+                found("no_answer", format!("the member does not answer ({reason})"), advice);
+            }
+        }
+    }
+    findings
+}
+
+pub fn all_well(members: &[Examined]) -> String {
+    let slowest = members.iter().filter_map(|member| member.answer.as_ref().ok()?.sync).max();
+    let disks = slowest.map_or_else(String::new, |sync| format!("; the slowest disk syncs in {sync:.1?}"));
+    format!("no problem was found: {0} of {0} members answer{disks}", members.len())
+}
+
+fn quorum(members: &[Examined], answers: &[(&str, &Facts)]) -> Option<Finding> {
+    let problem = format!("there is no quorum, so writes fail; {} of {} members answer", answers.len(), members.len());
+    let advice = "Bring a majority of the members back, and check their peer ports. If they are lost for good, see \
+                  `quorate serve --help` for --force-new-cluster.";
+    answers.iter().all(|(_, facts)| !facts.has_leader).then_some(Finding {
+        kind: "no_quorum",
+        member: None,
+        problem,
+        advice,
+    })
+}
+
+fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
+    let mut by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, facts) in answers {
+        by_version.entry(&facts.version).or_default().push(name);
+    }
+    let groups: Vec<String> =
+        by_version.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
+    let problem = format!("the members run different versions: {}", groups.join(", "));
+    let advice = "Finish the upgrade. New features wait until all members have it.";
+    (groups.len() > 1).then_some(Finding { kind: "mixed_versions", member: None, problem, advice })
+}
+
+/// Reports only a difference that the round trips cannot explain.
+fn clocks(answers: &[(&str, &Facts)], allowed: Duration) -> Option<Finding> {
+    let clocks = || answers.iter().filter_map(|(name, facts)| Some((*name, facts.clock_ahead_ms?)));
+    let (ahead, (at_least, _)) = clocks().max_by_key(|(_, (at_least, _))| *at_least)?;
+    let (behind, (_, at_most)) = clocks().min_by_key(|(_, (_, at_most))| *at_most)?;
+    let difference = Duration::from_millis(u64::try_from(at_least.saturating_sub(at_most)).ok()?);
+    let problem = format!("the clock of {ahead} is {difference:.1?} ahead of that of {behind}");
+    let advice =
+        "Run NTP on both. Locks and leases are safe, but tokens, certificates and the times of keys use this clock.";
+    (difference > allowed).then_some(Finding { kind: "clocks_differ", member: None, problem, advice })
+}
+
+fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(&'static str, String, &'static str)) {
+    if let Some(sync) = facts.sync.filter(|sync| *sync >= slow) {
+        let advice = "Each write waits for this. Move the data directory to an SSD that no other program keeps busy.";
+        found("slow_disk", format!("the disk needs {sync:.1?} to write and sync one page"), advice);
+    }
+    if let Some(error) = &facts.disk_error {
+        found("slow_disk", format!("the disk could not be measured ({error})"), "Check the disk and the kernel's log.");
+    }
+    let advice = "Delete keys and run `quorate compact --keep 1`, or give the member more space.";
+    // The store needs about its own size to merge its files.
+    if facts.disk_free_bytes < facts.disk_reserve_bytes.saturating_mul(2).saturating_add(facts.store_bytes) {
+        let (free, reserve) = (byte_count(facts.disk_free_bytes), byte_count(facts.disk_reserve_bytes));
+        found("little_space", format!("only {free} of the disk are free; writes are refused below {reserve}"), advice);
+    }
+    if let Some(quota) = facts.quota_bytes.filter(|quota| facts.store_bytes >= quota / 100 * QUOTA_PERCENT) {
+        let (store, quota) = (byte_count(facts.store_bytes), byte_count(quota));
+        found("little_space", format!("the store has {store}, and quota-bytes allows {quota}"), advice);
+    }
+}
+
+fn service(facts: &Facts, newest_index: u64, found: &mut impl FnMut(&'static str, String, &'static str)) {
+    let lag = newest_index - facts.applied_index;
+    if lag >= LAG_ENTRIES {
+        let advice = "Its reads wait until it has caught up. If the number does not fall, check its disk and network.";
+        found("behind", format!("the member is {lag} log entries behind"), advice);
+    }
+    if facts.slow_watches > 0 {
+        let advice =
+            "Find the program that reads its events too slowly. A compaction ends a watch that is still behind.";
+        found("slow_watch", format!("watches that are behind and read stored history: {}", facts.slow_watches), advice);
+    }
+    // The member words its alarms, such as that of a certificate, with their advice.
+    for alarm in &facts.alarms {
+        found("alarm", alarm.clone(), "");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The findings of three healthy members, after a change of the second one.
+    fn after(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+        let healthy = Facts {
+            has_leader: true,
+            version: "0.2.0".to_owned(),
+            applied_index: 20_000,
+            disk_free_bytes: 10 << 30,
+            disk_reserve_bytes: 256 << 20,
+            sync: Some(Duration::from_millis(2)),
+            clock_ahead_ms: Some((-3, 4)),
+            ..Facts::default()
+        };
+        let mut changed = healthy.clone();
+        change(&mut changed);
+        let members = [("n1", healthy.clone()), ("n2", changed), ("n3", healthy)];
+        let members = members.map(|(name, facts)| Examined { name: name.to_owned(), answer: Ok(facts) });
+        let findings = of(&members, Duration::from_millis(25), Duration::from_secs(1));
+        findings.iter().map(|finding| finding.to_string().lines().next().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn each_problem_is_named_with_its_figures() {
+        assert_eq!(after(|_| {}), [""; 0]);
+        let versions = "cluster: the members run different versions: 0.1.0 (n2), 0.2.0 (n1, n3)";
+        assert_eq!(after(|n2| n2.version = "0.1.0".to_owned()), [versions]);
+        let slow = "n2: the disk needs 80.0ms to write and sync one page";
+        assert_eq!(after(|n2| n2.sync = Some(Duration::from_millis(80))), [slow]);
+        let full = "n2: only 400.0 MiB of the disk are free; writes are refused below 256.0 MiB";
+        assert_eq!(after(|n2| n2.disk_free_bytes = 400 << 20), [full]);
+        let quota = "n2: the store has 900.0 MiB, and quota-bytes allows 1.0 GiB";
+        assert_eq!(after(|n2| (n2.store_bytes, n2.quota_bytes) = (900 << 20, Some(1 << 30))), [quota]);
+        assert_eq!(after(|n2| n2.applied_index = 5_000), ["n2: the member is 15000 log entries behind"]);
+        assert_eq!(after(|n2| n2.slow_watches = 2), ["n2: watches that are behind and read stored history: 2"]);
+    }
+
+    #[test]
+    fn a_slow_answer_is_no_wrong_clock() {
+        assert_eq!(after(|n2| n2.clock_ahead_ms = Some((-2_500, 2_500))), [""; 0]);
+        let ahead = "cluster: the clock of n2 is 5.0s ahead of that of n1";
+        assert_eq!(after(|n2| n2.clock_ahead_ms = Some((5_004, 5_010))), [ahead]);
+    }
+}

@@ -1,0 +1,164 @@
+//! `quorate import etcd`: copies keys, leases, users and roles from a running etcd. Both sides are asked through etcd's
+//! API.
+//!
+//! Invariants:
+//! - etcd is only read, and all its keys at one revision.
+//! - A cluster that has keys is changed only with `--overwrite`. So a repetition after the switch needs an explicit flag
+//!   before it destroys newer data.
+//! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of etcd's.
+
+mod accounts;
+mod keys;
+mod leases;
+mod side;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use quorate::{Client, Tls};
+use serde_json::json;
+
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::output::{Output, note};
+use crate::prompt;
+use leases::Leases;
+use side::Side;
+
+pub const EXAMPLES: &str = "\
+Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \
+before the last run. Keys get new revisions. etcd does not reveal passwords, so users arrive without one.
+
+Examples:
+  quorate import etcd --from 10.0.0.5:2379
+  quorate import etcd --from 10.0.0.5:2379 --overwrite
+  quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password";
+
+#[derive(Debug, Subcommand)]
+pub enum ImportCommand {
+    /// Copy keys, leases, users and roles from a running etcd, and check the copy
+    #[command(after_help = EXAMPLES)]
+    Etcd(EtcdArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct EtcdArgs {
+    /// Client address of a member of etcd
+    #[arg(long, value_name = "HOST:PORT")]
+    from: String,
+    /// Make the keys of this cluster equal to etcd's, even if it has some: replace them, and delete the others
+    #[arg(long)]
+    overwrite: bool,
+    /// Certificate of the authority that has signed etcd's
+    #[arg(long, value_name = "FILE")]
+    from_ca: Option<PathBuf>,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// Key of that certificate
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// User of etcd with the role root
+    #[arg(long, value_name = "NAME")]
+    from_user: Option<String>,
+    /// File with the password of that user; without it, the command asks
+    #[arg(long, value_name = "FILE", requires = "from_user")]
+    from_password_file: Option<PathBuf>,
+}
+
+pub async fn run(
+    ImportCommand::Etcd(args): ImportCommand,
+    connection: &Connection,
+    output: Output,
+) -> Result<(), Failure> {
+    let (etcd, ours) = (source(&args, connection).await?, target(connection).await?);
+    let (theirs_now, ours_now) = (etcd.summary().await?, ours.summary().await?);
+    if theirs_now.cluster_id == ours_now.cluster_id {
+        return Err(Failure::Usage(
+            "--from names this cluster itself; name etcd there, and Quorate in --endpoints".to_owned(),
+        ));
+    }
+    if ours_now.keys > 0 && !args.overwrite {
+        return Err(Failure::Precondition(format!(
+            "this cluster has {} keys; --overwrite replaces them by those of etcd, and deletes the others",
+            ours_now.keys
+        )));
+    }
+    let leases = Leases::new(&etcd, &ours);
+    let copy = async {
+        leases.copy_all().await?;
+        keys::copy(&etcd, &ours, theirs_now, &leases).await
+    };
+    let copied = tokio::select! {
+        copied = copy => copied?,
+        failure = leases.keep_alive() => return Err(failure),
+    };
+    let accounts = accounts::copy(&etcd, &ours).await?;
+    let (revision, keys, digest) =
+        (theirs_now.revision, copied.content.keys, format!("{:016x}", copied.content.digest()));
+    output.either(
+        || {
+            format!(
+                "{keys} keys of etcd's revision {revision} are here, with the same digest {digest}\n\
+                 written: {}, deleted: {}, left out because their lease has ended: {}\nleases: {}, users: {}, roles: {}",
+                copied.written, copied.deleted, copied.expired, leases.count(), accounts.users, accounts.roles
+            )
+        },
+        || {
+            json!({
+                "etcd_revision": revision, "keys": keys, "digest": digest, "written": copied.written,
+                "deleted": copied.deleted, "expired": copied.expired, "leases": leases.count(), "users": accounts.users,
+                "roles": accounts.roles, "users_without_password": accounts.new_users,
+            })
+        },
+    )?;
+    advise(&accounts, ours.summary().await?.revision < revision);
+    Ok(())
+}
+
+fn advise(accounts: &accounts::Copied, is_revision_lower: bool) {
+    if !accounts.new_users.is_empty() {
+        let users = accounts.new_users.join(", ");
+        note(&format!("these users have no password yet; set one with `quorate user password NAME`: {users}"));
+    }
+    if !accounts.only_here.is_empty() {
+        note(&format!("etcd does not have these, and they stay: {}", accounts.only_here.join(", ")));
+    }
+    if is_revision_lower {
+        note(
+            "the revision here is lower than etcd's; if programs keep revisions or fencing tokens, raise it after the \
+             last import with `quorate snapshot save` and `restore`",
+        );
+    }
+}
+
+async fn source(args: &EtcdArgs, connection: &Connection) -> Result<Side, Failure> {
+    let mut builder = Client::builder().endpoints([&args.from]);
+    if args.from_ca.is_some() || args.from_cert.is_some() {
+        let mut tls = args.from_ca.iter().fold(Tls::new(), Tls::ca_file);
+        if let (Some(certificate), Some(key)) = (&args.from_cert, &args.from_key) {
+            tls = tls.identity_files(certificate, key);
+        }
+        builder = builder.tls(tls);
+    }
+    let login = match (&args.from_user, &args.from_password_file) {
+        (Some(user), Some(file)) => Some((user.clone(), prompt::from_file(file)?)),
+        (Some(user), None) => Some((user.clone(), prompt::password(&format!("Password of {user} at etcd: "))?)),
+        (None, _) => None,
+    };
+    let client = builder.build()?;
+    let address = client.endpoints().into_iter().next().unwrap_or_default();
+    Side::new(format!("etcd at {address}"), client.channel_of(&address)?, connection.timeout).log_in(login).await
+}
+
+/// The first endpoint that answers.
+async fn target(connection: &Connection) -> Result<Side, Failure> {
+    let client = connection.client()?;
+    let mut answers = client.status_of_all().await;
+    answers.sort_by_key(|(_, status)| status.is_err());
+    let (address, status) =
+        answers.into_iter().next().ok_or_else(|| Failure::Usage("there is no endpoint".to_owned()))?;
+    status?;
+    let side = Side::new(format!("Quorate at {address}"), client.channel_of(&address)?, connection.timeout);
+    side.with_token(connection.token())?.log_in(connection.login()).await
+}

@@ -1,0 +1,191 @@
+//! Makes the keys of this cluster equal to those of etcd. It reads both in order, and writes only the differences.
+//!
+//! Invariants:
+//! - Keys with a lease are created one by one, in etcd's order. That order says who holds a lock or leads an election.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate::Key;
+use quorate_proto::etcd::etcdserverpb as pb;
+use quorate_proto::etcd::etcdserverpb::request_op::Request;
+use quorate_proto::etcd::mvccpb::KeyValue;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::leases::Leases;
+use super::side::{ALL, Side, Summary};
+use crate::failure::Failure;
+use crate::output::printable;
+use crate::progress::Progress;
+
+/// etcd counts the whole rest of the range for each page, so small pages are slow there.
+const PAGE_KEYS: i64 = 1_000;
+/// The size of one transaction. Both stay below the default limits of a member.
+const TXN_OPS_MAX: usize = 100;
+const TXN_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub struct Copied {
+    pub content: Content,
+    pub written: u64,
+    pub deleted: u64,
+    /// Keys whose lease has ended in etcd during the import.
+    pub expired: u64,
+}
+
+/// The count and the digest of keys with their values and leases.
+#[derive(Default)]
+pub struct Content {
+    pub keys: u64,
+    hash: Xxh3,
+}
+
+impl Content {
+    fn add(&mut self, kv: &KeyValue) {
+        self.keys += 1;
+        for bytes in [&kv.key, &kv.value] {
+            self.hash.update(&(bytes.len() as u64).to_be_bytes());
+            self.hash.update(bytes);
+        }
+        self.hash.update(&kv.lease.to_be_bytes());
+    }
+
+    pub fn digest(&self) -> u64 {
+        self.hash.digest()
+    }
+}
+
+/// Copies the keys that etcd had at the moment of `theirs`, and checks the result.
+pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>) -> Result<Copied, Failure> {
+    let (mut source, mut target) = (Pages::new(etcd, theirs.revision), Pages::new(ours, 0));
+    let (mut copied, mut writer, mut progress) = (Copied::default(), Writer::new(ours), Progress::new());
+    let (mut here, mut with_lease) = (target.next().await?, Vec::new());
+    loop {
+        let there = source.next().await?;
+        if there.as_ref().is_some_and(|kv| kv.lease != 0 && !leases.has(kv.lease)) {
+            copied.expired += 1;
+            continue;
+        }
+        while let Some(extra) = here.take_if(|here| there.as_ref().is_none_or(|there| here.key < there.key)) {
+            let delete = pb::DeleteRangeRequest { key: extra.key, ..Default::default() };
+            writer.add(delete.key.len(), Request::RequestDeleteRange(delete)).await?;
+            (copied.deleted, here) = (copied.deleted + 1, target.next().await?);
+        }
+        let Some(kv) = there else { break };
+        Key::new(kv.key.clone()).map_err(|error| {
+            Failure::Failed(format!(
+                "the key {}… cannot be imported: {error}",
+                printable(&kv.key[..kv.key.len().min(60)])
+            ))
+        })?;
+        copied.content.add(&kv);
+        progress.show(|| format!("{} of {} keys", copied.content.keys, theirs.keys));
+        let old = here.take_if(|here| here.key == kv.key);
+        if old.is_some() {
+            here = target.next().await?;
+        }
+        if old.is_none_or(|old| (&old.value, old.lease) != (&kv.value, kv.lease)) {
+            copied.written += 1;
+            if kv.lease == 0 { writer.put(kv).await? } else { with_lease.push(kv) }
+        }
+    }
+    with_lease.sort_by_key(|kv| kv.create_revision);
+    for (done, kv) in with_lease.iter().enumerate() {
+        writer.flush().await?;
+        writer.put(kv.clone()).await?;
+        progress.show(|| format!("{done} of {} keys with a lease", with_lease.len()));
+    }
+    writer.flush().await?;
+    check(ours, &copied, theirs, &mut progress).await?;
+    Ok(copied)
+}
+
+async fn check(ours: &Side, copied: &Copied, theirs: Summary, progress: &mut Progress) -> Result<(), Failure> {
+    let (mut pages, mut found, wanted) = (Pages::new(ours, 0), Content::default(), &copied.content);
+    while let Some(kv) = pages.next().await? {
+        found.add(&kv);
+        progress.show(|| format!("checked {} of {} keys", found.keys, wanted.keys));
+    }
+    if found.keys + copied.expired == theirs.keys.unsigned_abs() && found.digest() == wanted.digest() {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "the copy differs: etcd has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all writers \
+         of this cluster, and repeat the import with --overwrite",
+        theirs.keys.unsigned_abs().saturating_sub(copied.expired),
+        wanted.digest(),
+        found.keys,
+        found.digest()
+    )))
+}
+
+/// All keys of one side at one revision, in order.
+struct Pages<'s> {
+    side: &'s Side,
+    /// 0 until the first page has come.
+    revision: i64,
+    page: VecDeque<KeyValue>,
+    /// `None` after the last page.
+    from: Option<Bytes>,
+}
+
+impl<'s> Pages<'s> {
+    fn new(side: &'s Side, revision: i64) -> Self {
+        Self { side, revision, page: VecDeque::new(), from: Some(ALL) }
+    }
+
+    async fn next(&mut self) -> Result<Option<KeyValue>, Failure> {
+        if let Some(key) = self.from.take_if(|_| self.page.is_empty()) {
+            let range = pb::RangeRequest {
+                key,
+                range_end: ALL,
+                limit: PAGE_KEYS,
+                revision: self.revision,
+                ..Default::default()
+            };
+            let answer = self.side.ask(self.side.kv().range(range)).await?;
+            if self.revision == 0 {
+                self.revision = answer.header.unwrap_or_default().revision;
+            }
+            self.from = answer.kvs.last().filter(|_| answer.more).map(|last| Key::after(&last.key).into());
+            self.page = answer.kvs.into();
+        }
+        Ok(self.page.pop_front())
+    }
+}
+
+/// Collects changes for one transaction.
+struct Writer<'s> {
+    side: &'s Side,
+    ops: Vec<pb::RequestOp>,
+    bytes: usize,
+}
+
+impl<'s> Writer<'s> {
+    fn new(side: &'s Side) -> Self {
+        Self { side, ops: Vec::new(), bytes: 0 }
+    }
+
+    async fn put(&mut self, KeyValue { key, value, lease, .. }: KeyValue) -> Result<(), Failure> {
+        let bytes = key.len() + value.len();
+        self.add(bytes, Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })).await
+    }
+
+    async fn add(&mut self, bytes: usize, request: Request) -> Result<(), Failure> {
+        if self.ops.len() == TXN_OPS_MAX || self.bytes + bytes > TXN_BYTES_MAX {
+            self.flush().await?;
+        }
+        self.bytes += bytes;
+        self.ops.push(pb::RequestOp { request: Some(request) });
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        if !self.ops.is_empty() {
+            let txn = pb::TxnRequest { success: std::mem::take(&mut self.ops), ..Default::default() };
+            self.side.ask(self.side.kv().txn(txn)).await?;
+            self.bytes = 0;
+        }
+        Ok(())
+    }
+}

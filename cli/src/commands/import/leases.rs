@@ -1,0 +1,94 @@
+//! Copies the leases of etcd with their ids, and keeps the copies alive while the import runs.
+//!
+//! Invariants:
+//! - The leases of etcd are never renewed. A program that has died there must not seem alive.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_proto::etcd::etcdserverpb as pb;
+use tokio::time::{Instant, sleep};
+
+use super::side::Side;
+use crate::failure::Failure;
+use crate::progress::Progress;
+
+/// Calls in flight, so that many share one log entry.
+const IN_FLIGHT: usize = 64;
+/// The shortest time to live in etcd's API is two seconds.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+
+pub struct Leases<'s> {
+    etcd: &'s Side,
+    ours: &'s Side,
+    /// By id: a third of the time to live, and the time of the last renewal.
+    copied: RefCell<BTreeMap<i64, (Duration, Instant)>>,
+}
+
+impl<'s> Leases<'s> {
+    pub fn new(etcd: &'s Side, ours: &'s Side) -> Self {
+        Self { etcd, ours, copied: RefCell::default() }
+    }
+
+    pub fn count(&self) -> usize {
+        self.copied.borrow().len()
+    }
+
+    pub fn has(&self, id: i64) -> bool {
+        self.copied.borrow().contains_key(&id)
+    }
+
+    pub async fn copy_all(&self) -> Result<(), Failure> {
+        let leases = self.etcd.ask(self.etcd.lease().lease_leases(pb::LeaseLeasesRequest {})).await?.leases;
+        let mut copies = stream::iter(&leases).map(|lease| self.copy(lease.id)).buffer_unordered(IN_FLIGHT);
+        let mut progress = Progress::new();
+        while copies.try_next().await?.is_some() {
+            progress.show(|| format!("{} of {} leases", self.count(), leases.len()));
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, id: i64) -> Result<(), Failure> {
+        let asked = pb::LeaseTimeToLiveRequest { id, keys: false };
+        let ttl = self.etcd.ask(self.etcd.lease().lease_time_to_live(asked)).await?.granted_ttl;
+        // The lease has ended since the listing.
+        if ttl <= 0 {
+            return Ok(());
+        }
+        let renewed = Instant::now();
+        // An earlier import may have granted it.
+        if !self.renew(vec![id]).await? {
+            self.ours.ask(self.ours.lease().lease_grant(pb::LeaseGrantRequest { ttl, id })).await?;
+        }
+        self.copied.borrow_mut().insert(id, (Duration::from_secs(ttl.unsigned_abs()) / 3, renewed));
+        Ok(())
+    }
+
+    /// Runs until it is dropped, or until a renewal fails.
+    pub async fn keep_alive(&self) -> Failure {
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            let (now, mut due) = (Instant::now(), Vec::new());
+            for (id, (interval, renewed)) in self.copied.borrow_mut().iter_mut() {
+                if now >= *renewed + *interval {
+                    *renewed = now;
+                    due.push(*id);
+                }
+            }
+            // If a lease has ended, the check of the keys reports it.
+            if let Err(failure) = self.renew(due).await {
+                return failure;
+            }
+        }
+    }
+
+    /// Whether all these leases exist here.
+    async fn renew(&self, ids: Vec<i64>) -> Result<bool, Failure> {
+        let requests = stream::iter(ids).map(|id| pb::LeaseKeepAliveRequest { id });
+        let answers = self.ours.ask(self.ours.lease().lease_keep_alive(requests)).await?;
+        let all_exist = answers.try_fold(true, async |all, answer| Ok(all && answer.ttl > 0));
+        all_exist.await.map_err(|status| self.ours.failure(&status))
+    }
+}

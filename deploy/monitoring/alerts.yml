@@ -1,0 +1,67 @@
+# Alerts for Prometheus. Each job is one cluster, and has "quorate" in its name.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateMemberDown
+        expr: up{job=~".*quorate.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} does not answer. Start it, or replace it."}
+      - alert: QuorateNoQuorum
+        expr: max by (job) (quorate_has_leader) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "The cluster has no quorum, so writes fail. Run quorate doctor."}
+      - alert: QuorateMemberWithoutLeader
+        expr: quorate_has_leader == 0 and on (job) max by (job) (quorate_has_leader) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} does not hear the leader. Check its peer port."}
+      - alert: QuorateFrequentElections
+        expr: max by (job) (increase(quorate_leader_changes_total[15m])) >= 5
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The leader changes often. Check disks and network, or raise the election timeouts."}
+      - alert: QuorateMembersDiffer
+        expr: quorate_diverged == 1
+        labels: {severity: critical}
+        annotations: {summary: "The members have different content, and writes are refused. Compare them with quorate status."}
+      - alert: QuorateWritesFail
+        expr: rate(quorate_writes_failed_total[5m]) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Writes at {{ $labels.instance }} get no outcome. Run quorate doctor."}
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, sum by (le, job, instance) (rate(quorate_log_sync_duration_seconds_bucket[5m]))) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The disk of {{ $labels.instance }} delays writes. Use an SSD that no other program keeps busy."}
+      - alert: QuorateSlowNetwork
+        expr: histogram_quantile(0.99, sum by (le, job, instance, To) (rate(quorate_peer_round_trip_seconds_bucket[5m]))) > 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Heartbeats to the member {{ $labels.To }} are slow. Check the network."}
+      - alert: QuorateSpaceLow
+        expr: quorate_disk_free_bytes < 2 * quorate_disk_reserve_bytes + quorate_store_bytes or quorate_store_bytes > 0.8 * quorate_store_max_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} will soon refuse writes. Compact, or give it more space."}
+      - alert: QuorateSpaceExhausted
+        expr: quorate_space_short == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has reached its reserve or quota. Delete keys and compact."}
+      - alert: QuorateSlowWatches
+        expr: quorate_slow_watches > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "A client of {{ $labels.instance }} reads its events too slowly."}
+      - alert: QuorateCertificateExpires
+        expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "A certificate of {{ $labels.instance }} expires within 14 days. Replace it."}
+      - alert: QuorateBackupFails
+        expr: increase(quorate_backups_failed_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "Scheduled backups of {{ $labels.instance }} fail. quorate status says why."}

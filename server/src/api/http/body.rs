@@ -1,0 +1,153 @@
+//! Reads the body of a request: as a whole, or as one JSON object after the other while it still arrives.
+//!
+//! Invariants:
+//! - Bytes in memory count against the limit of their connection, and one message has at most `bytes_max` of them.
+//! - The search for the end of an object looks at each byte once.
+
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use serde_json::Value as Json;
+use tonic::body::Body;
+
+use crate::api::errors::{Refusal, Result};
+use crate::security::call::{Call, Client};
+
+/// Windows programs begin UTF-8 with these bytes.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+pub struct BodyReader {
+    body: Body,
+    buffer: BytesMut,
+    bytes_max: usize,
+    client: Arc<Client>,
+    /// Holds the bytes of the present message against the limit of the connection.
+    counted: Arc<Call>,
+    scanner: Scanner,
+}
+
+impl BodyReader {
+    pub fn new(body: Body, bytes_max: usize, client: &Arc<Client>) -> Self {
+        let (counted, client) = (client.call(None), Arc::clone(client));
+        Self { body, buffer: BytesMut::new(), bytes_max, client, counted, scanner: Scanner::default() }
+    }
+
+    /// The whole body.
+    pub async fn bytes(mut self) -> Result<Bytes> {
+        self.check_size(usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX))?;
+        while self.read_more().await? {}
+        Ok(self.buffer.freeze())
+    }
+
+    /// The whole body as one document. An empty body is `null`.
+    pub async fn document(self) -> Result<Json> {
+        parse(&self.bytes().await?)
+    }
+
+    /// The next object. `None`: the body has ended.
+    pub async fn next_object(&mut self) -> Result<Option<Json>> {
+        loop {
+            if let Some(end) = self.scanner.end_of_object(&self.buffer) {
+                let object = parse(&self.buffer[..end]);
+                self.buffer.advance(end);
+                (self.scanner, self.counted) = (Scanner::default(), self.client.call(None));
+                return object.map(Some);
+            }
+            if !self.read_more().await? {
+                // The parser says what is wrong with a rest.
+                return Ok(Some(parse(&self.buffer.split())?).filter(|rest| !rest.is_null()));
+            }
+        }
+    }
+
+    /// False: the body has ended.
+    async fn read_more(&mut self) -> Result<bool> {
+        let Some(frame) = self.body.frame().await else { return Ok(false) };
+        let frame = frame.map_err(|error| Refusal::invalid(format!("the request broke off: {}", error.message())))?;
+        if let Some(data) = frame.data_ref() {
+            self.check_size(self.buffer.len() + data.len())?;
+            self.counted.received(data.len())?;
+            self.buffer.extend_from_slice(data);
+        }
+        Ok(true)
+    }
+
+    fn check_size(&self, bytes: usize) -> Result<()> {
+        if bytes > self.bytes_max {
+            return Err(Refusal::too_large(format!("the request has more than {} bytes; split it", self.bytes_max)));
+        }
+        Ok(())
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<Json> {
+    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).trim_ascii();
+    if bytes.is_empty() {
+        return Ok(Json::Null);
+    }
+    // The error names a position, and quotes nothing of the text.
+    serde_json::from_slice(bytes).map_err(|error| Refusal::invalid(format!("the body is not JSON in UTF-8: {error}")))
+}
+
+/// Finds the brace that closes the first object of a text that grows.
+#[derive(Default)]
+struct Scanner {
+    seen: usize,
+    depth: usize,
+    in_string: bool,
+    after_backslash: bool,
+}
+
+impl Scanner {
+    fn end_of_object(&mut self, text: &[u8]) -> Option<usize> {
+        while let Some(byte) = text.get(self.seen) {
+            self.seen += 1;
+            match byte {
+                _ if std::mem::take(&mut self.after_backslash) => {}
+                b'"' => self.in_string = !self.in_string,
+                _ if self.in_string => self.after_backslash = *byte == b'\\',
+                b'{' => self.depth += 1,
+                b'}' if self.depth <= 1 => return Some(self.seen),
+                b'}' => self.depth -= 1,
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use serde_json::json;
+
+    use super::*;
+    use crate::connection::Connection;
+    use crate::security::call::Calls;
+
+    fn reader(text: &'static str, chunk_bytes: usize) -> BodyReader {
+        let chunks = text.as_bytes().chunks(chunk_bytes).map(|chunk| Ok::<_, tonic::Status>(Frame::data(chunk.into())));
+        let client = Arc::new(Calls::default()).client(&Connection::default(), None);
+        BodyReader::new(Body::new(StreamBody::new(futures::stream::iter(chunks))), 64, &client)
+    }
+
+    #[tokio::test]
+    async fn objects_are_found_wherever_the_chunks_end() {
+        for chunk_bytes in 1..50 {
+            let mut body = reader("\u{feff}{\"a\":{\"b\":\"}\\\"{\\\\\"}}{}\r\n {\"c\":1}\n", chunk_bytes);
+            for expected in [Some(json!({"a": {"b": "}\"{\\"}})), Some(json!({})), Some(json!({"c": 1})), None] {
+                assert_eq!(body.next_object().await.unwrap(), expected, "{chunk_bytes}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_incomplete_or_endless_object_is_refused() {
+        assert!(reader("{\"a\":", 3).next_object().await.unwrap_err().message.contains("EOF while parsing"));
+        let endless = "{\"a\":\"0123456789012345678901234567890123456789012345678901234567890123456789";
+        assert!(reader(endless, 3).next_object().await.unwrap_err().message.contains("more than 64 bytes"));
+    }
+}

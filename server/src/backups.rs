@@ -1,0 +1,157 @@
+//! Saves snapshots on a schedule, and keeps the newest ones.
+//!
+//! Invariants:
+//! - A file gets its name only when it is complete and synced. Old backups are deleted only after that.
+//! - Only backups of this member are deleted, so members can share a directory.
+//! - The schedule follows from the newest file. So restarts neither delay nor repeat a backup.
+//! - A backup never takes the disk reserve, because the directory may be on the disk of the store.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::fs::{self, File, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use prost_types::Timestamp;
+use tokio::time::timeout;
+
+use crate::config::Backups;
+use crate::member::Member;
+use crate::sync::latest;
+use crate::tasks::Work;
+
+/// A failed backup is tried again after this time, unless the interval is shorter.
+const RETRY: Duration = Duration::from_mins(1);
+/// The time in the name of a file. Each 0 stands for a digit.
+const TIME_PATTERN: &str = "0000-00-00T000000Z";
+const EXTENSION: &str = ".qsnap";
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Runs until the future is dropped. `settings` changes with a reload.
+pub async fn run(
+    member: Arc<Member>,
+    name: String,
+    mut settings: latest::Receiver<Option<Backups>>,
+) -> Result<(), Infallible> {
+    loop {
+        let (mut pause, mut failure) = (Duration::MAX, None);
+        let backups = settings.borrow_and_update().clone();
+        if let Some(backups) = backups {
+            let retry = backups.interval.min(RETRY);
+            let schedule = Schedule { member: Arc::clone(&member), name: name.clone(), backups };
+            let done = member.tasks.blocking(Work::Snapshot, move || schedule.save_if_due()).await;
+            pause = done.unwrap_or_else(|panic| Err(panic.into())).unwrap_or_else(|error| {
+                member.tasks.metrics.backups_failed.inc();
+                tracing::warn!(%error, "a scheduled backup has failed");
+                failure = Some(format!("the last scheduled backup has failed: {error}"));
+                retry
+            });
+        }
+        *member.operations.backup_failure.lock() = failure;
+        if let Ok(Err(_)) = timeout(pause, settings.changed()).await {
+            return Ok(());
+        }
+    }
+}
+
+struct Schedule {
+    member: Arc<Member>,
+    name: String,
+    backups: Backups,
+}
+
+impl Schedule {
+    /// Returns the time until the next backup.
+    fn save_if_due(&self) -> Result<Duration, Failure> {
+        let Backups { dir, interval, keep } = &self.backups;
+        let in_dir = |error: Failure| format!("{}: {error}", dir.display());
+        let older = self.existing().map_err(in_dir)?;
+        let newest = older.last().and_then(|path| path.metadata().and_then(|file| file.modified()).ok());
+        // A file from the future, after the clock was set back, must not stop the backups.
+        if let Some((newest, age)) = newest.and_then(|newest| Some((newest, newest.elapsed().ok()?))) {
+            self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(newest));
+            if let Some(left) = interval.checked_sub(age) {
+                return Ok(left);
+            }
+        }
+        let saved = self.save().map_err(in_dir)?;
+        self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(SystemTime::now()));
+        tracing::info!(file = %saved.display(), "saved a backup");
+        for old in older.iter().rev().filter(|old| **old != saved).skip(keep.saturating_sub(1)) {
+            fs::remove_file(old).map_err(|error| format!("cannot delete {}: {error}", old.display()))?;
+        }
+        Ok(*interval)
+    }
+
+    /// The backups of this member, the oldest first.
+    fn existing(&self) -> Result<Vec<PathBuf>, Failure> {
+        fs::create_dir_all(&self.backups.dir)?;
+        let mut files =
+            fs::read_dir(&self.backups.dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Failure>>()?;
+        files.retain(|path| {
+            path.file_name().and_then(|file| file.to_str()).is_some_and(|file| is_backup(file, &self.name))
+        });
+        files.sort();
+        Ok(files)
+    }
+
+    fn save(&self) -> Result<PathBuf, Failure> {
+        let (dir, name) = (&self.backups.dir, &self.name);
+        let time = Timestamp { seconds: unix_seconds(SystemTime::now()), nanos: 0 }.to_string().replace(':', "");
+        // The name is always the same, so that crashes leave at most one such file.
+        let partial = dir.join(format!(".{name}.partial"));
+        if let Err(error) = self.write(&partial) {
+            // The file may not exist yet.
+            let _ = fs::remove_file(&partial);
+            return Err(error);
+        }
+        let complete = dir.join(format!("{name}-{time}{EXTENSION}"));
+        fs::rename(&partial, &complete)?;
+        File::open(dir)?.sync_all()?;
+        Ok(complete)
+    }
+
+    fn write(&self, path: &Path) -> Result<(), Failure> {
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let mut export = self.member.export()?;
+        let disk = rustix::fs::fstatvfs(&file)?;
+        let (free, size) = (disk.f_bavail.saturating_mul(disk.f_frsize), export.packer.total_bytes()?);
+        if free.saturating_sub(size) < self.member.consensus.disk().reserve_bytes() {
+            return Err(format!("{size} bytes would leave less than disk-reserve-bytes free; lower backup-keep").into());
+        }
+        while let Some(chunk) = export.packer.next_chunk()? {
+            if self.member.tasks.is_stopping() {
+                return Err("the member is stopping".into());
+            }
+            file.write_all(&chunk)?;
+        }
+        Ok(file.sync_all()?)
+    }
+}
+
+/// Whether a file has a name such as `n1-2027-01-31T120000Z.qsnap`.
+fn is_backup(file: &str, member: &str) -> bool {
+    let time = file.strip_prefix(member).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(EXTENSION));
+    time.is_some_and(|time| time.replace(|c: char| c.is_ascii_digit(), "0") == TIME_PATTERN)
+}
+
+fn unix_seconds(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_people_and_of_other_members_are_no_backups_of_this_one() {
+        assert!(is_backup("n1-2027-01-31T120000Z.qsnap", "n1"));
+        for other in ["n1-b-2027-01-31T120000Z.qsnap", "n1-before-upgrade.qsnap", "n1-2027-01-31T120000Z.qsnap.gz"] {
+            assert!(!is_backup(other, "n1"), "{other}");
+        }
+    }
+}

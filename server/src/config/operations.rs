@@ -1,0 +1,113 @@
+//! The settings for the log, traces, backups and the JSON APIs.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http::Uri;
+
+use super::{ConfigError, Settings};
+
+/// The form of the lines of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object in each line.
+    Json,
+}
+
+/// Where traces go, and how many.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Traces {
+    /// The endpoint of a collector for OTLP over HTTP.
+    pub url: Uri,
+    /// The share of the requests that are traced, from 0 to 100.
+    pub percent: f64,
+}
+
+/// Snapshots that a member saves on a schedule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backups {
+    /// The directory of the files.
+    pub dir: PathBuf,
+    /// The time between two backups.
+    pub interval: Duration,
+    /// This many of the newest backups stay.
+    pub keep: usize,
+}
+
+/// Protects the JSON APIs from web pages that a browser with access to the member has opened.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HttpAccess {
+    /// The origins of web pages that may send requests, in lower case. `*` allows all.
+    pub origins: Vec<String>,
+    /// The host names that requests without TLS may name, in lower case. `*` allows all.
+    pub hosts: Vec<String>,
+}
+
+pub(super) fn log_format(settings: &Settings) -> Result<LogFormat, ConfigError> {
+    match settings.text("log-format").to_ascii_lowercase().as_str() {
+        "text" | "console" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        _ => Err(settings.refuse("log-format", "write text or json")),
+    }
+}
+
+pub(super) fn traces(settings: &Settings) -> Result<Option<Traces>, ConfigError> {
+    let percent = settings.text("trace-percent").trim_end_matches(['%', ' ']).replace(',', ".").parse().ok();
+    let percent = percent.filter(|percent| (0.0..=100.0).contains(percent));
+    let percent =
+        percent.ok_or_else(|| settings.refuse("trace-percent", "write a number from 0 to 100, such as 0.5"))?;
+    let text = settings.text("trace-url");
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let (scheme, rest) = text.trim_end_matches('/').split_once("://").unwrap_or(("http", text.trim_end_matches('/')));
+    let path = if rest.contains('/') { "" } else { "/v1/traces" };
+    let url = format!("http://{rest}{path}").parse().ok().filter(|_| scheme.eq_ignore_ascii_case("http"));
+    let advice = "write the address of a collector for OTLP over plain HTTP, such as http://127.0.0.1:4318";
+    Ok(Some(Traces { url: url.ok_or_else(|| settings.refuse("trace-url", advice))?, percent }))
+}
+
+pub(super) fn backups(settings: &Settings) -> Result<Option<Backups>, ConfigError> {
+    let (interval, keep) = (Duration::from_secs(settings.number("backup-interval-s")?), settings.size("backup-keep")?);
+    let dir = PathBuf::from(settings.text("backup-dir"));
+    Ok((!dir.as_os_str().is_empty()).then_some(Backups { dir, interval, keep }))
+}
+
+pub(super) fn http_access(settings: &Settings) -> HttpAccess {
+    let list = |name| {
+        let text = settings.text(name).to_ascii_lowercase();
+        let parts = text.split([',', ' ']).map(|part| part.trim_end_matches('/'));
+        parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
+    };
+    HttpAccess { origins: list("http-origins"), hosts: list("http-hosts") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Source;
+
+    fn traces_of(url: &str, percent: &str) -> Result<(String, f64), String> {
+        let mut settings = Settings::default();
+        settings.set("trace-url", url, Source::Flag).unwrap();
+        settings.set("trace-percent", percent, Source::Flag).unwrap();
+        let traces = traces(&settings).map_err(|error| error.to_string())?.unwrap();
+        Ok((traces.url.to_string(), traces.percent))
+    }
+
+    #[test]
+    fn a_collector_is_named_as_people_write_it() {
+        let usual = Ok(("http://otel:4318/v1/traces".to_owned(), 0.5));
+        for url in ["otel:4318", "http://otel:4318/", "HTTP://otel:4318", "http://otel:4318/v1/traces"] {
+            for percent in ["0.5", "0,5", "0.5 %"] {
+                assert_eq!(traces_of(url, percent), usual, "{url} {percent}");
+            }
+        }
+        assert!(traces_of("https://otel:4318", "1").unwrap_err().contains("plain HTTP"));
+        for percent in ["101", "-1", "NaN", "all"] {
+            assert!(traces_of("otel:4318", percent).unwrap_err().contains("from 0 to 100"), "{percent}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Gives all keys the values that they had at a past revision, for a restore that stops there.
+//!
+//! The undoing is a series of ordinary commands, so directories, leases and counts stay consistent.
+//!
+//! Invariants:
+//! - Keys that have not changed since the revision stay as they are. The others get new revisions, in the order in which
+//!   they were created.
+//! - A key whose lease has ended does not return, because nothing would ever delete it.
+//! - Users, roles and API tokens have no history, and stay.
+
+use std::collections::BTreeSet;
+
+use quorate_proto::{Key, Revision};
+
+use crate::apply::{Entry, LogPosition, Machine, Payload};
+use crate::command::{Batch, Command, Delete, Envelope, Owner, Principal, Put, Span};
+use crate::outcome::{ChangeKind, Fault, RevisionChanges};
+use crate::store::{Read, Store};
+use crate::view::{ReadError, View};
+
+/// History is read in chunks of this size.
+const CHUNK_BYTES: usize = 4 << 20;
+/// The commands of one write to the store. With the largest values, they take 100 MiB.
+const COMMANDS_MAX: usize = 64;
+
+/// Where a restore stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Point {
+    Revision(Revision),
+    /// The last put up to this time, in ms since 1970. Deletes have no time, so those after that put are undone.
+    Time(i64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rewound {
+    pub revision: Revision,
+    /// Keys that existed at the revision, and whose lease has ended since.
+    pub keys_of_ended_leases: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RewindError {
+    #[error("the snapshot has the revisions {first} to {last}; name one of them, or use another snapshot")]
+    OutsideHistory { first: Revision, last: Revision },
+    #[error("the history of the snapshot has no put up to this time; name a later one, or use an older snapshot")]
+    TooEarly,
+    #[error(transparent)]
+    Unreadable(#[from] ReadError),
+    #[error(transparent)]
+    Fault(#[from] Fault),
+}
+
+/// Rewinds a store, which must not be open elsewhere.
+pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError> {
+    let view = View::new(store.snapshot())?;
+    let (first, last) = (view.compact_revision().max(Revision::FIRST), view.revision());
+    let revision = match point {
+        Point::Revision(revision) if (first..=last).contains(&revision) => revision,
+        Point::Revision(_) => return Err(RewindError::OutsideHistory { first, last }),
+        Point::Time(unix_ms) => last_put_until(&view, first, unix_ms)?.ok_or(RewindError::TooEarly)?,
+    };
+    let mut changed = BTreeSet::new();
+    visit_history(&view, revision.next(), |changes| changed.extend(changes.changes.into_iter().map(|one| one.key)))?;
+    let mut by_age = Vec::with_capacity(changed.len());
+    for key in changed {
+        by_age.push((view.get(&key, Some(revision))?.map(|old| old.meta.create_revision), key));
+    }
+    by_age.sort();
+
+    let (mut machine, mut rewound) = (Machine::open(store)?, Rewound { revision, keys_of_ended_leases: 0 });
+    for part in by_age.chunks(COMMANDS_MAX) {
+        let commands = part.iter().map(|(_, key)| undo(&view, key, &mut rewound));
+        apply(&mut machine, commands.collect::<Result<_, _>>()?)?;
+    }
+    Ok(rewound)
+}
+
+fn last_put_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Result<Option<Revision>, ReadError> {
+    let mut found = None;
+    let is_in_time = |kind: &ChangeKind| matches!(kind, ChangeKind::Put { meta, .. } if meta.modified_ms <= unix_ms);
+    visit_history(view, first, |changes| {
+        if changes.changes.iter().any(|change| is_in_time(&change.kind)) {
+            found = Some(changes.revision);
+        }
+    })?;
+    Ok(found)
+}
+
+fn visit_history<R: Read>(
+    view: &View<R>,
+    mut from: Revision,
+    mut visit: impl FnMut(RevisionChanges),
+) -> Result<(), ReadError> {
+    while from <= view.revision() {
+        let chunk = view.changes(from, CHUNK_BYTES, |_| true)?;
+        chunk.revisions.into_iter().for_each(&mut visit);
+        from = chunk.next;
+    }
+    Ok(())
+}
+
+/// The command that gives a key its old value and lease.
+fn undo<R: Read>(view: &View<R>, key: &Key, rewound: &mut Rewound) -> Result<Command, ReadError> {
+    let delete = Command::Delete(Delete::new(Span::Key(key.clone())));
+    let Some(old) = view.get(key, Some(rewound.revision))? else { return Ok(delete) };
+    let owner = match old.meta.lease {
+        None => Owner::None,
+        Some(lease) if view.get(key, None)?.is_some_and(|now| now.meta.lease == Some(lease)) => Owner::Keep,
+        Some(lease) if view.lease(lease)?.is_some() => Owner::Lease(lease),
+        Some(_) => {
+            rewound.keys_of_ended_leases += 1;
+            return Ok(delete);
+        }
+    };
+    Ok(Command::Put(Put::new(old.key, old.value, owner)))
+}
+
+fn apply<S: Store>(machine: &mut Machine<S>, commands: Vec<Command>) -> Result<(), Fault> {
+    let last = machine.applied().0.ok_or_else(|| Fault::Corrupt("an empty store has no history".into()))?;
+    let envelope = |command| Envelope { request: None, principal: Principal::Cluster, command };
+    // Apply replaces the time 0 by the newest time of the store.
+    let payload = Payload::Batch(Batch { stamp_ms: 0, commands: commands.into_iter().map(envelope).collect() });
+    let applied = machine.apply(&[Entry { position: LogPosition { index: last.index + 1, ..last }, payload }])?;
+    match applied.iter().flat_map(|entry| &entry.outcomes).find_map(|outcome| outcome.result.as_ref().err()) {
+        Some(rejection) => Err(Fault::Corrupt(format!("an old value cannot be written: {rejection}"))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,63 @@
+//! `quorate doctor` with real problems. Its unit tests have the rules for clocks, versions and space.
+
+use std::path::Path;
+
+use quorate_tests::certificates::{Authority, wanted};
+use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::until;
+
+use crate::{Ran, quorate, web};
+
+/// The disk of a test machine may really be slow.
+const DOCTOR: &str = "doctor --slow-disk 1m";
+
+async fn until_doctor_says(cluster: &Cluster, code: i32, text: &str) -> Ran {
+    until(text, || async {
+        let ran = quorate(cluster, DOCTOR).await;
+        if ran.code == code && ran.out.contains(text) { Ok(ran) } else { Err(ran) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
+    let mut cluster = Cluster::start(3).await;
+    until_doctor_says(&cluster, 0, "no problem was found: 3 of 3 members answer; the slowest disk syncs in ").await;
+    let quiet = quorate(&cluster, &format!("{DOCTOR} --quiet")).await;
+    assert_eq!((quiet.code, quiet.out.as_str(), quiet.err.as_str()), (0, "", ""));
+    quorate(&cluster, "doctor --slow-disk 0ms").await.assert(1, "n2: the disk needs ");
+    cluster.kill(2);
+    until_doctor_says(&cluster, 1, "n3: the member does not answer").await;
+    cluster.kill(1);
+    until_doctor_says(&cluster, 5, "cluster: there is no quorum, so writes fail; 1 of 3 members answer").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_watch() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--peer-tls-dir", dir.path().to_str().unwrap(), "--backup-dir", "/dev/null/backups"];
+    let mut cluster = Cluster::prepare(1, &flags).await;
+    write_certificate_of_three_days(dir.path(), &cluster.places[0].peer);
+    cluster.run_all().await;
+    let ran = until_doctor_says(&cluster, 1, "n1: the last scheduled backup has failed: /dev/null/backups").await;
+    ran.assert(1, "within 7 days: replace it");
+
+    let web = web(&cluster, 0);
+    let unread = web.send("GET /v1/keys/w/?watch", "").await.unwrap();
+    let puts: Vec<_> =
+        (0..100).map(|n| format!(r#"{{"put": {{"key": "/w/{n}", "value": "{}"}}}}"#, "x".repeat(1_000))).collect();
+    let txn = format!(r#"{{"then": [{}]}}"#, puts.join(","));
+    until("a slow watch", || async {
+        web.ok("POST /v1/kv/txn", txn.clone()).await;
+        web.metric("quorate_slow_watches").await.filter(|slow| *slow == 1.0).ok_or(())
+    })
+    .await;
+    until_doctor_says(&cluster, 1, "n1: watches that are behind and read stored history: 1").await;
+    drop(unread);
+}
+
+fn write_certificate_of_three_days(dir: &Path, address: &str) {
+    let (authority, mut certificate) = (Authority::new("CA"), wanted("n1", &[address.split_once(':').unwrap().0]));
+    certificate.not_after = (std::time::SystemTime::now() + std::time::Duration::from_hours(72)).into();
+    authority.sign(&certificate).write(dir, &authority.certificate());
+}
