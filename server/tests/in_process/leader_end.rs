@@ -22,6 +22,9 @@ const TIMING: Timing = Timing {
     election_max: Duration::from_mins(4),
 };
 
+/// An election without a winner after this time counts as a split vote.
+const SPLIT_VOTE_PATIENCE: Duration = Duration::from_secs(3);
+
 /// Three members, with or without proxies, and a leader that was asked to campaign.
 struct PeerCluster {
     peers: Vec<TestPeer>,
@@ -68,6 +71,27 @@ impl PeerCluster {
     async fn write_everywhere(&self) {
         for peer in self.peers.iter().filter(|peer| peer.is_running()) {
             peer.put_by_main_stream("/a", "1").await.unwrap();
+        }
+    }
+
+    /// Waits until the survivors have begun an election by themselves, and then for its winner. With a slow disk, both
+    /// may vote for themselves. A real member then campaigns again after an election timeout, which never passes here.
+    async fn next_leader(&self) -> usize {
+        let survivor = self.peers[self.followers()[0]].consensus().raft();
+        let mut metrics = survivor.metrics();
+        let election = async {
+            while metrics.borrow_and_update().current_term == self.term {
+                metrics.changed().await.unwrap();
+            }
+        };
+        tokio::time::timeout_at(soon(), election).await.expect("the survivors begin an election");
+        let deadline = soon();
+        loop {
+            match tokio::time::timeout(SPLIT_VOTE_PATIENCE, leader(&self.peers)).await {
+                Ok(leader) => return leader,
+                Err(_) => survivor.trigger().elect(true).await.unwrap(),
+            }
+            assert!(Instant::now() < deadline, "no member is elected");
         }
     }
 
@@ -119,7 +143,7 @@ async fn a_killed_leader_is_replaced_before_any_election_timeout() {
         let killed = cluster.leader;
         let began = Instant::now();
         cluster.peers[killed].kill();
-        cluster.leader = leader(&cluster.peers).await;
+        cluster.leader = cluster.next_leader().await;
         println!(
             "new leader {:?} after the kill; a leader counts as silent after {:?}",
             began.elapsed(),
