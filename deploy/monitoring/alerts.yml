@@ -1,14 +1,14 @@
-# Alerts for Prometheus. Each job is one cluster, and has "quorate" in its name.
+# Alerts for Prometheus. Each job is one cluster. A target counts as a member if it has served quorate_info within a day.
 groups:
   - name: quorate
     rules:
       - alert: QuorateMemberDown
-        expr: up{job=~".*quorate.*"} == 0
+        expr: up == 0 and on (job, instance) max_over_time(quorate_info[1d])
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} does not answer. Start it, or replace it."}
       - alert: QuorateNoQuorum
-        expr: max by (job) (quorate_has_leader) == 0
+        expr: max by (job) (max_over_time(quorate_info[1d])) unless on (job) quorate_has_leader == 1
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "The cluster has no quorum, so writes fail. Run quorate doctor."}
@@ -65,3 +65,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "Scheduled backups of {{ $labels.instance }} fail. quorate status says why."}
+      - alert: QuorateBackupOld
+        expr: time() - (quorate_backup_timestamp_seconds > 0) > 25 * 3600
+        labels: {severity: warning}
+        annotations: {summary: "The newest backup of {{ $labels.instance }} is more than a day old. Check its backup-dir."}

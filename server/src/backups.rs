@@ -1,7 +1,7 @@
 //! Saves snapshots on a schedule, and keeps the newest ones.
 //!
 //! Invariants:
-//! - A file gets its name only when it is complete and synced. Old backups are deleted only after that.
+//! - A file gets its name only when it is complete and synced. So the newest `backup-keep` complete ones always stay.
 //! - Only backups of this member are deleted, so members can share a directory.
 //! - The schedule follows from the newest file. So restarts neither delay nor repeat a backup.
 //! - A backup never takes the disk reserve, because the directory may be on the disk of the store.
@@ -69,7 +69,8 @@ impl Schedule {
     fn save_if_due(&self) -> Result<Duration, Failure> {
         let Backups { dir, interval, keep } = &self.backups;
         let in_dir = |error: Failure| format!("{}: {error}", dir.display());
-        let older = self.existing().map_err(in_dir)?;
+        // An operator may have lowered `keep` because the disk is full.
+        let older = delete_all_but(*keep, self.existing().map_err(in_dir)?)?;
         let newest = older.last().and_then(|path| path.metadata().and_then(|file| file.modified()).ok());
         // A file from the future, after the clock was set back, must not stop the backups.
         if let Some((newest, age)) = newest.and_then(|newest| Some((newest, newest.elapsed().ok()?))) {
@@ -81,9 +82,7 @@ impl Schedule {
         let saved = self.save().map_err(in_dir)?;
         self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(SystemTime::now()));
         tracing::info!(file = %saved.display(), "saved a backup");
-        for old in older.iter().rev().filter(|old| **old != saved).skip(keep.saturating_sub(1)) {
-            fs::remove_file(old).map_err(|error| format!("cannot delete {}: {error}", old.display()))?;
-        }
+        delete_all_but(keep.saturating_sub(1), older.into_iter().filter(|old| *old != saved).collect())?;
         Ok(*interval)
     }
 
@@ -118,12 +117,16 @@ impl Schedule {
     fn write(&self, path: &Path) -> Result<(), Failure> {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         let mut export = self.member.export()?;
-        let disk = rustix::fs::fstatvfs(&file)?;
-        let (free, size) = (disk.f_bavail.saturating_mul(disk.f_frsize), export.packer.total_bytes()?);
-        if free.saturating_sub(size) < self.member.consensus.disk().reserve_bytes() {
-            return Err(format!("{size} bytes would leave less than disk-reserve-bytes free; lower backup-keep").into());
-        }
+        let mut left = export.packer.total_bytes()?;
         while let Some(chunk) = export.packer.next_chunk()? {
+            // Each time, because other members may be writing to the same disk.
+            let disk = rustix::fs::fstatvfs(&file)?;
+            if disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(left)
+                < self.member.consensus.disk().reserve_bytes()
+            {
+                return Err("the backup would leave less than disk-reserve-bytes free; lower backup-keep".into());
+            }
+            left = left.saturating_sub(chunk.len() as u64);
             if self.member.tasks.is_stopping() {
                 return Err("the member is stopping".into());
             }
@@ -131,6 +134,14 @@ impl Schedule {
         }
         Ok(file.sync_all()?)
     }
+}
+
+/// Deletes files from the beginning of the list. Returns the rest.
+fn delete_all_but(keep: usize, mut files: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
+    for old in files.drain(..files.len().saturating_sub(keep)) {
+        fs::remove_file(&old).map_err(|error| format!("cannot delete {}: {error}", old.display()))?;
+    }
+    Ok(files)
 }
 
 /// Whether a file has a name such as `n1-2027-01-31T120000Z.qsnap`.

@@ -5,12 +5,13 @@
 //! Invariants:
 //! - Keys that have not changed since the revision stay as they are. The others get new revisions, in the order in which
 //!   they were created.
-//! - A key whose lease has ended does not return, because nothing would ever delete it.
+//! - A deleted key whose lease has ended does not return, because nothing would ever delete it. A key that has a lease now
+//!   and had one then keeps the present one, if the old one has ended.
 //! - Users, roles and API tokens have no history, and stay.
 
 use std::collections::BTreeSet;
 
-use quorate_proto::{Key, Revision};
+use quorate_proto::{Key, LeaseId, Revision};
 
 use crate::apply::{Entry, LogPosition, Machine, Payload};
 use crate::command::{Batch, Command, Delete, Envelope, Owner, Principal, Put, Span};
@@ -36,14 +37,18 @@ pub struct Rewound {
     pub revision: Revision,
     /// Keys that existed at the revision, and whose lease has ended since.
     pub keys_of_ended_leases: u64,
+    /// The snapshot has no put after the time that was asked for. It may be older than that time.
+    pub has_no_later_put: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     #[error("the snapshot has the revisions {first} to {last}; name one of them, or use another snapshot")]
     OutsideHistory { first: Revision, last: Revision },
-    #[error("the history of the snapshot has no put up to this time; name a later one, or use an older snapshot")]
-    TooEarly,
+    #[error(
+        "the history of the snapshot has no put up to this time; name a revision from {first} to {last}, or use an older snapshot"
+    )]
+    TooEarly { first: Revision, last: Revision },
     #[error(transparent)]
     Unreadable(#[from] ReadError),
     #[error(transparent)]
@@ -57,19 +62,25 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
     let revision = match point {
         Point::Revision(revision) if (first..=last).contains(&revision) => revision,
         Point::Revision(_) => return Err(RewindError::OutsideHistory { first, last }),
-        Point::Time(unix_ms) => last_put_until(&view, first, unix_ms)?.ok_or(RewindError::TooEarly)?,
+        Point::Time(unix_ms) => last_put_until(&view, first, unix_ms)?.ok_or(RewindError::TooEarly { first, last })?,
     };
-    let mut changed = BTreeSet::new();
-    visit_history(&view, revision.next(), |changes| changed.extend(changes.changes.into_iter().map(|one| one.key)))?;
+    let (mut changed, mut has_later_put) = (BTreeSet::new(), false);
+    visit_history(&view, revision.next(), |changes| {
+        has_later_put |= changes.changes.iter().any(|change| matches!(change.kind, ChangeKind::Put { .. }));
+        changed.extend(changes.changes.into_iter().map(|change| change.key));
+    })?;
     let mut by_age = Vec::with_capacity(changed.len());
     for key in changed {
         by_age.push((view.get(&key, Some(revision))?.map(|old| old.meta.create_revision), key));
     }
     by_age.sort();
 
-    let (mut machine, mut rewound) = (Machine::open(store)?, Rewound { revision, keys_of_ended_leases: 0 });
+    let has_no_later_put = matches!(point, Point::Time(_)) && !has_later_put;
+    let (mut machine, mut rewound) =
+        (Machine::open(store)?, Rewound { revision, keys_of_ended_leases: 0, has_no_later_put });
+    let mut new_leases = (1..=i64::MAX).rev().filter_map(LeaseId::new);
     for part in by_age.chunks(COMMANDS_MAX) {
-        let commands = part.iter().map(|(_, key)| undo(&view, key, &mut rewound));
+        let commands = part.iter().map(|(_, key)| undo(&view, key, &mut new_leases, &mut rewound));
         apply(&mut machine, commands.collect::<Result<_, _>>()?)?;
     }
     Ok(rewound)
@@ -100,14 +111,26 @@ fn visit_history<R: Read>(
 }
 
 /// The command that gives a key its old value and lease.
-fn undo<R: Read>(view: &View<R>, key: &Key, rewound: &mut Rewound) -> Result<Command, ReadError> {
+fn undo<R: Read>(
+    view: &View<R>,
+    key: &Key,
+    new_leases: &mut impl Iterator<Item = LeaseId>,
+    rewound: &mut Rewound,
+) -> Result<Command, ReadError> {
     let delete = Command::Delete(Delete::new(Span::Key(key.clone())));
     let Some(old) = view.get(key, Some(rewound.revision))? else { return Ok(delete) };
-    let owner = match old.meta.lease {
-        None => Owner::None,
-        Some(lease) if view.get(key, None)?.is_some_and(|now| now.meta.lease == Some(lease)) => Owner::Keep,
-        Some(lease) if view.lease(lease)?.is_some() => Owner::Lease(lease),
-        Some(_) => {
+    let Some(lease) = old.meta.lease else { return Ok(Command::Put(Put::new(old.key, old.value, Owner::None))) };
+    let present = view.get(key, None)?.and_then(|now| now.meta.lease);
+    let owner = match view.lease(lease)? {
+        Some(_) if present == Some(lease) => Owner::Keep,
+        // The lease has moved with the value to another key, and ends when that key is undone.
+        Some(record) if record.own_key => {
+            let unused = new_leases.find(|id| matches!(view.lease(*id), Ok(None))).unwrap_or(lease);
+            Owner::Ttl { lease: unused, ttl_ms: record.ttl_ms }
+        }
+        Some(_) => Owner::Lease(lease),
+        None if present.is_some() => Owner::Keep,
+        None => {
             rewound.keys_of_ended_leases += 1;
             return Ok(delete);
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// Linux counts CPU time in ticks of this length on every architecture.
 const USER_TICK_MS: u64 = 10;
@@ -95,9 +95,12 @@ impl Process {
         kill_process(self.pid(), Signal::HUP).expect("signal the process");
     }
 
-    /// Pauses the process with SIGSTOP.
+    /// Pauses the process with SIGSTOP, and waits until all its threads stand still.
     pub fn pause(&self) {
         kill_process(self.pid(), Signal::STOP).expect("pause the process");
+        // On a busy machine, some threads go on for a while.
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(self.pid()), stopped).expect("wait for the pause");
     }
 
     /// Continues the process with SIGCONT.

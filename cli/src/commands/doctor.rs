@@ -42,8 +42,8 @@ pub struct DoctorArgs {
 }
 
 pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let rows = status::of_members(connection, false).await?;
     let client = connection.client()?;
+    let rows = status::of_members(&client, connection, false).await;
     let mut members = Vec::new();
     // One after the other, because members may share a disk.
     for row in &rows {
@@ -51,7 +51,8 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
     }
     let findings = findings::of(&members, args.slow_disk, args.clock_difference);
     if output.is_json() {
-        output.json(&json!({"members": members.len(), "findings": findings.iter().map(findings::Finding::json).collect::<Vec<_>>()}))?;
+        let findings: Vec<_> = findings.iter().map(findings::Finding::json).collect();
+        output.json(&json!({"members": members.len(), "findings": findings}))?;
     } else if findings.is_empty() && !args.quiet {
         output.line(&findings::all_well(&members))?;
     } else {
@@ -66,7 +67,7 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
 }
 
 async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
-    row.status.as_ref().map_err(ToString::to_string)?;
+    let first = row.status.as_ref().map_err(ToString::to_string)?;
     let sync = client.measure_disk(&row.endpoint).await;
     let (sync, disk_error) = match sync {
         Ok(took) => (Some(took), None),
@@ -82,7 +83,10 @@ async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
     let sent_ms = now_ms();
     let status = client.status_of(&row.endpoint).await.map_err(|error| error.to_string())?;
     let clock_ahead_ms = status.now_unix_ms.map(|clock| (clock - now_ms(), clock - sent_ms));
-    Ok(Facts { sync, disk_error, clock_ahead_ms, ..Facts::from(status) })
+    // A watch that has just reconnected reads history for a moment.
+    let slow_watches = first.slow_watches.min(status.slow_watches);
+    // All members gave their first status at the same time, so only these can be compared.
+    Ok(Facts { sync, disk_error, clock_ahead_ms, slow_watches, ..Facts::from(first.clone()) })
 }
 
 fn now_ms() -> i64 {

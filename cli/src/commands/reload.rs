@@ -29,7 +29,7 @@ pub struct ReloadArgs {
 pub async fn run(args: ReloadArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let client = connection.client()?;
     let (mut lines, mut members, mut failure) = (Vec::new(), Vec::new(), None);
-    for row in status::of_members(connection, args.only_endpoints).await? {
+    for row in status::of_members(&client, connection, args.only_endpoints).await {
         let name = row.label();
         let reloaded = match row.status {
             Ok(_) => client.reload(&row.endpoint).await.map_err(Failure::from),

@@ -170,6 +170,9 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let rewound = restored.map_err(|error| failure(error.to_string()))?.rewound;
     if let Some(rewound) = rewound.filter(|_| !output.is_json()) {
         note(&format!("the keys have their values of revision {}", rewound.revision));
+        if rewound.has_no_later_put {
+            note("the snapshot has no put after this time; if it was saved earlier, a newer one has more");
+        }
         if rewound.keys_of_ended_leases > 0 {
             note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));
         }

@@ -40,23 +40,24 @@ pub struct Row {
 }
 
 pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let rows = of_members(connection, args.only_endpoints).await?;
+    let connection = connection.within(connection.timeout.min(PATIENCE));
+    let rows = of_members(&connection.client()?, &connection, args.only_endpoints).await;
     let printed = if output.is_json() { print_json(&rows, output) } else { print_table(&rows, output) };
     printed?;
     verdict(&rows)
 }
 
 /// Asks the endpoints, and all other members that they know. The rows are in the order of the names.
-pub async fn of_members(connection: &Connection, only_endpoints: bool) -> Result<Vec<Row>, Failure> {
-    let connection = connection.within(connection.timeout.min(PATIENCE));
-    let client = connection.client()?;
-    let mut rows = ask_endpoints(&client, &connection).await;
+///
+/// Send further requests to these members with the same client. Behind a load balancer, another one may reach other members.
+pub async fn of_members(client: &Client, connection: &Connection, only_endpoints: bool) -> Vec<Row> {
+    let mut rows = ask_endpoints(client, connection).await;
     if !only_endpoints && rows.iter().any(|row| row.status.is_ok()) {
-        let others = other_members(&client, &mut rows).await;
-        rows.extend(ask(&client, others).await);
+        let others = other_members(client, &mut rows).await;
+        rows.extend(ask(client, others).await);
     }
     rows.sort_by_key(Row::order);
-    Ok(rows)
+    rows
 }
 
 /// A single member answers at once or not at all, so this wait is shorter than that for a quorum.

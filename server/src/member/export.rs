@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use super::Member;
 use crate::archive::Packer;
 use crate::consensus::store::rocks::RocksStore;
+use crate::consensus::store::state_dir::EXPORT_PREFIX;
 
 /// The block cache for one read of a checkpoint.
 const CACHE_BYTES: usize = 1 << 20;
@@ -27,7 +28,7 @@ impl Member {
     /// Takes a checkpoint of the store. It blocks its thread.
     pub(crate) fn export(&self) -> Result<Export, Box<dyn Error + Send + Sync>> {
         let store = self.consensus.store();
-        let directory = TempDir::with_prefix_in("export-", store.path().parent().unwrap_or(store.path()))?;
+        let directory = TempDir::with_prefix_in(EXPORT_PREFIX, store.path().parent().unwrap_or(store.path()))?;
         let path = directory.path().join("checkpoint");
         store.checkpoint(&path)?;
         // The store may have changed since, so the revision comes from the checkpoint itself.

@@ -79,7 +79,7 @@ async fn a_restore_stops_at_a_revision_or_a_time() {
     for lease in ["a", "b"] {
         web.ok(&format!("POST /v1/leases?ttl=1h&lease={lease}"), "").await;
     }
-    for key in ["same", "changed", "dir/deleted", "lives?lease=a", "ends?lease=b", "own?ttl=1h"] {
+    for key in ["same", "changed", "dir/deleted", "lives?lease=a", "ends?lease=b", "moved?ttl=1h", "own?ttl=1h"] {
         web.ok(&format!("PUT /v1/keys/{key}"), "old").await;
     }
     let last = web.ok("GET /v1/keys/own", "").await["kv"].take();
@@ -88,33 +88,35 @@ async fn a_restore_stops_at_a_revision_or_a_time() {
         web.ok("GET /v1/status", "").await["now_unix_ms"].as_i64().filter(|now| *now > last_ms).ok_or(())
     })
     .await;
-    for line in ["PUT /v1/keys/changed", "PUT /v1/keys/new/key", "PUT /v1/keys/own?keep_lease"] {
+    for line in ["PUT /v1/keys/changed", "PUT /v1/keys/new/key", "PUT /v1/keys/own?ttl=2h"] {
         web.ok(line, "new").await;
     }
     for line in ["DELETE /v1/keys/dir?recursive", "DELETE /v1/keys/lives", "DELETE /v1/leases/b"] {
         web.ok(line, "").await;
     }
+    web.ok("POST /v1/kv/move", r#"{"from": "/moved", "to": "/there", "keep_leases": true}"#).await;
     quorate(&cluster, "compact 3").await.ok();
     quorate(&cluster, &format!("snapshot save {}", file.display())).await.ok();
 
     let time = |ms: i64| Timestamp { seconds: ms / 1_000, nanos: i32::try_from(ms % 1_000).unwrap() * 1_000_000 };
     for point in [format!("--revision {}", last["mod_revision"]), format!("--time {}", time(last_ms))] {
         let ran = restore(&mut cluster, &file, &point).await;
-        ran.assert(0, "the keys have their values of revision 7");
+        ran.assert(0, "the keys have their values of revision 8");
         ran.assert(0, "left out because their lease has ended: 1");
         assert_eq!(
             content(&cluster).await,
-            ["/changed=old", "/dir/deleted=old", "/lives=old*", "/own=old*", "/same=old"]
+            ["/changed=old", "/dir/deleted=old", "/lives=old*", "/moved=old*", "/own=old*", "/same=old"]
         );
         assert_eq!(
             quorate(&cluster, "ls /").await.ok().split_whitespace().collect::<Vec<_>>(),
-            ["changed", "dir/", "lives", "own", "same"]
+            ["changed", "dir/", "lives", "moved", "own", "same"]
         );
         assert!(web.ok("PUT /v1/keys/after", "").await["header"]["revision"].as_i64() > Some(1_000_000_000));
     }
-    for point in ["--revision 2", "--revision 14"] {
-        restore(&mut cluster, &file, point).await.assert(1, "the snapshot has the revisions 3 to 13");
+    for point in ["--revision 2", "--revision 16"] {
+        restore(&mut cluster, &file, point).await.assert(1, "the snapshot has the revisions 3 to 15");
     }
+    restore(&mut cluster, &file, "--time 2100-01-01T00:00:00Z").await.assert(0, "no put after this time");
     restore(&mut cluster, &file, "--time 2020-01-01T00:00:00+01:00").await.assert(1, "no put up to this time");
     assert_eq!(std::fs::read_dir(&cluster.places[0].data).unwrap().count(), 0, "a refused restore leaves nothing");
     restore(&mut cluster, &file, "--time 2020-01-01T00:00:00").await.assert(2, "a zone");

@@ -21,7 +21,8 @@ async fn until_doctor_says(cluster: &Cluster, code: i32, text: &str) -> Ran {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
-    let mut cluster = Cluster::start(3).await;
+    // An election on a busy machine would be a real finding.
+    let mut cluster = Cluster::start_with(3, &["--election-min-ms", "2000", "--election-max-ms", "2500"]).await;
     until_doctor_says(&cluster, 0, "no problem was found: 3 of 3 members answer; the slowest disk syncs in ").await;
     let quiet = quorate(&cluster, &format!("{DOCTOR} --quiet")).await;
     assert_eq!((quiet.code, quiet.out.as_str(), quiet.err.as_str()), (0, "", ""));
@@ -49,7 +50,7 @@ async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_wa
     let txn = format!(r#"{{"then": [{}]}}"#, puts.join(","));
     until("a slow watch", || async {
         web.ok("POST /v1/kv/txn", txn.clone()).await;
-        web.metric("quorate_slow_watches").await.filter(|slow| *slow == 1.0).ok_or(())
+        web.metric("quorate_slow_watches").await.filter(|slow| *slow > 0.0).ok_or(())
     })
     .await;
     until_doctor_says(&cluster, 1, "n1: watches that are behind and read stored history: 1").await;

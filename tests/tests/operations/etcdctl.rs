@@ -8,7 +8,8 @@ use crate::{etcdctl, web};
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
     foreign::install().await;
-    let mut cluster = Cluster::start(3).await;
+    // etcdctl needs the address of the leader, so a busy machine must not cause an election.
+    let mut cluster = Cluster::start_with(3, &["--election-min-ms", "3000", "--election-max-ms", "4000"]).await;
     let (leader, mut ids) = (cluster.wait_for_leader().await, Vec::new());
     for member in 0..3 {
         ids.push(format!("{:x}", cluster.status(member).await.unwrap().member.unwrap().id));

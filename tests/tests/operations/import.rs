@@ -56,11 +56,11 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
     assert_eq!(web(&cluster, 0).ok("GET /v1/locks/job", "").await["holders"][0]["key"], "job/b");
     web(&cluster, 0).ok("POST /v1/auth/set-password", r#"{"name": "ann", "password": "new"}"#).await;
 
-    for verb in
-        ["put /k/00/00 new", "put zz 1", "del --prefix /k/10/", "lease revoke a", "role revoke-permission app x"]
-    {
+    for verb in ["put /k/00/00 new", "put zz 1", "del --prefix /k/10/", "del job/b", "role revoke-permission app x"] {
         etcdctl(from, verb).await.ok();
     }
+    // The holder has unlocked, and waits again with the same key.
+    theirs.put("job/b", "", Some(PutOptions::new().with_lease(0xb))).await.unwrap();
     let expected = content(&mut theirs).await;
     etcdctl(from, "auth enable").await.ok();
     import("--overwrite").await.assert(10, "needs a user with the role root");
@@ -68,8 +68,9 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
     std::fs::write(&password, "pw\n").unwrap();
     let login = format!("--from-user root --from-password-file {}", password.display());
     import(&login).await.assert(4, "this cluster has 2503 keys; --overwrite");
-    assert_eq!(figures(import(&format!("{login} --overwrite")).await.ok()), json!([2_403, 2, 101, 1, []]));
+    assert_eq!(figures(import(&format!("{login} --overwrite")).await.ok()), json!([2_404, 3, 100, 2, []]));
     assert!(content(&mut ours).await == expected);
+    assert_eq!(web(&cluster, 0).ok("GET /v1/locks/job", "").await["holders"][0]["key"], "job/a");
     for verb in ["role get app", "user get ann"] {
         assert_eq!(etcdctl(here, verb).await.ok(), etcdctl(from, &format!("--user root:pw {verb}")).await.ok());
     }

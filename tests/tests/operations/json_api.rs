@@ -46,6 +46,8 @@ async fn keys_are_written_read_listed_watched_and_deleted() {
 
     let stale = web.json("PUT /v1/keys/config/db/url?mod_revision=1", "x").await;
     assert_eq!((stale.0, &stale.1["current_mod_revision"], &stale.1["happened"]), (412, &json!(2), &json!("no")));
+    web.ok("PUT /v1/keys/query?value=hello", "").await;
+    assert_eq!(web.text("GET /v1/keys/query?raw", "").await.1, "hello");
     let txn = r#"{"compares": [{"key": "/t", "exists": false}], "then": [{"put": {"key": "/t", "value": "1"}}]}"#;
     assert_eq!(web.ok("POST /v1/kv/txn", txn).await["succeeded"], true);
     assert_eq!(web.ok("POST /v1/kv/txn", txn).await["succeeded"], false);
@@ -96,6 +98,10 @@ async fn a_wrong_request_is_refused_with_its_reason_and_changes_nothing() {
         ("PUT /v1/keys/a?ttl=10", "1", 400, "a duration with a unit"),
         ("PUT /v1/keys/a?watch", "1", 400, "has no field \\\"watch\\\""),
         ("DELETE /v1/keys/?recursive", "", 400, "names no key"),
+        ("DELETE /v1/keys/a?key=/b", "", 400, "two values for key"),
+        ("PUT /v1/keys/a?value=1", "2", 400, "two values for value"),
+        ("GET /v1/keys/a?watch&progress_interval=1ms", "", 400, "invalid_argument"),
+        ("POST /v1/locks/a?lease_id=7", "", 400, "acquire_id"),
         ("POST /v1/keys/a", "1", 405, "GET, PUT, DELETE"),
         ("GET /v1/kv/put", "", 405, "POST"),
         ("POST /v1/kv/put?key=/a", "", 400, "in its JSON body"),
@@ -107,6 +113,12 @@ async fn a_wrong_request_is_refused_with_its_reason_and_changes_nothing() {
         let answer = web.text(line, body).await;
         assert!(answer.0 == status && answer.1.contains(reason), "{line}: {answer:?}");
     }
+    let mut half = web.send("POST /v1/lease/keep-alive", r#"{"lease_id": "7"} {"laese_id": "7"}"#).await.unwrap();
+    let mut last = half.line().await.unwrap();
+    while let Some(line) = half.line().await {
+        last = line["error"].clone();
+    }
+    assert_eq!(last["happened"], "unknown", "the first request of the stream was valid: {last}");
     let deep = web.text("POST /v3/kv/txn", "{\"success\":[{\"request_txn\":".repeat(10_000)).await;
     assert!(deep.0 == 400 && deep.1.contains("recursion limit"), "{deep:?}");
     // The announced length is enough for the refusal.
@@ -174,10 +186,11 @@ async fn json_needs_the_rights_of_grpc_with_and_without_tls() {
     assert_eq!(web.json("POST /v3/kv/range", r#"{"key":"L2I="}"#).await.1["message"], "etcdserver: user name is empty");
     assert_eq!([web.text("GET /readyz", "").await.0, web.text("GET /metrics", "").await.0], [200, 200]);
 
-    let alice = format!("--cacert {0}/ca.crt --cert {0}/client.crt --key {0}/client.key", alice.display());
+    let alice = format!("--cacert {0}/ca.crt --cert {0}/member.crt --key {0}/member.key", alice.display());
     for version in ["--http1.1", "--http2"] {
         let curl = async |path| run("curl", &format!("-sS {version} {alice} https://{address}{path}")).await;
         assert_eq!(curl("/v1/keys/a/1?raw").await.ok(), "secret");
+        curl("/livez --head").await.assert(0, " 200");
         curl("/v1/keys/b").await.assert(0, "permission_denied");
     }
     cluster.stop(0);

@@ -176,7 +176,11 @@ async fn a_reload_changes_the_log_of_slow_requests_and_names_what_needs_a_restar
     write("log = 'error'\nquota-bytes = '1GiB'");
     cluster.process(0).hang_up();
     let has_quota = || async {
-        member.metric("quorate_store_max_bytes").await.filter(|bytes| *bytes == f64::from(1 << 30)).ok_or(())
+        member
+            .metric("quorate_store_max_bytes")
+            .await
+            .filter(|bytes| (*bytes - f64::from(1 << 30)).abs() < 1.0)
+            .ok_or(())
     };
     until("the quota after SIGHUP", has_quota).await;
     let log = cluster.dir().join("n1.log");

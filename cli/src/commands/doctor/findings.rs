@@ -100,8 +100,7 @@ pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration)
                 service(facts, newest, &mut found);
             }
             Err(reason) => {
-                let advice =
-                    "Start it, or check the network. If its disk is lost, remove it and let a new member join.";
+                let advice = "Check its address, its process and the network. If its disk is lost, remove it and let a new member join.";
                 found("no_answer", format!("the member does not answer ({reason})"), advice);
             }
         }
@@ -119,12 +118,9 @@ fn quorum(members: &[Examined], answers: &[(&str, &Facts)]) -> Option<Finding> {
     let problem = format!("there is no quorum, so writes fail; {} of {} members answer", answers.len(), members.len());
     let advice = "Bring a majority of the members back, and check their peer ports. If they are lost for good, see \
                   `quorate serve --help` for --force-new-cluster.";
-    answers.iter().all(|(_, facts)| !facts.has_leader).then_some(Finding {
-        kind: "no_quorum",
-        member: None,
-        problem,
-        advice,
-    })
+    // Without any answer, the cause may be a wrong endpoint.
+    let is_lost = !answers.is_empty() && answers.iter().all(|(_, facts)| !facts.has_leader);
+    is_lost.then_some(Finding { kind: "no_quorum", member: None, problem, advice })
 }
 
 fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {

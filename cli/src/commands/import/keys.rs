@@ -67,8 +67,7 @@ pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>
             continue;
         }
         while let Some(extra) = here.take_if(|here| there.as_ref().is_none_or(|there| here.key < there.key)) {
-            let delete = pb::DeleteRangeRequest { key: extra.key, ..Default::default() };
-            writer.add(delete.key.len(), Request::RequestDeleteRange(delete)).await?;
+            writer.delete(extra.key).await?;
             (copied.deleted, here) = (copied.deleted + 1, target.next().await?);
         }
         let Some(kv) = there else { break };
@@ -84,20 +83,40 @@ pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>
         if old.is_some() {
             here = target.next().await?;
         }
-        if old.is_none_or(|old| (&old.value, old.lease) != (&kv.value, kv.lease)) {
+        let same = old.filter(|old| (&old.value, old.lease) == (&kv.value, kv.lease));
+        if kv.lease != 0 {
+            with_lease.push((kv, same.map(|same| same.create_revision)));
+        } else if same.is_none() {
             copied.written += 1;
-            if kv.lease == 0 { writer.put(kv).await? } else { with_lease.push(kv) }
+            writer.put(kv).await?;
         }
     }
-    with_lease.sort_by_key(|kv| kv.create_revision);
-    for (done, kv) in with_lease.iter().enumerate() {
-        writer.flush().await?;
-        writer.put(kv.clone()).await?;
-        progress.show(|| format!("{done} of {} keys with a lease", with_lease.len()));
-    }
-    writer.flush().await?;
+    copied.written += create_in_order(with_lease, &mut writer, &mut progress).await?;
     check(ours, &copied, theirs, &mut progress).await?;
     Ok(copied)
+}
+
+/// Takes keys of etcd, each with the revision that has created an equal key here. Creates them again from the first one
+/// that is missing or out of order, and returns their number.
+async fn create_in_order(
+    mut keys: Vec<(KeyValue, Option<i64>)>,
+    writer: &mut Writer<'_>,
+    progress: &mut Progress,
+) -> Result<u64, Failure> {
+    keys.sort_by_key(|(kv, _)| kv.create_revision);
+    let mut before = Some(0);
+    let in_order = keys.iter().take_while(|(_, here)| std::mem::replace(&mut before, *here) < *here).count();
+    let keys = &keys[in_order..];
+    for (kv, _) in keys {
+        writer.delete(kv.key.clone()).await?;
+    }
+    for (done, (kv, _)) in keys.iter().enumerate() {
+        writer.flush().await?;
+        writer.put(kv.clone()).await?;
+        progress.show(|| format!("{done} of {} keys with a lease", keys.len()));
+    }
+    writer.flush().await?;
+    Ok(keys.len() as u64)
 }
 
 async fn check(ours: &Side, copied: &Copied, theirs: Summary, progress: &mut Progress) -> Result<(), Failure> {
@@ -169,6 +188,10 @@ impl<'s> Writer<'s> {
     async fn put(&mut self, KeyValue { key, value, lease, .. }: KeyValue) -> Result<(), Failure> {
         let bytes = key.len() + value.len();
         self.add(bytes, Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })).await
+    }
+
+    async fn delete(&mut self, key: Bytes) -> Result<(), Failure> {
+        self.add(key.len(), Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })).await
     }
 
     async fn add(&mut self, bytes: usize, request: Request) -> Result<(), Failure> {

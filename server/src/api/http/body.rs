@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Bytes in memory count against the limit of their connection, and one message has at most `bytes_max` of them.
+//! - A message has at most [`VALUES_MAX`] values, because each one takes far more memory than its text.
 //! - The search for the end of an object looks at each byte once.
 
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use crate::security::call::{Call, Client};
 
 /// Windows programs begin UTF-8 with these bytes.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Enough for a transaction of 10 000 operations. An object with one small field takes about 600 bytes of memory.
+const VALUES_MAX: usize = 100_000;
 
 pub struct BodyReader {
     body: Body,
@@ -87,6 +91,11 @@ fn parse(bytes: &[u8]) -> Result<Json> {
     if bytes.is_empty() {
         return Ok(Json::Null);
     }
+    let mut scanner = Scanner::default();
+    while scanner.end_of_object(bytes).is_some() {}
+    if scanner.values > VALUES_MAX {
+        return Err(Refusal::too_large(format!("the request has more than {VALUES_MAX} JSON values; split it")));
+    }
     // The error names a position, and quotes nothing of the text.
     serde_json::from_slice(bytes).map_err(|error| Refusal::invalid(format!("the body is not JSON in UTF-8: {error}")))
 }
@@ -96,6 +105,8 @@ fn parse(bytes: &[u8]) -> Result<Json> {
 struct Scanner {
     seen: usize,
     depth: usize,
+    /// About the number of values so far.
+    values: usize,
     in_string: bool,
     after_backslash: bool,
 }
@@ -108,7 +119,8 @@ impl Scanner {
                 _ if std::mem::take(&mut self.after_backslash) => {}
                 b'"' => self.in_string = !self.in_string,
                 _ if self.in_string => self.after_backslash = *byte == b'\\',
-                b'{' => self.depth += 1,
+                b',' | b'[' => self.values += 1,
+                b'{' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
                 b'}' if self.depth <= 1 => return Some(self.seen),
                 b'}' => self.depth -= 1,
                 _ => {}
@@ -142,6 +154,17 @@ mod tests {
                 assert_eq!(body.next_object().await.unwrap(), expected, "{chunk_bytes}");
             }
         }
+    }
+
+    #[test]
+    fn many_small_values_are_refused_before_they_take_memory() {
+        for item in ["0,", "{\"\":0},", "[],"] {
+            let text = format!("[{}0]", item.repeat(VALUES_MAX));
+            let used =
+                allocation_counter::measure(|| assert!(parse(text.as_bytes()).unwrap_err().message.contains("split")));
+            assert!(used.bytes_max < 1_000, "{used:?}");
+        }
+        assert!(parse(format!("[\"{}\"]", "{,[".repeat(VALUES_MAX)).as_bytes()).is_ok());
     }
 
     #[tokio::test]

@@ -22,7 +22,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, ReflectMessage as _, Value};
 use serde_json::{Map, Value as Json};
 
-pub use read::{assign, assign_bytes, locate, read};
+pub use read::{assign, assign_bytes, given, locate, read};
 
 /// The end of the name of a field whose bytes are in base64.
 pub const BASE64: &str = "_base64";

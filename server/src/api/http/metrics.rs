@@ -13,6 +13,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 
 use super::{response, text, whole};
@@ -53,8 +54,11 @@ const ETCD_NAMES: [(&str, &str); 29] = [
     ("process_max_fds", "os_fd_limit"),
 ];
 
+/// Scrapes share their threads with long reads, and must leave most of them free.
+static SCRAPES: Semaphore = Semaphore::const_new(2);
+
 pub async fn serve(member: &Arc<Member>) -> Response<Body> {
-    let measured = Arc::clone(member);
+    let (_turn, measured) = (SCRAPES.acquire().await, Arc::clone(member));
     // Counting the open files and asking the disk can take long.
     match member.tasks.blocking(Work::Look, move || page(&measured)).await {
         Ok(Ok(page)) => response(StatusCode::OK, TEXT_FORMAT, whole(page)),

@@ -75,6 +75,10 @@ impl Gateway {
         }
         let mut response =
             if head.method == Method::OPTIONS { text(StatusCode::OK, "") } else { self.route(&head, body).await };
+        // The library does this only for HTTP/1.
+        if head.method == Method::HEAD && head.version == Version::HTTP_2 {
+            *response.body_mut() = Body::empty();
+        }
         let headers = response.headers_mut();
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         if let Some(origin) = origin {
@@ -92,12 +96,19 @@ impl Gateway {
         let path = head.uri.path().trim_start_matches('/');
         let (first, rest) = path.split_once('/').unwrap_or((path, ""));
         let is_get = head.method == Method::GET || head.method == Method::HEAD;
+        // The gRPC services count the calls of the APIs.
+        if !first.starts_with("v1")
+            && !first.starts_with("v3")
+            && let Err(reached) = self.client.call(None).begin()
+        {
+            return text(StatusCode::TOO_MANY_REQUESTS, format!("{reached}\n"));
+        }
         match (first, rest.trim_end_matches('/')) {
             ("v1" | "v3" | "v3beta", _) if !self.is_for_this_host(head) => {
                 text(StatusCode::MISDIRECTED_REQUEST, "the member does not answer for this host name; see http-hosts\n")
             }
             ("v3" | "v3beta", call) => etcd::serve(self, call, head, body).await,
-            ("v1", "openapi.json") if is_get => json(StatusCode::OK, &openapi::document()),
+            ("v1", "openapi.json") if is_get => response(StatusCode::OK, JSON, whole(openapi::DOCUMENT.clone())),
             ("v1", _) => native::serve(self, rest, head, body).await,
             ("livez" | "readyz", check) if is_get => probes::checks(&self.member, first, check, head).await,
             ("health", "") if is_get => probes::health(&self.member, head).await,

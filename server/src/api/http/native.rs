@@ -15,6 +15,7 @@ use percent_encoding::percent_decode_str;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use quorate_proto::v1;
 use quorate_proto::v1::error_detail::{Happened, Kind};
+use quorate_proto::v1::watch_end::Reason;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -116,13 +117,21 @@ impl Asked {
         let method = method.ok_or_else(|| Refusal::internal("the route names no call"))?;
         let mut request = self.request(&method)?;
         if self.route.shape == Shape::BodyIsValue {
-            json::assign_bytes(&mut request, "value", gateway.reader(body).bytes().await?)?;
+            let value = gateway.reader(body).bytes().await?;
+            if !value.is_empty() {
+                set_once(&mut request, "value", value)?;
+            }
         } else {
             json::read(&mut request, &gateway.reader(body).document().await?, Style::Native)?;
         }
+        self.complete(&mut request)?;
         let requests = stream::iter([request]);
         let answer = match self.route.shape {
-            Shape::Stream => return Ok(lines(gateway.call(&method, head, requests).await, Style::Native).await),
+            Shape::Stream => {
+                let answers = gateway.call(&method, head, requests).await;
+                let answers = answers.map(|answers| answers.map(|answer| end_as_refusal(answer?)).boxed());
+                return Ok(lines(answers, Style::Native).await);
+            }
             Shape::LeftOpen => {
                 first(&mut gateway.call(&method, head, requests.chain(stream::pending())).await?).await?
             }
@@ -139,27 +148,9 @@ impl Asked {
         }
     }
 
-    /// The request with the fields of the route, the path and the query.
+    /// The request with the fields of the route and the query.
     fn request(&self, method: &MethodDescriptor) -> Result<DynamicMessage, Refusal> {
         let mut request = DynamicMessage::new(method.input());
-        for (name, value) in &self.segments {
-            match self.route.shape {
-                Shape::Directory(field) => json::assign_bytes(&mut request, field, value.clone())?,
-                Shape::Below => {
-                    let directory = value.strip_suffix(b"/").unwrap_or(value);
-                    json::assign_bytes(&mut request, "start", [directory, b"/"].concat().into())?;
-                    json::assign_bytes(&mut request, "end", [directory, b"0"].concat().into())?;
-                }
-                // A shell variable without a value leads to this path.
-                _ if *name == "key" && value == "/" && self.route.verb != "GET" => {
-                    return Err(Refusal::invalid("the path names no key; write /v1/keys/KEY"));
-                }
-                _ => json::assign_bytes(&mut request, name, value.clone())?,
-            }
-        }
-        if self.route.shape == Shape::Acquire {
-            json::assign(&mut request, "acquire_id", &format!("{:x}", chance::draw() | 1))?;
-        }
         let unused = self.flags.iter().filter(|flag| Some(**flag) != self.route.flag);
         let scope = unused.map(|flag| if *flag == "recursive" { ("scope", "subtree") } else { (*flag, "") });
         let given = self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -167,6 +158,35 @@ impl Asked {
             json::assign(&mut request, name, value)?;
         }
         Ok(request)
+    }
+
+    /// Adds the fields of the path, and those that the caller may leave out.
+    fn complete(&self, request: &mut DynamicMessage) -> Result<(), Refusal> {
+        for (name, value) in &self.segments {
+            match self.route.shape {
+                Shape::Directory(field) => set_once(request, field, value.clone())?,
+                Shape::Below => {
+                    let directory = value.strip_suffix(b"/").unwrap_or(value);
+                    // The next page has a `start` of its own.
+                    if json::given(request, "start").is_none() {
+                        set_once(request, "start", [directory, b"/"].concat().into())?;
+                    }
+                    set_once(request, "end", [directory, b"0"].concat().into())?;
+                }
+                // A shell variable without a value leads to this path.
+                _ if *name == "key" && value == "/" && self.route.verb != "GET" => {
+                    return Err(Refusal::invalid("the path names no key; write /v1/keys/KEY"));
+                }
+                _ => set_once(request, name, value.clone())?,
+            }
+        }
+        // A caller with a lease must choose the id. Otherwise its repetition would wait behind its own first attempt, as
+        // long as it renews the lease.
+        let is_anonymous = ["acquire_id", "lease_id"].iter().all(|name| json::given(request, name).is_none());
+        if self.route.shape == Shape::Acquire && is_anonymous {
+            json::assign(request, "acquire_id", &format!("{:x}", chance::draw() | 1))?;
+        }
+        Ok(())
     }
 
     /// The refusal for an answer that lacks the thing in the path.
@@ -179,6 +199,33 @@ impl Asked {
         };
         Refusal::new(Code::NotFound, kind, Happened::No, text).into()
     }
+}
+
+/// Sets a field, unless the query or the body has given it another value.
+fn set_once(request: &mut DynamicMessage, name: &str, value: Bytes) -> Result<(), Refusal> {
+    let before = json::given(request, name);
+    json::assign_bytes(request, name, value)?;
+    if before.is_some() && before != json::given(request, name) {
+        return Err(Refusal::invalid(format!("the request has two values for {name}; give one")));
+    }
+    Ok(())
+}
+
+/// In gRPC, one stream has many watches, and the end of one is an ordinary answer. Here it is the only watch.
+fn end_as_refusal(answer: DynamicMessage) -> Result<DynamicMessage, Status> {
+    let end = answer.get_field_by_name("end").filter(|_| answer.has_field_by_name("end"));
+    let Some(end) = end.and_then(|end| end.as_message()?.transcode_to::<v1::WatchEnd>().ok()) else {
+        return Ok(answer);
+    };
+    let (code, kind) = match end.reason() {
+        Reason::Compacted => (Code::OutOfRange, Kind::Compacted),
+        Reason::Invalid => (Code::InvalidArgument, Kind::InvalidArgument),
+        Reason::PermissionDenied => (Code::PermissionDenied, Kind::PermissionDenied),
+        Reason::Unavailable | Reason::Cancelled | Reason::Unspecified => (Code::Unavailable, Kind::MemberFailed),
+    };
+    let mut refusal = Refusal::new(code, kind, Happened::No, end.message);
+    refusal.detail.compact_revision = end.compact_revision;
+    Err(refusal.into())
 }
 
 #[cfg(test)]
@@ -206,7 +253,8 @@ mod tests {
             let path: Vec<&str> =
                 route.path.split('/').map(|part| if part.starts_with('{') { "1" } else { part }).collect();
             let segments = bind(route.path, &path.join("/")).unwrap();
-            Asked { route, segments, fields: Vec::new(), flags: Vec::new() }.request(&method).expect(route.about);
+            let asked = Asked { route, segments, fields: Vec::new(), flags: Vec::new() };
+            asked.complete(&mut asked.request(&method).expect(route.about)).expect(route.about);
             if let Shape::Needs(field) = route.shape {
                 assert!(method.output().get_field_by_name(field).is_some(), "{}", route.about);
             }

@@ -2,7 +2,9 @@
 //! comments.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
+use bytes::Bytes;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value as Json, json};
 
@@ -11,7 +13,9 @@ use super::native::routes::{ROUTES, Route, Shape};
 use super::native::{PACKAGE, methods, path_of};
 use crate::descriptors;
 
-pub fn document() -> Json {
+pub static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| document().to_string().into());
+
+fn document() -> Json {
     let mut paths = json!({});
     for method in methods() {
         let mut operation = operation(&method, method.is_server_streaming());

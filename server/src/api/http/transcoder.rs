@@ -37,6 +37,7 @@ use super::{Gateway, JSON, response};
 use crate::api::errors::Refusal;
 use crate::api::limits::MESSAGE_EXTRA_BYTES;
 use crate::descriptors;
+use crate::error::Happened;
 
 /// Headers that mean the same in gRPC.
 const PASSED_ON: [&str; 5] = ["authorization", "token", "grpc-timeout", "hasleader", "traceparent"];
@@ -84,10 +85,13 @@ impl Gateway {
         body: BodyReader,
     ) -> Result<Answers, Status> {
         let (refuse, refused) = oneshot::channel::<Refusal>();
-        let requests = stream::unfold((body, method.input(), refuse), move |(mut body, input, refuse)| async move {
+        let state = (body, method.input(), refuse, Happened::No);
+        let requests = stream::unfold(state, move |(mut body, input, refuse, happened)| async move {
             match body.next_object().await.transpose()?.and_then(|json| message(input.clone(), &json, style)) {
-                Ok(request) => Some((request, (body, input, refuse))),
-                Err(refusal) => {
+                // This request may be a write, and a later refusal ends the call before its answer.
+                Ok(request) => Some((request, (body, input, refuse, Happened::Unknown))),
+                Err(mut refusal) => {
+                    refusal.detail.set_happened(happened);
                     // An error means that the client has gone.
                     let _ = refuse.send(refusal);
                     std::future::pending().await

@@ -23,6 +23,8 @@ use crate::consensus::store::rocks::RocksStore;
 use crate::consensus::types::SnapshotDir;
 
 const CURRENT: &str = "CURRENT";
+/// The names of the checkpoints of exports begin with this.
+pub const EXPORT_PREFIX: &str = "export-";
 
 /// Part of error texts: what to do with a damaged member.
 pub const REJOIN_ADVICE: &str = "do not repair it by hand: remove this member from the cluster, then start it with an empty \
@@ -85,10 +87,12 @@ impl StateDir {
         Ok(false)
     }
 
+    /// Removes old epochs, and checkpoints of exports that a crash has interrupted. They would keep replaced tables for ever.
     fn remove_leftovers(&self) -> io::Result<()> {
         for item in fs::read_dir(&self.root)? {
             let path = item?.path();
-            if path.is_dir() && is_epoch(&path) && path != self.path() {
+            let is_export = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(EXPORT_PREFIX));
+            if path.is_dir() && (is_export || is_epoch(&path) && path != self.path()) {
                 fs::remove_dir_all(path)?;
             }
         }
@@ -308,6 +312,16 @@ mod tests {
 
     /// A directory without a pointer used to pass for a new one. The member started again with nothing, and its state
     /// was deleted as a leftover.
+    #[test]
+    fn the_checkpoint_of_an_interrupted_export_is_removed_at_the_next_start() {
+        let temp = tempfile::tempdir().unwrap();
+        let export = temp.path().join("export-a1");
+        drop(StateDir::open(temp.path().to_owned()).unwrap());
+        fs::create_dir_all(export.join("checkpoint")).unwrap();
+        drop(StateDir::open(temp.path().to_owned()).unwrap());
+        assert!(!export.exists());
+    }
+
     #[test]
     fn state_without_a_pointer_is_damage_and_stays() {
         let temp = tempfile::tempdir().unwrap();

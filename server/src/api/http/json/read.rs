@@ -61,6 +61,15 @@ pub fn assign_bytes(message: &mut DynamicMessage, name: &str, bytes: Bytes) -> R
     }
 }
 
+/// The value of a field of a native request, if it is set.
+pub fn given(message: &DynamicMessage, name: &str) -> Option<Value> {
+    let (path, _) = locate(&message.descriptor(), name).ok()?;
+    path.iter().try_fold(Value::Message(message.clone()), |value, field| {
+        let message = value.as_message()?;
+        message.has_field(field).then(|| message.get_field(field).into_owned())
+    })
+}
+
 /// The fields that lead to a name in a native request.
 pub fn locate(message: &MessageDescriptor, name: &str) -> Result<(Vec<FieldDescriptor>, Spelling)> {
     find(message, name, Style::Native, LEVELS_MAX).ok_or_else(|| unknown(message, name))

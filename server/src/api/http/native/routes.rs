@@ -32,7 +32,7 @@ pub enum Shape {
     Directory(&'static str),
     /// The call reads the range of all keys below the key.
     Below,
-    /// The call gets a random `acquire_id`, unless the request has one.
+    /// The call gets a random `acquire_id`, unless the request has one, or has a lease.
     Acquire,
     /// The call is left open after the first answer, because its end would undo it.
     LeftOpen,
