@@ -190,6 +190,15 @@ async fn a_snapshot_goes_to_stdout_and_comes_from_stdin() {
     }
 }
 
+#[tokio::test]
+async fn a_restore_for_all_interfaces_asks_for_an_address_to_announce() {
+    let cluster = Cluster::start(1).await;
+    let [backup, data] = ["backup", "restored"].map(|name| cluster.dir().join(name).display().to_string());
+    assert_eq!(run(&cluster, &["snapshot", "save", &backup]).0, 0);
+    let (_, said, _) = run(&cluster, &["snapshot", "restore", &backup, "--data-dir", &data, "--listen", "0.0.0.0:7"]);
+    assert!(said.ends_with("--listen 0.0.0.0:7 --peer-listen 127.0.0.1:2380 --advertise HOST:7\n"), "{said}");
+}
+
 /// Regression: a link to a volume was refused, and so was the empty root of a file system.
 #[tokio::test]
 async fn a_snapshot_is_restored_into_a_directory_that_stays() {

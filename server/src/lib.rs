@@ -4,7 +4,7 @@
 //! public only for this workspace, and change without notice.
 #![deny(clippy::disallowed_macros)]
 
-mod addresses;
+pub mod addresses;
 pub mod api;
 pub mod archive;
 mod authority;

@@ -26,11 +26,11 @@ impl Process {
         Self::start_by(Command::new(program), arguments, output)
     }
 
-    /// The same with a limit of open files that the process cannot raise.
-    pub fn start_with_files(limit: u64, arguments: &[String], output: &Path) -> Self {
+    /// The same with a soft and a hard limit of open files.
+    pub fn start_with_files([soft, hard]: [u32; 2], arguments: &[String], output: &Path) -> Self {
         let mut command = Command::new("sh");
         // `exec` replaces the shell.
-        command.args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")]).arg(binary());
+        command.args(["-c", &format!("ulimit -n {hard}; ulimit -Sn {soft}; exec \"$0\" \"$@\"")]).arg(binary());
         Self::start_by(command, arguments, output)
     }
 

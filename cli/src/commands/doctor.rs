@@ -86,7 +86,7 @@ async fn examine(client: &Client, row: &Row, quiet: bool) -> Answer {
     // A watch that has just reconnected reads history for a moment.
     let slow_watches = first.slow_watches.min(status.slow_watches);
     // All members gave their first status at the same time, so only these can be compared.
-    Ok(Facts { sync, disk_error, clock_ahead_ms, slow_watches, ..Facts::from(first.clone()) })
+    Ok(Facts { slow_watches, sync, disk_error, clock_ahead_ms, ..Facts::from(first.clone()) })
 }
 
 fn now_ms() -> i64 {

@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use futures::StreamExt;
 use prost_types::Timestamp;
 use quorate::{Client, Revision, Snapshot};
+use quorate_server::addresses::is_usable;
 use quorate_server::restore::Point;
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -178,14 +179,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
         }
     }
     output.either(
-        || {
-            let RestoreArgs { data_dir, name, listen, peer_listen, .. } = args;
-            let dir = data_dir.display();
-            format!(
-                "{dir} restored; start the member with: quorate serve --name {name} --data-dir {dir} --listen {listen} \
-                 --peer-listen {peer_listen}"
-            )
-        },
+        || format!("{} restored; start the member with: {}", args.data_dir.display(), serve_command(args)),
         || {
             let mut document = json!({"data_dir": args.data_dir.display().to_string(), "name": args.name});
             if let Some(rewound) = rewound {
@@ -194,6 +188,20 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             }
             document
         },
+    )
+}
+
+/// The command that starts the restored member. Without `--advertise`, the member list would keep `0.0.0.0`.
+fn serve_command(RestoreArgs { data_dir, name, listen, peer_listen, .. }: &RestoreArgs) -> String {
+    let announced = |flag: &str, address: &str| match address.rsplit_once(':') {
+        Some((_, port)) if !is_usable(address) => format!(" --{flag} HOST:{port}"),
+        _ => String::new(),
+    };
+    format!(
+        "quorate serve --name {name} --data-dir {} --listen {listen} --peer-listen {peer_listen}{}{}",
+        data_dir.display(),
+        announced("advertise", listen),
+        announced("peer-advertise", peer_listen)
     )
 }
 

@@ -577,6 +577,9 @@ async fn draining_answers_calls_in_flight_and_ends_streams() {
     let server = TestServer::single().await;
     let mut events = WatchStream::open(&server).await;
     events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), ..Default::default() }).await;
+    let mut health = tonic_health::pb::health_client::HealthClient::new(server.channel());
+    let mut health = health.watch(tonic_health::pb::HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(health.message().await.unwrap().unwrap().status, 1, "the status is SERVING");
     let mut kv = server.kv();
     let writer = tokio::spawn(async move {
         let mut written = 0;
@@ -598,6 +601,7 @@ async fn draining_answers_calls_in_flight_and_ends_streams() {
         }
     };
     assert_eq!((last.code(), detail(&last).kind()), (Code::Unavailable, Kind::ShuttingDown));
+    assert_eq!(detail(&health.message().await.unwrap_err()).kind(), Kind::ShuttingDown);
     assert_eq!(server.version_of("/a"), written, "exactly the acknowledged writes are stored");
     server.stop().await;
 }

@@ -26,7 +26,8 @@ async fn a_member_refuses_clients_before_it_runs_out_of_files() {
     let mut cluster = Cluster::prepare(3, &["--snapshot-log-bytes", "1048576"]).await;
     for i in 0..3 {
         let output = cluster.dir().join(format!("{}.log", cluster.places[i].name));
-        cluster.processes[i] = Some(Process::start_with_files(FILES.into(), &cluster.arguments(i), &output));
+        // A member that does not raise its soft limit serves too few clients.
+        cluster.processes[i] = Some(Process::start_with_files([FILES / 4, FILES], &cluster.arguments(i), &output));
     }
     cluster.wait_for_leader().await;
     let full = &cluster.endpoints()[..1];
