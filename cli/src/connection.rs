@@ -224,7 +224,8 @@ impl From<Error> for Failure {
             (_, Some(Reason::PermissionDenied)) => Self::Denied(text),
             (_, Some(Reason::LockBusy)) => Self::Busy(text),
             (_, Some(Reason::Unimplemented)) => Self::Failed(format!(
-                "{text}; check that --endpoints names the client address of the member, not its peer address"
+                "{text}; check that --endpoints names the client address of the member, not its peer address, and that \
+                 the member is not too old for this command"
             )),
             (_, Some(Reason::LockLost)) => Self::Lost(text),
             (_, Some(Reason::NoQuorum | Reason::Overloaded | Reason::ShuttingDown | Reason::MemberFailed)) => {
