@@ -42,6 +42,7 @@ until inside systemctl is-active --quiet multi-user.target 2>/dev/null; do
     sleep 0.2
 done
 inside timeout 10m bash -euo pipefail guide.sh || { inside journalctl --no-pager --lines 60; exit 1; }
+trap - EXIT
 kill $container && wait $container || true
 
 echo "== the Dockerfile"
