@@ -8,3 +8,4 @@ pub(crate) mod network;
 pub(crate) mod rpc_codec;
 pub(crate) mod service;
 pub(crate) mod snapshot_send;
+pub(crate) mod thrift;

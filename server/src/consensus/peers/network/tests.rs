@@ -17,6 +17,7 @@ use tonic::transport::server::TcpIncoming;
 use super::*;
 use crate::config::Timing;
 use crate::consensus::peers::links::{LocalMember, removal};
+use crate::consensus::peers::thrift;
 use crate::consensus::types::{Membership, log_id};
 use crate::security::tls::MemberTls;
 
@@ -159,6 +160,23 @@ async fn requests_go_out_while_earlier_ones_are_unanswered() {
     let mut test = test(Manner::Collects(IN_FLIGHT_MAX)).await;
     let all = 3 * IN_FLIGHT_MAX as u64;
     assert_eq!(indexes(test.call(0..all).await), (0..all).collect::<Vec<_>>());
+}
+
+/// The fake accepts each append up to its `prev_log_id`, so the second append tells of a commit without its answer.
+#[tokio::test]
+async fn a_spare_follower_rests_and_then_gets_the_next_append() {
+    let mut test = test(Manner::Answers).await;
+    let (links, (requests, input)) = (test.network.links.clone(), mpsc::channel(2));
+    requests.try_send(append(1)).unwrap();
+    let mut answers = test.network.stream_append(ReceiverStream::new(input), option()).await.unwrap();
+    answers.next().await.unwrap().unwrap().unwrap();
+    links.thrift.assume(true);
+    let began = Instant::now();
+    requests.try_send(AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), ..append(2) }).unwrap();
+    requests.try_send(append(3)).unwrap();
+    drop(requests);
+    assert_eq!(indexes(answers.collect().await), [2, 3]);
+    assert!(began.elapsed() >= thrift::REST);
 }
 
 #[tokio::test]
