@@ -46,8 +46,6 @@ use crate::watch::Hub;
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(10);
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member that stops waits this long for another member to take over leadership.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that stops waits this long until all accepted requests are answered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -182,9 +180,7 @@ impl Server {
 
     /// Hands leadership over, answers all accepted requests, ends the streams, and closes everything.
     pub async fn stop(self) {
-        if !self.member.consensus.hand_over(HAND_OVER_TIMEOUT).await {
-            tracing::info!("no other member has taken over leadership; stopping all the same");
-        }
+        self.member.consensus.hand_over_before_stop().await;
         self.member.close();
         self.client_port.drain(DRAIN_TIMEOUT).await;
         self.member.consensus.stop().await;

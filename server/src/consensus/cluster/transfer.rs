@@ -16,6 +16,8 @@ use crate::error::{ConsensusError, Happened};
 
 /// Shortest pause between two checks of who leads.
 const PAUSE: Duration = Duration::from_millis(20);
+/// How long a leader that stops waits for a successor (DESIGN 13.16).
+const STOP_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Consensus {
     /// Hands leadership to the most caught-up voter that answers, within `patience`. Gives up at once if there is none.
@@ -42,6 +44,14 @@ impl Consensus {
         // The observer reports the change a moment later.
         let gone = leadership.wait_for(|now| !matches!(now, Leadership::Leading { .. }));
         tokio::time::timeout_at(until, gone).await.is_ok_and(|gone| gone.is_ok())
+    }
+
+    /// The member stops afterwards, even if it still leads.
+    pub(crate) async fn hand_over_before_stop(&self) {
+        let is_alone = self.parts.raft.metrics().borrow().membership_config.voter_ids().eq([self.parts.id.get()]);
+        if !is_alone && !self.hand_over(STOP_PATIENCE).await {
+            tracing::info!("no other member has taken over leadership; stopping all the same");
+        }
     }
 
     /// The voter with the longest log among those that have answered a heartbeat recently, without this member. `None`

@@ -185,9 +185,7 @@ impl Consensus {
 
     /// Hands over leadership (within 2 s) and ends openraft. The caller then stops and awaits all tasks.
     pub async fn stop(&self) {
-        if self.parts.raft.is_leader() && !self.hand_over(Duration::from_secs(2)).await {
-            tracing::info!("leadership was not taken over in time");
-        }
+        self.hand_over_before_stop().await;
         self.parts.tasks.stop();
         if let Err(error) = self.parts.raft.shutdown().await {
             tracing::warn!(%error, "openraft did not end cleanly");
