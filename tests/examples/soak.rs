@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate::Client;
 use quorate_tests::chaos::{Figures, Load, Plan, Recorder, Rng, percentile};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::clear;
@@ -30,6 +31,10 @@ const MINUTE_MAX: Duration = Duration::from_mins(10);
 /// Growth is judged from this many rows.
 const ROWS_MIN: usize = 9;
 const BACKUPS_KEPT: usize = 2;
+/// With the defaults, the log and the history would grow for many hours before they reach their limits.
+const EARLY_LIMITS: [&str; 4] = ["--snapshot-log-bytes", "8388608", "--compact-age-s", "300"];
+/// Written every second, so that the log has its full size after a quarter of an hour.
+const BALLAST_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Clone, Copy)]
 struct Use {
@@ -57,7 +62,7 @@ struct Bound {
 const BOUNDS: [Bound; 3] = [
     Bound { name: "memory, MiB", of: |used| used.memory_mib, growth: 125, slack: 32, ceiling: 1_024 },
     Bound { name: "open files", of: |used| used.files, growth: 125, slack: 32, ceiling: 1_024 },
-    Bound { name: "disk, MiB", of: |used| used.disk_mib, growth: 150, slack: 128, ceiling: 4_096 },
+    Bound { name: "disk, MiB", of: |used| used.disk_mib, growth: 125, slack: 32, ceiling: 4_096 },
 ];
 
 #[tokio::main]
@@ -68,10 +73,11 @@ async fn main() {
     let backup_dir = backups.path().to_str().unwrap();
     let flags = ["--trace-url", &collector.url, "--trace-percent", "1", "--backup-dir", backup_dir];
     let keep = BACKUPS_KEPT.to_string();
-    let flags = [&flags[..], &["--backup-interval-s", "30", "--backup-keep", &keep]].concat();
+    let flags = [&flags[..], &EARLY_LIMITS, &["--backup-interval-s", "30", "--backup-keep", &keep]].concat();
     let mut cluster = Cluster::start_with(3, &flags).await;
     let client = cluster.client().await;
     let (scrapes, mut spans) = (Arc::new(AtomicU64::new(0)), 0);
+    let ballast = tokio::spawn(write_ballast(client.clone()));
     for endpoint in cluster.endpoints() {
         tokio::spawn(scrape(Web::new(&endpoint), Arc::clone(&scrapes)));
     }
@@ -94,6 +100,7 @@ async fn main() {
             tokio::time::sleep(left).await;
         }
     }
+    ballast.abort();
     cluster.assert_same_digests().await;
     let wrong: Vec<String> = BOUNDS.iter().filter_map(|bound| judge(bound, &rows)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -112,6 +119,14 @@ async fn scrape(member: Web, scrapes: Arc<AtomicU64>) {
         {
             scrapes.fetch_add(1, Ordering::Relaxed);
         }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn write_ballast(client: Client) {
+    loop {
+        // A fault may make it fail.
+        let _ = client.put("/ballast", vec![0; BALLAST_BYTES]).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
