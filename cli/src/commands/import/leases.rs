@@ -78,7 +78,9 @@ impl<'s> Leases<'s> {
                 }
             }
             // If a lease has ended, the check of the keys reports it.
-            if let Err(failure) = self.renew(due).await {
+            if !due.is_empty()
+                && let Err(failure) = self.renew(due).await
+            {
                 return failure;
             }
         }
