@@ -18,6 +18,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_proto::Revision;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 const MAGIC: &[u8] = b"quorate archive\n";
@@ -55,6 +56,18 @@ pub struct Contents {
     pub note: String,
     /// Names and sizes of the files, in the order of the archive.
     pub files: Vec<(String, u64)>,
+}
+
+/// The note of a member's archive.
+pub fn note(cluster_id: u64, revision: Revision) -> String {
+    format!("cluster {cluster_id:016x} revision {revision}")
+}
+
+impl Contents {
+    /// The word after `name` in a [`note`].
+    pub fn noted(&self, name: &str) -> Option<&str> {
+        self.note.split(' ').skip_while(|word| *word != name).nth(1)
+    }
 }
 
 fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> ArchiveError {

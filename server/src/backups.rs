@@ -8,7 +8,7 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use prost_types::Timestamp;
 use tokio::time::timeout;
 
 use crate::config::Backups;
+use crate::consensus::store::state_dir::{free_bytes_at, sync_parent};
 use crate::member::Member;
 use crate::sync::latest;
 use crate::tasks::Work;
@@ -110,7 +111,7 @@ impl Schedule {
         }
         let complete = dir.join(format!("{name}-{time}{EXTENSION}"));
         fs::rename(&partial, &complete)?;
-        File::open(dir)?.sync_all()?;
+        sync_parent(&complete)?;
         Ok(complete)
     }
 
@@ -120,10 +121,7 @@ impl Schedule {
         let mut left = export.packer.total_bytes()?;
         while let Some(chunk) = export.packer.next_chunk()? {
             // Each time, because other members may be writing to the same disk.
-            let disk = rustix::fs::fstatvfs(&file)?;
-            if disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(left)
-                < self.member.consensus.disk().reserve_bytes()
-            {
+            if free_bytes_at(path)?.saturating_sub(left) < self.member.consensus.disk().reserve_bytes() {
                 return Err("the backup would leave less than disk-reserve-bytes free; lower backup-keep".into());
             }
             left = left.saturating_sub(chunk.len() as u64);

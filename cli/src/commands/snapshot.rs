@@ -148,12 +148,11 @@ pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     let contents =
         quorate_server::archive::verify(input).map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
     let bytes: u64 = contents.files.iter().map(|(_, bytes)| bytes).sum();
-    // The note is `cluster <id> revision <number>`.
-    let after = |word: &str| contents.note.split(' ').skip_while(|each| *each != word).nth(1);
-    let revision = after("revision").and_then(|revision| revision.parse::<i64>().ok());
+    let cluster_id = contents.noted("cluster");
+    let revision = contents.noted("revision").and_then(|revision| revision.parse::<i64>().ok());
     output.either(
         || format!("{name} is intact: {}, {}", contents.note, byte_count(bytes)),
-        || json!({"file": name.to_string(), "bytes": bytes, "cluster_id": after("cluster"), "revision": revision}),
+        || json!({"file": name.to_string(), "bytes": bytes, "cluster_id": cluster_id, "revision": revision}),
     )
 }
 

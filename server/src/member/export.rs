@@ -11,7 +11,7 @@ use quorate_state::view::View;
 use tempfile::TempDir;
 
 use super::Member;
-use crate::archive::Packer;
+use crate::archive::{self, Packer};
 use crate::consensus::store::rocks::RocksStore;
 use crate::consensus::store::state_dir::EXPORT_PREFIX;
 
@@ -34,7 +34,7 @@ impl Member {
         // The store may have changed since, so the revision comes from the checkpoint itself.
         let cache = rocksdb::Cache::new_lru_cache(CACHE_BYTES);
         let revision = View::new(RocksStore::open_read_only(&path, &cache)?.snapshot())?.revision();
-        let note = format!("cluster {:016x} revision {revision}", self.identity.cluster_id);
+        let note = archive::note(self.identity.cluster_id, revision);
         Ok(Export { revision, packer: Packer::new(&path, &note)?, _checkpoint: directory })
     }
 }

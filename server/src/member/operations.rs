@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Member;
+use crate::consensus::store::state_dir::free_bytes_at;
 
 /// Writes in a measurement of the disk. The median of this many ignores a short disturbance.
 const SYNCS: usize = 9;
@@ -45,8 +46,7 @@ impl Operations {
 impl Member {
     /// The free bytes of the disk that holds the store. 0 if this is unknown.
     pub fn disk_free_bytes(&self) -> u64 {
-        let disk = rustix::fs::statvfs(self.consensus.store().path());
-        disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        free_bytes_at(self.consensus.store().path()).unwrap_or(0)
     }
 
     /// The size that the store can reach: its quota, or what the disk allows.

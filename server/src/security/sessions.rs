@@ -11,9 +11,9 @@
 //! - A session is void if its user was deleted or got another password after the login, or if the member that signed it
 //!   does not belong to the cluster.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -27,7 +27,7 @@ use quorate_state::view::View;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
 use crate::chance;
-use crate::consensus::store::state_dir::{read_if_exists, sync_parent};
+use crate::consensus::store::state_dir::{read_if_exists, write_with_mode};
 
 const PREFIX: &str = "qs_";
 /// The private key in the data directory. The public key follows it, which shows damage.
@@ -81,7 +81,7 @@ impl SessionKey {
         }
         let private_key = chance::secret();
         let key = Self::new(&private_key);
-        write_private(&file, &[&private_key[..], key.public_key()].concat()).map_err(named)?;
+        write_with_mode(&file, &[&private_key[..], key.public_key()].concat(), KEY_MODE).map_err(named)?;
         Ok(key)
     }
 
@@ -179,17 +179,6 @@ fn remove_if_exists(file: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
-}
-
-/// Replaces a file that only its owner may read. It is durable when this returns.
-fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    remove_if_exists(&new)?;
-    let mut file = File::options().write(true).create_new(true).mode(KEY_MODE).open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    sync_parent(path)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::consensus::leader_call::Peers;
 use crate::consensus::log::LogReader;
-use crate::consensus::store::state_dir::CurrentStore;
+use crate::consensus::store::state_dir::{CurrentStore, free_bytes_at};
 use crate::consensus::types::Membership;
 use crate::tasks::{Tasks, Work};
 
@@ -144,11 +144,10 @@ impl DiskSpace {
             self.store_bytes.store(databases.state.get().bytes(), Ordering::Relaxed);
         }
         let Some(path) = &self.path else { return self.free_bytes() };
-        match rustix::fs::statvfs(path) {
-            Ok(stat) => {
+        match free_bytes_at(path) {
+            Ok(free) => {
                 let owed = self.databases.get().map_or(0, Databases::owed_bytes);
-                let free = stat.f_bavail.saturating_mul(stat.f_frsize).saturating_sub(owed);
-                self.free_bytes.store(free, Ordering::Relaxed);
+                self.free_bytes.store(free.saturating_sub(owed), Ordering::Relaxed);
             }
             Err(error) => tracing::warn!(path = %path.display(), %error, "free disk space is unknown"),
         }

@@ -9,6 +9,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -155,8 +156,15 @@ pub fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Replaces a small file as a whole. It is durable when this returns.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_with_mode(path, bytes, 0o666)
+}
+
+/// Like [`write_atomically`], with these permissions less the umask.
+pub fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
+    // A file that a crash has left would keep its permissions.
+    let _ = fs::remove_file(&new);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
@@ -190,6 +198,12 @@ fn create_levels(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> 
 /// Makes a created or renamed entry of a directory durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+/// The bytes that are free for this user on the disk of `path`.
+pub fn free_bytes_at(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 fn damaged(path: &Path, what: &str) -> io::Error {
