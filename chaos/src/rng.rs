@@ -1,8 +1,7 @@
 //! Random choices of a run, all from one seed: which fault, which key, how long.
 //!
 //! Invariants:
-//! - Each part of a run has a generator of its own, named, so that one more draw in one part does not change the
-//!   others.
+//! - Each part of a run has its own named generator. So an additional draw in one part does not change the others.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;

@@ -43,7 +43,7 @@ pub enum Right {
 
 #[derive(Debug, Args)]
 pub struct GrantArgs {
-    /// What is allowed
+    /// The kind of access
     #[arg(value_enum)]
     pub right: Right,
     /// The keys, for read and write

@@ -1,7 +1,7 @@
 //! Clients of the election that do not campaign, through both APIs: they observe the leader for a while, then read it.
 //!
 //! Invariants:
-//! - Each stream is recorded as a client of its own, because only within one stream the order is guaranteed.
+//! - Each stream is recorded as a separate client, because order is guaranteed only within one stream.
 
 use std::time::Duration;
 
