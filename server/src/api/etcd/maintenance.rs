@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tonic::Request;
 
 use super::errors::{self, EtcdError, Result};
-use super::{WIRE_VERSION, has_leader, header, unary, unary_for};
+use super::{WIRE_VERSION, has_leader, header, unary_for};
 use crate::api::convert::count;
 use crate::api::{Reply, ReplyStream};
 use crate::error::RequestError;
@@ -29,7 +29,7 @@ const NEVER_COMPACTED: i64 = -1;
 
 pub struct MaintenanceService(pub Arc<Member>);
 
-async fn status(member: &Member, _: pb::StatusRequest, _: Instant) -> Result<pb::StatusResponse> {
+async fn status(member: &Member, _: Principal, _: pb::StatusRequest, _: Instant) -> Result<pb::StatusResponse> {
     let read =
         member.read(Weight::Light, |view| Ok((view.revision(), view.applied().map_or(0, |applied| applied.index))));
     let (revision, applied) = read.await?;
@@ -174,7 +174,7 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        unary(&self.0, request, status).await
+        unary_for(&self.0, request, status).await
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Reply<pb::DefragmentResponse> {

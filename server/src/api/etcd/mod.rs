@@ -86,7 +86,7 @@ fn deadline_of(metadata: &MetadataMap) -> Result<Instant> {
     Ok(Instant::now() + timeout.min(ETCD_REQUEST_MAX))
 }
 
-/// Handles one request for its caller, like [`unary`].
+/// Handles one request for its caller. If the client requires a leader and there is none, it is refused at once.
 async fn unary_for<'r, Q, A, F>(
     member: &'r Member,
     request: Request<Q>,
@@ -95,22 +95,9 @@ async fn unary_for<'r, Q, A, F>(
 where
     F: Future<Output = Result<A>>,
 {
-    let who = caller(&request);
-    unary(member, request, |member, request, deadline| run(member, who, request, deadline)).await
-}
-
-/// Handles one request. If the client requires a leader and there is none, the request is refused at once.
-async fn unary<'r, Q, A, F>(
-    member: &'r Member,
-    request: Request<Q>,
-    run: impl FnOnce(&'r Member, Q, Instant) -> F,
-) -> Result<Response<A>, Status>
-where
-    F: Future<Output = Result<A>>,
-{
     let deadline = deadline_of(request.metadata())?;
     require_leader(member, request.metadata())?;
-    match run(member, request.into_inner(), deadline).await {
+    match run(member, caller(&request), request.into_inner(), deadline).await {
         Ok(answer) => Ok(Response::new(answer)),
         Err(refused) => Err(or_corrupt(member, refused).into()),
     }
