@@ -37,20 +37,6 @@ enum Subject {
     Role(String),
 }
 
-impl AuthService {
-    async fn run<'r, Q, A, F>(
-        &'r self,
-        request: Request<Q>,
-        handle: impl FnOnce(Call<'r>, Q) -> F,
-    ) -> Result<Response<A>, Status>
-    where
-        F: Future<Output = Result<A>>,
-    {
-        unary_for(&self.0, request, |member, who, message, deadline| handle(Call { member, who, deadline }, message))
-            .await
-    }
-}
-
 impl Call<'_> {
     /// Sends a change through the log. Apply checks the rights of the caller.
     async fn change(&self, change: AccountChange) -> Result<Option<pb::ResponseHeader>> {
@@ -262,7 +248,8 @@ macro_rules! serve {
         #[tonic::async_trait]
         impl pb::auth_server::Auth for AuthService {
             $(async fn $call(&self, request: Request<$asked>) -> Result<Response<$told>, Status> {
-                self.run(request, $call).await
+                unary_for(&self.0, request, |member, who, asked, deadline| $call(Call { member, who, deadline }, asked))
+                    .await
             })*
         }
     };
