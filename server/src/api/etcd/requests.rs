@@ -111,13 +111,7 @@ fn check_put(request: &pb::PutRequest) -> Result<()> {
 
 /// A delete. The number of keys has no limit.
 pub fn delete(request: pb::DeleteRangeRequest) -> Result<Delete> {
-    Ok(Delete {
-        span: span(request.key, request.range_end)?,
-        expect: Expect::Anything,
-        must_be_empty: false,
-        return_previous: request.prev_kv,
-        limit: None,
-    })
+    Ok(Delete { return_previous: request.prev_kv, ..Delete::new(span(request.key, request.range_end)?) })
 }
 
 pub fn txn(request: pb::TxnRequest, limits: &Limits) -> Result<Txn> {
