@@ -26,12 +26,13 @@ mod watches;
 use crate::error::RequestError;
 
 pub(crate) use compatible_errors::CompatibleErrors;
+pub(crate) use etcd::asks_for_login;
 pub use health::watch_contact;
 
 /// A refusal by the client port itself, in the form that the API of this path has.
 pub(crate) fn refusal(path: &str, error: RequestError) -> tonic::Status {
     let is_of_etcd = etcd::PACKAGES.iter().any(|package| path.starts_with(package));
-    if is_of_etcd { etcd::refusal(error) } else { errors::Refusal::from(error).into() }
+    if is_of_etcd { etcd::EtcdError::from(error).into() } else { errors::Refusal::from(error).into() }
 }
 
 /// The result of a gRPC method.
@@ -39,8 +40,3 @@ type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
 
 /// A stream of answers.
 type ReplyStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;
-
-/// Whether a request was refused because its client has not logged in, although the code does not say so.
-pub(crate) fn asks_for_login(status: &tonic::Status) -> bool {
-    etcd::asks_for_login(status)
-}

@@ -40,22 +40,17 @@ use super::deadline;
 use super::limits::{ETCD_REQUEST_MAX, MESSAGE_EXTRA_BYTES};
 use super::watches::WatchService;
 use crate::consensus::Leadership;
-use crate::error::RequestError;
 use crate::locks::Locks;
 use crate::member::Member;
 use crate::security::caller;
-use errors::{EtcdError, Result};
+pub(super) use errors::EtcdError;
+use errors::Result;
 
 /// The beginnings of the paths of this API.
 pub const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
 
 /// The version of the etcd API. Clients decide by it which requests they may send.
 pub const WIRE_VERSION: &str = "3.6.0";
-
-/// The refusal of a request that reaches no service.
-pub fn refusal(error: RequestError) -> Status {
-    EtcdError::from(error).into()
-}
 
 /// Adds the services of the etcd API to the client port.
 pub fn add_services(routes: &mut RoutesBuilder, locks: &Locks) {
