@@ -12,7 +12,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, SOA, SRV, TXT};
+use hickory_proto::rr::rdata::{CNAME, NS, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use quorate_proto::v1;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -82,7 +82,7 @@ impl Question<'_> {
             answer.answers.extend(self.soa(serial, TTL_S));
         }
         if let Some(server) = self.below("ns").filter(|_| wants(RecordType::NS)) {
-            let address = self.server.map(|address| Record::from_rdata(server.clone(), TTL_S, address_data(address)));
+            let address = self.server.map(|address| Record::from_rdata(server.clone(), TTL_S, RData::from(address)));
             answer.additionals.extend(address);
             answer.answers.push(Record::from_rdata(self.domain.clone(), TTL_S, RData::NS(NS(server))));
         }
@@ -150,12 +150,9 @@ impl Question<'_> {
     }
 
     fn address_record(self, address: IpAddr, ttl_s: u32) -> Option<Record> {
-        let asked = match address {
-            IpAddr::V4(_) => RecordType::A,
-            IpAddr::V6(_) => RecordType::AAAA,
-        };
-        let wants = self.kind == asked || self.kind == RecordType::ANY;
-        wants.then(|| Record::from_rdata(self.name.clone(), ttl_s, address_data(address)))
+        let data = RData::from(address);
+        let wants = self.kind == data.record_type() || self.kind == RecordType::ANY;
+        wants.then(|| Record::from_rdata(self.name.clone(), ttl_s, data))
     }
 
     fn services(self, healthy: &[&v1::Instance], ttl_s: u32, answer: &mut Answer) {
@@ -174,7 +171,7 @@ impl Question<'_> {
             answer.answers.push(Record::from_rdata(self.name.clone(), ttl_s, record));
             match address {
                 Some(address) if named.insert(address) => {
-                    answer.additionals.push(Record::from_rdata(target, ttl_s, address_data(address)));
+                    answer.additionals.push(Record::from_rdata(target, ttl_s, RData::from(address)));
                 }
                 Some(_) => {}
                 None => answer.hosts.extend(self.own_host(instance)),
@@ -228,13 +225,6 @@ pub fn has_below(looked: &FoundService, only: &Only) -> bool {
         Only::Tag(tag) => instance.tags.iter().any(|other| ends(other, tag)),
         Only::Id(id) => ends(&instance.id, id),
     })
-}
-
-fn address_data(address: IpAddr) -> RData {
-    match address {
-        IpAddr::V4(address) => RData::A(A(address)),
-        IpAddr::V6(address) => RData::AAAA(AAAA(address)),
-    }
 }
 
 /// A host name as an absolute DNS name.
