@@ -131,10 +131,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatheringSocket<S> {
         ready!(self.drain(cx))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)
     }
-
-    fn is_write_vectored(&self) -> bool {
-        false
-    }
 }
 
 #[cfg(test)]
