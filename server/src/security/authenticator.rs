@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_proto::ApiTokenId;
-use quorate_state::accounts::{AccountChange, ApiToken, AuthStatus, SecretHash};
+use quorate_state::accounts::{AccountChange, AuthStatus, SecretHash};
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::outcome::{AccessError, Fault, Rejection};
 use quorate_state::store::{Pinned, Read};
@@ -141,11 +140,6 @@ impl Authenticator {
     /// Hashes a new password for the store.
     pub async fn hash_password(&self, password: String, deadline: Instant) -> Result<SecretHash, LoginError> {
         Ok(self.passwords.hash(password, deadline).await?)
-    }
-
-    /// Makes an API token. It counts once the caller has stored the second part. The text is shown to its user once.
-    pub fn new_api_token(&self, role: String, expires_ms: Option<i64>, note: String) -> (ApiTokenId, ApiToken, String) {
-        api_tokens::create(role, expires_ms, note)
     }
 
     /// The principal behind credentials. `None`: this member does not accept them, but it may lag behind.

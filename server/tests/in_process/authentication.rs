@@ -127,7 +127,7 @@ async fn sessions_and_api_tokens_expire() {
     assert_eq!(sender(&server, NATIVE, &ended).await.unwrap_err().code(), Code::Unauthenticated);
     for (expires_ms, is_valid) in [(None, true), (Some(server.tasks.wall_ms() + 3_600_000), true), (Some(1), false)] {
         let (id, token, text) =
-            server.member.authenticator.new_api_token(ROOT.to_owned(), expires_ms, "test".to_owned());
+            quorate_server::security::api_tokens::create(ROOT.to_owned(), expires_ms, "test".to_owned());
         change(&server, AccountChange::TokenAdd { id, token }).await;
         let sender = sender(&server, NATIVE, &text).await;
         let expected = is_valid.then(|| Principal::ApiToken(id).to_string());

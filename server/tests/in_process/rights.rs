@@ -504,7 +504,7 @@ async fn a_watch_ends_with_its_api_token_even_if_nothing_is_written() {
     let secured = Secured::start().await;
     let server = &secured.server;
     let expires_ms = Some(server.tasks.wall_ms() + 3_000);
-    let (id, token, _) = server.member.authenticator.new_api_token(ALICE.to_owned(), expires_ms, String::new());
+    let (id, token, _) = quorate_server::security::api_tokens::create(ALICE.to_owned(), expires_ms, String::new());
     secured.change(AccountChange::TokenAdd { id, token }).await;
     let with_token = move |mut request: Request<()>| {
         request.extensions_mut().insert(Principal::ApiToken(id));

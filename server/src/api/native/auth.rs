@@ -23,7 +23,7 @@ use crate::api::errors::{Refusal, Result, unexpected_outcome};
 use crate::api::limits::{ACCOUNT_NAME_BYTES_MAX, API_TOKEN_NOTE_BYTES_MAX};
 use crate::api::{Reply, validate};
 use crate::member::{Member, StoreView, Weight};
-use crate::security::{LoginError, sessions};
+use crate::security::{LoginError, api_tokens, sessions};
 
 pub struct AuthService(pub Arc<Member>);
 
@@ -294,7 +294,7 @@ async fn token_create(
     }
     let end = |ttl_ms: u64| member.tasks.wall_ms().saturating_add(i64::try_from(ttl_ms).unwrap_or(i64::MAX));
     let expires_ms = (ttl_ms > 0).then(|| end(ttl_ms));
-    let (id, token, text) = member.authenticator.new_api_token(role, expires_ms, note);
+    let (id, token, text) = api_tokens::create(role, expires_ms, note);
     let (header, _) = change(member, &caller, None, AccountChange::TokenAdd { id, token }).await?;
     Ok(v1::TokenCreateResponse { header, id: id.get(), token: text, expires_ms: expires_ms.unwrap_or(0) })
 }
