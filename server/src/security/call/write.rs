@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_proto::LeaseId;
-use quorate_state::command::{Command, Owner, Principal, TxnOp};
+use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
 
 use super::{Call, current};
@@ -102,14 +102,11 @@ impl Pending {
 
 /// The leases that a command may grant.
 fn granted_by(command: &Command) -> Vec<LeaseId> {
-    fn of_ops(ops: &[TxnOp], found: &mut Vec<LeaseId>) {
-        for op in ops {
+    fn of_txn(txn: &Txn, found: &mut Vec<LeaseId>) {
+        for op in txn.then.iter().chain(&txn.otherwise) {
             match op {
                 TxnOp::Put(put) => found.extend(of_owner(put.owner)),
-                TxnOp::Txn(txn) => {
-                    of_ops(&txn.then, found);
-                    of_ops(&txn.otherwise, found);
-                }
+                TxnOp::Txn(txn) => of_txn(txn, found),
                 TxnOp::Range(_) | TxnOp::Delete(_) => {}
             }
         }
@@ -118,10 +115,7 @@ fn granted_by(command: &Command) -> Vec<LeaseId> {
     match command {
         Command::LeaseGrant { lease, .. } => found.push(*lease),
         Command::Put(put) => found.extend(of_owner(put.owner)),
-        Command::Txn(txn) => {
-            of_ops(&txn.then, &mut found);
-            of_ops(&txn.otherwise, &mut found);
-        }
+        Command::Txn(txn) => of_txn(txn, &mut found),
         _ => {}
     }
     found
