@@ -256,11 +256,7 @@ impl Call {
 
     /// Whether there is an audit log.
     pub fn is_audited(&self) -> bool {
-        self.audit().is_some()
-    }
-
-    fn audit(&self) -> Option<&AuditLog> {
-        self.client.calls.audit.as_ref()
+        self.client.calls.audit.is_some()
     }
 
     fn tell(&self, event: &Event) {
@@ -268,7 +264,7 @@ impl Call {
     }
 
     fn tell_for(&self, who: Option<&Principal>, event: &Event) {
-        if let Some(audit) = self.audit() {
+        if let Some(audit) = &self.client.calls.audit {
             let (address, certificate) = (self.client.address, self.client.certificate());
             audit.write(Origin { who, address, certificate, call: self.path() }, event);
         }
