@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::lessor::Lessor;
 use super::quorum::Quorum;
-use crate::error::{ConsensusError, Happened};
+use crate::error::Happened;
 
 /// The number of leases that one command ends.
 const BATCH_MAX: usize = 64;
@@ -94,7 +94,7 @@ async fn end_all(pulse: &mut Pulse<'_>, quorum: &dyn Quorum, term: u64, leases: 
         match pulse.during(quorum.submit(term, command, Instant::now() + PROPOSE_TIMEOUT)).await {
             Ok(_) => return,
             Err(error) => {
-                report(&error, leases.len());
+                tracing::warn!(%error, leases = leases.len(), "expiry of leases was not proposed; it will be again");
                 pulse.during(sleep(RETRY_PAUSE)).await;
                 may_have_ended |= error.happened() != Happened::No;
                 if !may_have_ended {
@@ -104,8 +104,4 @@ async fn end_all(pulse: &mut Pulse<'_>, quorum: &dyn Quorum, term: u64, leases: 
             }
         }
     }
-}
-
-fn report(error: &ConsensusError, leases: usize) {
-    tracing::warn!(%error, leases, "expiry of leases was not proposed; it will be again");
 }
