@@ -39,34 +39,30 @@ pub const FIELDS: &Fields = &[
 
 /// Numbers that are 0 or absent mean their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Check {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
     /// Connect to this `host:port`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub tcp: Option<String>,
     /// `host:port` or `host:port/service`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<String>,
     /// The instance must report at least this often.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    #[serde(default)]
     pub interval_ms: u64,
-    #[serde(default)]
     pub timeout_ms: u64,
     /// The successes in a row after which the check passes.
-    #[serde(default)]
     pub passes: u32,
     /// The failures in a row after which the check is critical.
-    #[serde(default)]
     pub failures: u32,
     /// The instance is removed when the check has been critical for this long. 0: never.
-    #[serde(default)]
     pub remove_after_ms: u64,
     #[serde(default = "critical")]
     pub status: Health,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
 }
 
