@@ -256,8 +256,7 @@ pub fn check_note(note: &str) -> Result<(), String> {
 
 /// Cuts a text to the length of a note.
 pub fn note(text: &str) -> String {
-    let end = (0..=text.len().min(NOTE_BYTES_MAX)).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    text[..end].to_owned()
+    text[..text.floor_char_boundary(NOTE_BYTES_MAX)].to_owned()
 }
 
 fn text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {
