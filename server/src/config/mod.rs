@@ -324,7 +324,8 @@ impl Source {
 impl Default for Config {
     /// A single durable member on 127.0.0.1:2379.
     fn default() -> Self {
-        parse::defaults()
+        #[expect(clippy::expect_used, reason = "a test resolves the table's own defaults")]
+        Settings::default().resolve().expect("the table's defaults are valid")
     }
 }
 

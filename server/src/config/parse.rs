@@ -19,12 +19,6 @@ use super::{
 /// The longest DNS domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 128;
 
-/// The configuration if no value is given.
-pub fn defaults() -> Config {
-    #[expect(clippy::expect_used, reason = "a test resolves the table's own defaults")]
-    resolve(&Settings::default()).expect("the table's defaults are valid")
-}
-
 /// Checks all values and fills in the defaults.
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     let name = settings.text("name");
