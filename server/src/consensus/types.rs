@@ -84,12 +84,8 @@ impl fmt::Display for EncodedBatch {
     }
 }
 
-/// The result of applying an entry.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct EntryResult {
-    /// One for each command of the batch, in order. Empty for blank and membership entries.
-    pub outcomes: Vec<Outcome>,
-}
+/// The result of applying an entry: one outcome for each command, in order. Empty for blank and membership entries.
+pub type EntryResult = Vec<Outcome>;
 
 /// A snapshot on disk: a directory of files that never change. Cheap to clone. The files of a retired snapshot are
 /// deleted with its last clone, so a transfer in progress can finish.

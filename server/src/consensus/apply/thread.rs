@@ -172,7 +172,7 @@ impl ApplyThread {
                 self.sink.accounts_changed(auth);
             }
             self.sink.applied(applied.changes, &applied.leases);
-            EntryResult { outcomes: applied.outcomes }
+            applied.outcomes
         };
         applied.into_iter().map(publish).collect()
     }

@@ -235,9 +235,9 @@ impl Proposer {
 fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<Answer>) {
     let error = match result {
         Ok(Ok(_)) if answers.is_empty() => return,
-        Ok(Ok(done)) if done.data.outcomes.len() == answers.len() => {
+        Ok(Ok(done)) if done.data.len() == answers.len() => {
             let log_index = done.log_id.index;
-            for (answer, outcome) in answers.into_iter().zip(done.data.outcomes) {
+            for (answer, outcome) in answers.into_iter().zip(done.data) {
                 // The caller may be gone.
                 let _ = answer.send(Ok(Committed { outcome, log_index, term, stages }));
             }
