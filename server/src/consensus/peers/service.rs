@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt as _};
-use openraft::errors::RaftError;
 use openraft::raft::SnapshotResponse;
 use quorate_proto::peer::peer_server::{Peer, PeerServer};
 use quorate_proto::peer::{
@@ -31,10 +30,10 @@ use crate::consensus::cluster::bootstrap::ATTEMPT;
 use crate::consensus::cluster::founding::Acceptor;
 use crate::consensus::leader_call::server;
 use crate::consensus::leader_call::stream::LeaderStream;
-use crate::consensus::log::codec::{CodecError, encode_vote};
+use crate::consensus::log::codec::encode_vote;
 use crate::consensus::peers::links::{CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES};
 use crate::consensus::peers::rpc_codec as codec;
-use crate::consensus::peers::snapshot_send::{Received, Receiver};
+use crate::consensus::peers::snapshot_send::{Received, Receiver, invalid};
 use crate::consensus::types::TypeConfig;
 use crate::consensus::{Consensus, MemberRecord};
 use crate::error::ConsensusError;
@@ -222,7 +221,7 @@ impl Peer for PeerService {
         let requests = requests.filter_map(std::future::ready);
         let answers = consensus.raft().stream_append(self.until_stopped(requests)).map(|answer| match answer {
             Ok(answer) => Ok(Frame { body: codec::encode_appended(&answer) }),
-            Err(fatal) => Err(Status::unavailable(fatal.to_string())),
+            Err(fatal) => Err(failed(fatal)),
         });
         // Resolves when the appends have ended, because `decode` is dropped then. It gives the refusal, if there is
         // one.
@@ -247,8 +246,7 @@ impl Peer for PeerService {
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, consensus, frame) = self.take(request)?;
         let request = codec::decode_transfer(frame.body).map_err(invalid)?;
-        let response = consensus.raft().handle_transfer_leader(request).await;
-        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let response = consensus.raft().handle_transfer_leader(request).await.map_err(failed)?;
         Ok(Response::new(Frame { body: codec::encode_transferred(&response) }))
     }
 
@@ -303,12 +301,6 @@ fn incoming(listener: TcpListener, tls: Tls) -> impl Stream<Item = io::Result<So
     accepted.map(secure).buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready).map(Ok)
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn invalid(error: CodecError) -> Status {
-    Status::invalid_argument(error.to_string())
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn failed(error: RaftError<TypeConfig>) -> Status {
+fn failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }

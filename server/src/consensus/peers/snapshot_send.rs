@@ -299,7 +299,7 @@ fn ended() -> Status {
     Status::cancelled("the snapshot was not sent completely; the next attempt goes on from here")
 }
 
-fn invalid(error: impl std::fmt::Display) -> Status {
+pub(super) fn invalid(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
