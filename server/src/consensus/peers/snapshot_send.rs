@@ -171,8 +171,8 @@ impl Receiver {
     /// Answers an offer with the bytes that are already here of each file.
     pub async fn offer(&self, from: MemberId, body: Bytes) -> Result<Bytes, Status> {
         let _permit = self.permit()?;
-        let directory = self.directory(from, &body);
         let offer = decode_offer(body).map_err(invalid)?;
+        let directory = self.directory(from, &offer);
         self.remove_others(&directory).await.map_err(|error| local(&self.root, &error))?;
         fs::create_dir_all(&directory).await.map_err(|error| local(&directory, &error))?;
         let mut have = Vec::with_capacity(offer.files.len());
@@ -191,8 +191,8 @@ impl Receiver {
     ) -> Result<Received, Status> {
         let permit = self.permit()?;
         let first = frames.next().await.ok_or_else(ended)??;
-        let directory = self.directory(from, &first.body);
         let offer = decode_offer(first.body).map_err(invalid)?;
+        let directory = self.directory(from, &offer);
         for (number, file) in (0..).zip(&offer.files) {
             receive_file(&mut frames, number, file, &directory.join(&file.name)).await?;
         }
@@ -212,16 +212,10 @@ impl Receiver {
         Ok(Received { vote: offer.vote, snapshot: Snapshot { meta: offer.meta, snapshot }, permit })
     }
 
-    fn directory(&self, from: MemberId, offer: &Bytes) -> PathBuf {
+    fn directory(&self, from: MemberId, offer: &SnapshotOffer) -> PathBuf {
         let mut named = from.get().to_be_bytes().to_vec();
         // Elections change the vote. The rest of the offer identifies the snapshot.
-        match decode_offer(offer.clone()) {
-            Ok(mut offer) => {
-                offer.vote = Vote::new(0, 0);
-                named.extend_from_slice(&encode_offer(&offer));
-            }
-            Err(_) => named.extend_from_slice(offer),
-        }
+        named.extend_from_slice(&encode_offer(&SnapshotOffer { vote: Vote::new(0, 0), ..offer.clone() }));
         self.root.join(format!("{INCOMING}{:016x}", xxh3_64(&named)))
     }
 
