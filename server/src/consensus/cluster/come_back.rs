@@ -103,17 +103,10 @@ impl Bootstrap {
     async fn known(&self) -> Option<(Node, Vec<Node>)> {
         let id = self.local().id.get();
         let mut metrics = self.consensus.raft().metrics();
-        loop {
-            {
-                let now = metrics.borrow_and_update();
-                let membership = now.membership_config.membership();
-                if let Some(known) = membership.get_node(&id) {
-                    let others = membership.nodes().filter(|(other, _)| **other != id);
-                    return Some((known.clone(), others.map(|(_, node)| node.clone()).collect()));
-                }
-            }
-            metrics.changed().await.ok()?;
-        }
+        let now = metrics.wait_for(|now| now.membership_config.membership().get_node(&id).is_some()).await.ok()?;
+        let membership = now.membership_config.membership();
+        let others = membership.nodes().filter(|(other, _)| **other != id);
+        Some((membership.get_node(&id)?.clone(), others.map(|(_, node)| node.clone()).collect()))
     }
 
     /// Asks the others, at their client addresses, to change the record. The inner error is the last refusal.

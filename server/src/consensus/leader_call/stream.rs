@@ -333,29 +333,21 @@ struct LeaderWatch {
 impl LeaderWatch {
     /// Waits until another member than this one leads. Gives its id and address, or `None` when Raft has ended.
     async fn other_member(&mut self) -> Option<(u64, String)> {
-        loop {
-            let found = {
-                let now = self.metrics.borrow_and_update();
-                let leader = now.current_leader.filter(|leader| *leader != self.own);
-                leader.and_then(|id| Some((id, now.membership_config.membership().get_node(&id)?.peer_address.clone())))
-            };
-            if found.is_some() {
-                return found;
-            }
-            self.metrics.changed().await.ok()?;
-        }
+        let own = self.own;
+        let other = |now: &RaftServerMetrics<TypeConfig>| {
+            let id = now.current_leader.filter(|leader| *leader != own)?;
+            Some((id, now.membership_config.membership().get_node(&id)?.peer_address.clone()))
+        };
+        let now = self.metrics.wait_for(|now| other(now).is_some()).await.ok()?;
+        other(&now)
     }
 
     /// Waits until another leader than `leader` is known. Before that, the stream stays: `leader` may still answer.
     async fn replaced(&mut self, leader: u64) {
-        loop {
-            if self.metrics.borrow_and_update().current_leader.is_some_and(|now| now != leader) {
-                return;
-            }
-            if self.metrics.changed().await.is_err() {
-                // Raft has ended, and this member is about to stop.
-                return std::future::pending().await;
-            }
+        let replaced = self.metrics.wait_for(|now| now.current_leader.is_some_and(|now| now != leader));
+        if replaced.await.map(drop).is_err() {
+            // Raft has ended, and this member is about to stop.
+            std::future::pending::<()>().await;
         }
     }
 }
