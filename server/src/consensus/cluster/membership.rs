@@ -97,17 +97,14 @@ impl Consensus {
     async fn change(&self, change: MembershipChange, deadline: Instant) -> Result<Vec<MemberRecord>, ConsensusError> {
         let leaves = change.kind() == ChangeKind::Remove && change.id == self.id().get();
         let index = self.change_at_leader(change, deadline).await?;
-        let mut members = if leaves { self.status().members } else { self.members_at(index, deadline).await };
+        if !leaves {
+            // The change is committed, even if the deadline passes before this member has applied it.
+            let _ = self.wait_applied(deadline, "the change to be applied", |mark| mark.next_index > index).await;
+        }
+        let mut members = self.status().members;
         // A member that was removed does not receive the entry that removes it.
         members.retain(|member| !leaves || member.id != self.id());
         Ok(members)
-    }
-
-    /// The members, once this member has applied the entry at `index`, or at the deadline. The change is committed
-    /// either way.
-    async fn members_at(&self, index: u64, deadline: Instant) -> Vec<MemberRecord> {
-        let _ = self.wait_applied(deadline, "the change to be applied", |mark| mark.next_index > index).await;
-        self.status().members
     }
 
     async fn change_at_leader(&self, change: MembershipChange, deadline: Instant) -> Result<u64, ConsensusError> {
