@@ -86,7 +86,7 @@ impl History for ConsensusHistory {
         if from > view.revision() {
             return Ok(Chunk { revisions: Vec::new(), next: from });
         }
-        let chunk = view.changes(from, bytes_max, |key| interest.holds(key))?;
+        let chunk = view.changes(from, bytes_max, |key| interest.scope.holds(key))?;
         assert!(chunk.next > from && chunk.next <= view.revision().next(), "a chunk covers what it read, no more");
         Ok(Chunk { revisions: chunk.revisions, next: chunk.next })
     }

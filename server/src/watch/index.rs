@@ -167,7 +167,7 @@ mod tests {
                 found.sort_unstable();
                 let wanted: Vec<u64> = watchers
                     .iter()
-                    .filter(|watcher| index.contains(watcher.id()) && watcher.interest().holds(&key))
+                    .filter(|watcher| index.contains(watcher.id()) && watcher.interest().scope.holds(&key))
                     .map(|watcher| watcher.id())
                     .collect();
                 assert_eq!(found, wanted, "{key} in round {round}");

@@ -59,10 +59,6 @@ impl Scope {
 }
 
 impl Interest {
-    pub fn holds(&self, key: &Key) -> bool {
-        self.scope.holds(key)
-    }
-
     /// Whether this kind of change is wanted, whatever its key is.
     pub fn wants_kind(&self, change: &Change) -> bool {
         match change.kind {
@@ -72,7 +68,7 @@ impl Interest {
     }
 
     pub fn wants(&self, change: &Change) -> bool {
-        self.wants_kind(change) && self.holds(&change.key)
+        self.wants_kind(change) && self.scope.holds(&change.key)
     }
 }
 

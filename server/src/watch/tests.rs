@@ -88,7 +88,7 @@ impl History for MemoryHistory {
         let read: Vec<RevisionChanges> = revisions.iter().skip(skip).take(self.step).cloned().collect();
         let next = read.last().map_or(from, |last| last.revision.next());
         let wanted = read.into_iter().filter_map(|mut revision| {
-            revision.changes.retain(|change| interest.holds(&change.key));
+            revision.changes.retain(|change| interest.scope.holds(&change.key));
             (!revision.changes.is_empty()).then_some(revision)
         });
         Ok(Chunk { revisions: wanted.collect(), next })
