@@ -112,11 +112,7 @@ fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn remove_from<K, Q>(groups: &mut HashMap<K, Group>, key: &Q, id: u64)
-where
-    K: std::borrow::Borrow<Q> + std::hash::Hash + Eq,
-    Q: std::hash::Hash + Eq + ?Sized,
-{
+fn remove_from<K: std::hash::Hash + Eq>(groups: &mut HashMap<K, Group>, key: &K, id: u64) {
     if let Some(group) = groups.get_mut(key) {
         group.remove(&id);
         if group.is_empty() {
