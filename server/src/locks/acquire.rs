@@ -20,7 +20,7 @@ use quorate_state::outcome::KeyValue;
 use tokio::time::{Instant, sleep};
 
 use super::call::{Call, Interrupted};
-use super::contender::{LockDocument, LockMode, lease_of};
+use super::contender::{LockMode, lease_of};
 use super::error::LockError;
 use super::handle::{LockHandle, QueueView};
 use super::pending::{PendingContender, Undo};
@@ -362,15 +362,11 @@ impl Acquiring<'_> {
     }
 
     pub(super) fn held(&self, kv: &KeyValue, revision: Revision) -> Held {
-        let delay_lease = delay_lease(self.handle, kv);
+        let delay_lease = self.handle.document(kv).and_then(|document| lease_of(&document.companion?));
         Held { key: kv.key.clone(), token: kv.meta.create_revision, delay_lease, revision }
     }
 
     fn busy(&self) -> LockError {
         LockError::Busy { name: self.handle.name.to_string() }
     }
-}
-
-fn delay_lease(handle: &LockHandle, kv: &KeyValue) -> Option<LeaseId> {
-    LockDocument::of(handle.kind, &kv.value)?.companion.as_deref().and_then(lease_of)
 }
