@@ -29,16 +29,14 @@ pub(crate) fn user(user: &User) -> Vec<u8> {
 }
 
 pub(crate) fn read_user(bytes: &[u8]) -> Result<User, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("u", FORMAT)?;
-    let user = User {
-        password: read_hash(&mut reader)?,
-        roles: reader.list(Reader::string)?.into_iter().collect(),
-        changed: reader.u64()?,
-        password_changed: reader.u64()?,
-    };
-    reader.end()?;
-    Ok(user)
+    Reader::new(bytes).record("u", FORMAT, |reader| {
+        Ok(User {
+            password: read_hash(reader)?,
+            roles: reader.list(Reader::string)?.into_iter().collect(),
+            changed: reader.u64()?,
+            password_changed: reader.u64()?,
+        })
+    })
 }
 
 /// Value of `g`.
@@ -47,11 +45,7 @@ pub(crate) fn role(role: &Role) -> Vec<u8> {
 }
 
 pub(crate) fn read_role(bytes: &[u8]) -> Result<Role, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("g", FORMAT)?;
-    let role = Role { rights: reader.list(read_right)? };
-    reader.end()?;
-    Ok(role)
+    Reader::new(bytes).record("g", FORMAT, |reader| Ok(Role { rights: reader.list(read_right)? }))
 }
 
 /// Value of `t`.
@@ -60,11 +54,7 @@ pub(crate) fn api_token(token: &ApiToken) -> Vec<u8> {
 }
 
 pub(crate) fn read_api_token(bytes: &[u8]) -> Result<ApiToken, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("t", FORMAT)?;
-    let token = read_api_token_fields(&mut reader)?;
-    reader.end()?;
-    Ok(token)
+    Reader::new(bytes).record("t", FORMAT, read_api_token_fields)
 }
 
 /// Value of `k`.

@@ -45,12 +45,11 @@ pub fn encode_batch(stamp_ms: i64, envelopes: &[Bytes]) -> Bytes {
 
 /// Values are slices of `bytes`.
 pub fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
-    let mut reader = Reader::sharing(bytes);
-    reader.format("a batch", FORMAT)?;
-    let stamp_ms = reader.i64()?;
-    let commands = reader.list(|reader| read_envelope(reader.inside()?))?;
-    reader.end()?;
-    Ok(Batch { stamp_ms, commands })
+    Reader::sharing(bytes).record("a batch", FORMAT, |reader| {
+        let stamp_ms = reader.i64()?;
+        let commands = reader.list(|reader| read_envelope(reader.inside()?))?;
+        Ok(Batch { stamp_ms, commands })
+    })
 }
 
 fn read_envelope(mut reader: Reader<'_>) -> Result<Envelope, DecodeError> {

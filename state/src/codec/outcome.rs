@@ -21,11 +21,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Bytes {
 
 /// Values are slices of `bytes`.
 pub fn decode_outcome(bytes: &Bytes) -> Result<Outcome, DecodeError> {
-    let mut reader = Reader::sharing(bytes);
-    reader.format("an outcome", FORMAT)?;
-    let outcome = read_outcome(&mut reader)?;
-    reader.end()?;
-    Ok(outcome)
+    Reader::sharing(bytes).record("an outcome", FORMAT, read_outcome)
 }
 
 impl Writer {

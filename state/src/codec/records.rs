@@ -29,11 +29,7 @@ pub(crate) fn current(meta: &Meta) -> Vec<u8> {
 }
 
 pub(crate) fn read_current(bytes: &[u8]) -> Result<Meta, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("c", FORMAT)?;
-    let meta = read_meta(&mut reader)?;
-    reader.end()?;
-    Ok(meta)
+    Reader::new(bytes).record("c", FORMAT, read_meta)
 }
 
 const LIVE: u8 = 0;
@@ -91,12 +87,9 @@ impl DirectoryRecord {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        reader.format("d", FORMAT)?;
-        let record =
-            Self { children: reader.u64()?, children_revision: reader.revision()?, next_sequence: reader.u64()? };
-        reader.end()?;
-        Ok(record)
+        Reader::new(bytes).record("d", FORMAT, |reader| {
+            Ok(Self { children: reader.u64()?, children_revision: reader.revision()?, next_sequence: reader.u64()? })
+        })
     }
 }
 
@@ -113,10 +106,7 @@ impl ChildBits {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        reader.format("e", FORMAT)?;
-        let bits = reader.byte()?;
-        reader.end()?;
+        let bits = Reader::new(bytes).record("e", FORMAT, Reader::byte)?;
         match bits {
             1..=3 => Ok(Self { is_key: bits & 1 != 0, is_directory: bits & 2 != 0 }),
             found => Err(DecodeError::UnknownKind { what: "e", found }),
@@ -136,16 +126,14 @@ pub(crate) fn lease(record: &LeaseRecord) -> Vec<u8> {
 }
 
 pub(crate) fn read_lease(bytes: &[u8]) -> Result<LeaseRecord, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("l", FORMAT)?;
-    let record = LeaseRecord {
-        ttl_ms: reader.u64()?,
-        remaining_ms: reader.option(Reader::u64)?,
-        granted_revision: reader.revision()?,
-        own_key: reader.boolean()?,
-    };
-    reader.end()?;
-    Ok(record)
+    Reader::new(bytes).record("l", FORMAT, |reader| {
+        Ok(LeaseRecord {
+            ttl_ms: reader.u64()?,
+            remaining_ms: reader.option(Reader::u64)?,
+            granted_revision: reader.revision()?,
+            own_key: reader.boolean()?,
+        })
+    })
 }
 
 /// Value of `r`.
@@ -390,17 +378,15 @@ impl Purged {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        reader.format("s purged", FORMAT)?;
-        let purged = Self {
-            revision: reader.revision()?,
-            changes: reader.u64()?,
-            dropped_revision: reader.revision()?,
-            dropped_index: reader.u64()?,
-            steps: reader.u64()?,
-        };
-        reader.end()?;
-        Ok(purged)
+        Reader::new(bytes).record("s purged", FORMAT, |reader| {
+            Ok(Self {
+                revision: reader.revision()?,
+                changes: reader.u64()?,
+                dropped_revision: reader.revision()?,
+                dropped_index: reader.u64()?,
+                steps: reader.u64()?,
+            })
+        })
     }
 }
 
@@ -410,9 +396,5 @@ pub(crate) fn number(number: u64) -> Vec<u8> {
 }
 
 pub(crate) fn read_number(bytes: &[u8]) -> Result<u64, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.format("s", FORMAT)?;
-    let number = reader.u64()?;
-    reader.end()?;
-    Ok(number)
+    Reader::new(bytes).record("s", FORMAT, Reader::u64)
 }

@@ -140,6 +140,18 @@ impl<'a> Reader<'a> {
         Ok(*first)
     }
 
+    /// Reads all bytes as one `what`: checks the format byte, calls `read`, and refuses bytes that are left over.
+    pub(crate) fn record<T>(
+        mut self,
+        what: &'static str,
+        format: u8,
+        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<T, DecodeError> {
+        self.format(what, format)?;
+        let record = read(&mut self)?;
+        self.end().map(|()| record)
+    }
+
     /// Checks the format byte of `what`.
     pub(crate) fn format(&mut self, what: &'static str, known: u8) -> Result<(), DecodeError> {
         match self.byte()? {
