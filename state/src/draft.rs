@@ -23,28 +23,18 @@ use crate::versions::{self, STATE_VERSION};
 use crate::{leases, scan, tree};
 
 /// Why a command was not done.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Stop {
-    Rejected(Rejection),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
     /// The member must stop.
-    Fault(Fault),
-}
-
-impl From<Rejection> for Stop {
-    fn from(rejection: Rejection) -> Self {
-        Self::Rejected(rejection)
-    }
+    #[error(transparent)]
+    Fault(#[from] Fault),
 }
 
 impl From<AccessError> for Stop {
     fn from(error: AccessError) -> Self {
         Self::Rejected(error.into())
-    }
-}
-
-impl From<Fault> for Stop {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
     }
 }
 
