@@ -14,7 +14,7 @@ use quorate_proto::Revision;
 use crate::accounts::{Accounts, AuthStatus};
 use crate::codec::{keys, records};
 use crate::command::{Batch, Envelope};
-use crate::dedup::{Verdict, Window};
+use crate::dedup::Window;
 use crate::digest::{self, Digest, DigestMark};
 use crate::draft::Draft;
 use crate::flaw::Flaw;
@@ -275,12 +275,11 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     }
 
     fn command(&mut self, envelope: &Envelope, applied: &mut Applied) -> Result<Outcome, Fault> {
-        if let Some(request) = &envelope.request {
-            // The first attempt was authorised. Its answer stays the same, even if the right has ended since.
-            match self.window.check(&self.draft.head, request, &envelope.command)? {
-                Verdict::Answer(outcome) => return Ok(outcome),
-                Verdict::New => {}
-            }
+        // The first attempt was authorised. Its answer stays the same, even if the right has ended since.
+        if let Some(request) = &envelope.request
+            && let Some(outcome) = self.window.check(&self.draft.head, request, &envelope.command)?
+        {
+            return Ok(outcome);
         }
         let result = self.draft.decide(&envelope.principal, &envelope.command)?;
         if !self.draft.changes.is_empty() {

@@ -102,24 +102,15 @@ struct WindowEntry {
     requests: u64,
 }
 
-#[derive(Debug)]
-pub(crate) enum Verdict {
-    /// The request was not applied before.
-    New,
-    /// The request must not be applied. This is its answer.
-    Answer(Outcome),
-}
-
 impl Window {
-    pub(crate) fn check(&self, head: &Head, request: &RequestId, command: &Command) -> Result<Verdict, Fault> {
-        let refuse = |rejection| {
-            Ok(Verdict::Answer(Outcome { revision: head.revision, replayed: false, result: Err(rejection) }))
-        };
+    /// The answer to a request that must not be applied. `None` if the request was not applied before.
+    pub(crate) fn check(&self, head: &Head, request: &RequestId, command: &Command) -> Result<Option<Outcome>, Fault> {
+        let refuse = |rejection| Ok(Some(Outcome { revision: head.revision, replayed: false, result: Err(rejection) }));
         let client = self.clients.get(&request.client);
         if let Some(remembered) = client.and_then(|client| client.remembered.get(&request.sequence)) {
             if let Some(outcome) = decode_answer(&remembered.answer, command)? {
                 cov_mark::hit!(dedup_replayed);
-                return Ok(Verdict::Answer(outcome));
+                return Ok(Some(outcome));
             }
             cov_mark::hit!(dedup_reused);
             return refuse(Rejection::RequestIdReused);
@@ -132,7 +123,7 @@ impl Window {
             cov_mark::hit!(dedup_expired);
             return refuse(Rejection::RequestExpired);
         }
-        Ok(Verdict::New)
+        Ok(None)
     }
 
     /// Remembers an outcome. Returns the entry for the change record of the batch.
