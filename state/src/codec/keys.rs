@@ -74,14 +74,7 @@ fn escaped(table: u8, bytes: &[u8], end: [u8; 2], room: usize) -> Vec<u8> {
     key
 }
 
-/// Splits `esc(bytes) 00 01 rest` (without the table byte).
-fn unescape(escaped: &[u8]) -> Result<(Vec<u8>, &[u8]), DecodeError> {
-    let mut bytes = Vec::with_capacity(escaped.len());
-    let rest = unescape_into(&mut bytes, escaped)?;
-    Ok((bytes, rest))
-}
-
-/// The same, but replaces the content of `bytes`.
+/// Splits `esc(bytes) 00 01 rest` (without the table byte). Replaces the content of `bytes`, and returns the rest.
 fn unescape_into<'a>(bytes: &mut Vec<u8>, escaped: &'a [u8]) -> Result<&'a [u8], DecodeError> {
     bytes.clear();
     let mut rest = escaped;
@@ -165,7 +158,9 @@ pub(crate) fn child(directory: &[u8], name: &[u8]) -> Vec<u8> {
 
 /// The directory and the name of a key of `e`.
 pub(crate) fn split_child(stored: &[u8]) -> Result<(Vec<u8>, &[u8]), DecodeError> {
-    unescape(stored.get(1..).ok_or(DecodeError::Truncated)?)
+    let mut directory = Vec::with_capacity(stored.len());
+    let name = unescape_into(&mut directory, stored.get(1..).ok_or(DecodeError::Truncated)?)?;
+    Ok((directory, name))
 }
 
 fn lease_number(lease: LeaseId) -> [u8; 8] {
