@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Every operation on keys is a transaction, so one rule says what it does. A put has no condition and one action.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Kv, Moment, Octets, is_zero};
 
@@ -161,7 +161,7 @@ pub enum ActionResult {
     Put {
         key: Octets,
         /// The key before the put. `None`: the client did not ask for it. `Some(None)`: the key did not exist.
-        #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
         previous: Option<Option<Kv>>,
     },
     /// The number of deleted keys.
@@ -268,18 +268,7 @@ impl Response {
 }
 
 /// Keeps "the key did not exist" (`null`) apart from "not asked for" (no field).
-mod maybe {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[expect(clippy::ref_option, clippy::option_option, reason = "serde passes a reference to the field")]
-    pub(super) fn serialize<T: Serialize, S: Serializer>(it: &Option<Option<T>>, to: S) -> Result<S::Ok, S::Error> {
-        it.as_ref().map(Option::as_ref).unwrap_or_default().serialize(to)
-    }
-
-    #[expect(clippy::option_option, reason = "the type of the field")]
-    pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Option<T>>, D::Error> {
-        Option::deserialize(from).map(Some)
-    }
+#[expect(clippy::option_option, reason = "the type of the field")]
+fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Kv>>, D::Error> {
+    Option::deserialize(from).map(Some)
 }
