@@ -34,15 +34,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     commands::completions::answer_shell();
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => {
-            // Help and version go to stdout with code 0, errors to stderr with code 2.
-            let code = error.exit_code();
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(code).unwrap_or(failure::FAILED));
-        }
-    };
+    // Help and version go to stdout with code 0, errors to stderr with code 2.
+    let cli = Cli::parse();
     let format = cli.global.output;
     let code = match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
