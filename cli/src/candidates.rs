@@ -26,49 +26,31 @@ pub fn keys() -> ArgValueCompleter {
 }
 
 pub fn members() -> ArgValueCompleter {
-    ArgValueCompleter::new(|typed: &OsStr| {
-        candidates(typed, async |client| {
-            let members = client.members_serializable().await?.members;
-            Ok(members.into_iter().map(|member| member.name.into()).collect())
-        })
+    completer(async |client| {
+        let members = client.members_serializable().await?.members;
+        Ok(members.into_iter().map(|member| member.name.into()).collect())
     })
 }
 
 pub fn services() -> ArgValueCompleter {
-    ArgValueCompleter::new(|typed: &OsStr| {
-        candidates(typed, async |client| {
-            Ok(client.services().await?.into_iter().map(|each| each.name.into()).collect())
-        })
-    })
+    completer(async |client| Ok(client.services().await?.into_iter().map(|each| each.name.into()).collect()))
 }
 
 pub fn leases() -> ArgValueCompleter {
-    ArgValueCompleter::new(|typed: &OsStr| {
-        candidates(typed, async |client| Ok(client.leases().await?.iter().map(|id| id.to_string().into()).collect()))
-    })
+    completer(async |client| Ok(client.leases().await?.iter().map(|id| id.to_string().into()).collect()))
 }
 
 pub fn users() -> ArgValueCompleter {
-    ArgValueCompleter::new(|typed: &OsStr| {
-        candidates(typed, async |client| {
-            Ok(client.auth().users().await?.into_iter().map(|user| user.name.into()).collect())
-        })
-    })
+    completer(async |client| Ok(client.auth().users().await?.into_iter().map(|user| user.name.into()).collect()))
 }
 
 pub fn roles() -> ArgValueCompleter {
-    ArgValueCompleter::new(|typed: &OsStr| {
-        candidates(typed, async |client| {
-            Ok(client.auth().roles().await?.into_iter().map(|role| role.name.into()).collect())
-        })
-    })
+    completer(async |client| Ok(client.auth().roles().await?.into_iter().map(|role| role.name.into()).collect()))
 }
 
 pub fn api_tokens() -> ArgValueCompleter {
-    ArgValueCompleter::new(|typed: &OsStr| {
-        candidates(typed, async |client| {
-            Ok(client.auth().tokens().await?.iter().map(|token| token.id.to_string().into()).collect())
-        })
+    completer(async |client| {
+        Ok(client.auth().tokens().await?.iter().map(|token| token.id.to_string().into()).collect())
     })
 }
 
@@ -95,6 +77,11 @@ async fn keys_of(typed: &[u8], client: Client) -> Result<Vec<OsString>> {
         child.is_key.then_some(path).into_iter().chain(below)
     });
     Ok(names.map(OsString::from).collect())
+}
+
+/// Completes by names that do not depend on the typed text.
+fn completer(ask: impl AsyncFn(Client) -> Result<Vec<OsString>> + Send + Sync + 'static) -> ArgValueCompleter {
+    ArgValueCompleter::new(move |typed: &OsStr| candidates(typed, &ask))
 }
 
 /// Asks the cluster, and keeps the answers that begin with the typed text.
