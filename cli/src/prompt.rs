@@ -1,4 +1,4 @@
-//! Reads passwords: from a terminal without showing them, from stdin, or from a file.
+//! Asks for confirmations, and reads passwords: from a terminal without showing them, from stdin, or from a file.
 //!
 //! Invariants:
 //! - A password keeps every byte but the end of its line.
@@ -37,6 +37,17 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
         return Err(Failure::Usage("the two passwords differ; nothing was changed".to_owned()));
     }
     Ok(first)
+}
+
+/// Asks in a terminal, and fails unless the answer is a yes. Without a terminal, `no_terminal` is the usage error.
+pub fn confirm(question: &str, no_terminal: &str, is_yes: impl FnOnce(&str) -> bool) -> Result<(), Failure> {
+    let stdin = io::stdin();
+    if !stdin.is_terminal() {
+        return Err(Failure::Usage(no_terminal.to_owned()));
+    }
+    stderr::print(format_args!("{question}"));
+    let answer = read_line(&stdin).map_err(|error| Failure::io("cannot read the answer", &error))?;
+    if is_yes(answer.trim()) { Ok(()) } else { Err(Failure::Failed("nothing was changed".to_owned())) }
 }
 
 /// Reads the first line of a file.

@@ -4,7 +4,6 @@
 //! - The lock is released after the command has ended, in whatever way.
 //! - A forced release may harm the holder's work, so it needs the consent of the operator.
 
-use std::io::{BufRead as _, IsTerminal as _};
 use std::time::Duration;
 
 use clap::Args;
@@ -16,8 +15,8 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::input;
 use crate::output::{Output, note, printable};
-use crate::render;
 use crate::signals::{self, Signals};
+use crate::{prompt, render};
 
 pub const EXAMPLES: &str = "\
 The command gets four variables: QUORATE_ENDPOINTS, QUORATE_LOCK_NAME, QUORATE_LOCK_KEY and
@@ -238,19 +237,11 @@ fn describe(holder: &Contender) -> String {
 }
 
 fn confirm(args: &LockArgs, holder: &Contender) -> Result<(), Failure> {
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
-        return Err(Failure::Usage("a forced release asks for confirmation; without a terminal, add --yes".to_owned()));
-    }
-    crate::stderr::print(format_args!(
+    let question = format!(
         "The lock {} is held by {}.\nThe holder may still be working, and the next one starts at once. Release the lock? [y/N] ",
         args.name,
         describe(holder)
-    ));
-    let mut answer = String::new();
-    stdin.lock().read_line(&mut answer).map_err(|error| Failure::io("cannot read the answer", &error))?;
-    if matches!(answer.trim(), "y" | "Y" | "yes") {
-        return Ok(());
-    }
-    Err(Failure::Failed("nothing was changed".to_owned()))
+    );
+    let no_terminal = "a forced release asks for confirmation; without a terminal, add --yes";
+    prompt::confirm(&question, no_terminal, |answer| matches!(answer, "y" | "Y" | "yes"))
 }

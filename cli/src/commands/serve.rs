@@ -9,7 +9,6 @@ mod reload;
 mod systemd;
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
@@ -21,8 +20,8 @@ use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::prompt;
 use crate::signals::Signals;
-use crate::stderr;
 use reload::Reloader;
 
 pub const EXAMPLES: &str = "\
@@ -210,21 +209,15 @@ fn is_set_by_kubernetes(name: &str) -> bool {
 }
 
 fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
-        let text = "--force-new-cluster asks for confirmation, but there is no terminal; add --yes if you are sure";
-        return Err(Failure::Usage(text.to_owned()));
-    }
-    stderr::print(format_args!(
+    let question = format!(
         "This member becomes a new cluster of one, with the data in {}.\n\
          Writes that this member never received are lost. No other member of the old cluster may ever start again.\n\
          Type the name of this member ({}) to continue: ",
         config.data_dir.display(),
         config.name
-    ));
-    let mut answer = String::new();
-    stdin.read_line(&mut answer).map_err(|error| Failure::io("cannot read the answer", &error))?;
-    if answer.trim() == config.name { Ok(()) } else { Err(Failure::Failed("nothing was changed".to_owned())) }
+    );
+    let no_terminal = "--force-new-cluster asks for confirmation, but there is no terminal; add --yes if you are sure";
+    prompt::confirm(&question, no_terminal, |answer| answer == config.name)
 }
 
 /// Runs until a signal stops the member, or until the member fails.
