@@ -12,7 +12,7 @@ use quorate::{Client, Key, LeaseId, Path, Range, Revision};
 use quorate_server::discovery;
 use serde_json::json;
 
-use super::paged::{self, key_after};
+use super::paged;
 use crate::candidates;
 use crate::failure::Failure;
 use crate::input::{self, Value, prefix_below};
@@ -285,7 +285,7 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
     } else if args.prefix {
         (client.delete_range(key, Key::prefix_end(key).unwrap_or_default()), client.prefix(key))
     } else {
-        (client.delete(key), client.range(key, key_after(key)))
+        (client.delete(key), client.range(key, Key::after(key)))
     };
     if args.must_be_empty {
         call = call.must_be_empty();

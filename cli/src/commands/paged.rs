@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use quorate::{Client, Delete, Error, KeyValue, Range, Reason, Revision, Txn};
+use quorate::{Client, Delete, Error, Key, KeyValue, Range, Reason, Revision, Txn};
 
 use crate::failure::Failure;
 use crate::input::prefix_below;
@@ -52,7 +52,7 @@ pub async fn delete(delete: Delete, range: Range, client: &Client) -> Result<Cha
         loop {
             let page = range.clone().keys_only().page_size(page_size).page().await?;
             let (Some(first), Some(last), true) = (page.kvs.first(), page.kvs.last(), page.more) else { break };
-            match client.delete_range(&first.key, key_after(&last.key)).await {
+            match client.delete_range(&first.key, Key::after(&last.key)).await {
                 Ok(answer) => keys += answer.deleted,
                 Err(error) if is_too_large(&error) && page_size > 1 => page_size /= 2,
                 Err(error) => return Err(error.into()),
@@ -60,11 +60,6 @@ pub async fn delete(delete: Delete, range: Range, client: &Client) -> Result<Cha
             progress.show(|| format!("{keys} keys deleted"));
         }
     }
-}
-
-/// The smallest key that is greater than `key`.
-pub fn key_after(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 /// A copy or a move of a path and everything below it.
