@@ -21,7 +21,7 @@ impl Nemesis {
     pub async fn ready(&mut self) -> Result<(Vec<String>, Option<(String, String)>), Failure> {
         match self {
             Self::Local(local) => local.ready().await.map(|(endpoints, user)| (endpoints, Some(user))),
-            Self::User(user) => Ok((user.endpoints(), user.login())),
+            Self::User(user) => Ok((user.connection.endpoints.clone(), user.connection.login())),
         }
     }
 
@@ -60,18 +60,15 @@ impl Nemesis {
     }
 
     /// Ends the current fault, and stops the members of a local cluster.
-    pub async fn end(mut self, narrator: Narrator) -> Result<(), Failure> {
-        match &mut self {
-            // Stopped members can stay stopped.
-            Self::Local(local) => local.resume(),
-            Self::User(user) => user.heal().await?,
-        }
+    pub async fn end(self, narrator: Narrator) -> Result<(), Failure> {
         match self {
             Self::Local(local) => {
+                // Stopped members can stay stopped.
+                local.resume();
                 local.stop().await?;
                 narrator.say("stopped the members, removed their directory")
             }
-            Self::User(_) => Ok(()),
+            Self::User(mut user) => user.heal().await,
         }
     }
 }

@@ -42,7 +42,7 @@ pub fn fault_commands(text: &str) -> Result<FaultCommands, String> {
 }
 
 pub struct UserCluster {
-    connection: Connection,
+    pub connection: Connection,
     faults: Vec<FaultCommands>,
     current: Option<FaultCommands>,
 }
@@ -67,14 +67,6 @@ impl UserCluster {
             )));
         }
         Ok(Self { connection: connection.clone(), faults: args.fault_commands.clone(), current: None })
-    }
-
-    pub fn endpoints(&self) -> Vec<String> {
-        self.connection.endpoints.clone()
-    }
-
-    pub fn login(&self) -> Option<(String, String)> {
-        self.connection.login()
     }
 
     /// Starts a random fault, and returns its description.
