@@ -32,8 +32,8 @@ pub fn with_bytes<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>, mut
     object
 }
 
-/// A lease id, or `-`.
-pub fn lease_text(id: Option<LeaseId>) -> String {
+/// An id or a token, or `-`.
+pub fn id_text(id: Option<impl ToString>) -> String {
     id.map_or_else(|| "-".to_owned(), |id| id.to_string())
 }
 

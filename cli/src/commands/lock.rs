@@ -170,11 +170,11 @@ fn print_info(info: &LockInfo, output: Output) -> Result<(), Failure> {
 fn row(state: &str, contender: &Contender) -> Vec<String> {
     vec![
         state.to_owned(),
-        contender.token.map_or_else(|| "-".to_owned(), |token| token.to_string()),
+        render::id_text(contender.token),
         if contender.foreign { "foreign".to_owned() } else { mode_text(contender.mode) },
         printable(contender.owner.as_bytes()),
         render::time(contender.since_unix_ms),
-        render::lease_text(contender.lease),
+        render::id_text(contender.lease),
         printable(&contender.key),
     ]
 }

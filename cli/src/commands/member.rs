@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 use crate::candidates;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::render::id_text;
 
 pub const EXAMPLES: &str = "\
 To add a member, start it with --join: quorate serve --name n4 --data-dir d4 … --join 127.0.0.1:2379
@@ -95,10 +96,6 @@ fn find(text: &str, members: &[Member]) -> Result<MemberId, Failure> {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         Failure::NotFound(format!("there is no member {text}; the members are {}", names.join(", ")))
     })
-}
-
-fn id_text(id: Option<MemberId>) -> String {
-    id.map_or_else(|| "-".to_owned(), |id| id.to_string())
 }
 
 fn print(found: &Members, output: Output) -> Result<(), Failure> {

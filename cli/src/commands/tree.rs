@@ -186,7 +186,7 @@ fn print_table(children: &[Child], output: Output) -> Result<(), Failure> {
                 name,
                 kv.version.to_string(),
                 kv.mod_revision.to_string(),
-                render::lease_text(kv.lease),
+                render::id_text(kv.lease),
                 render::time(kv.modified_unix_ms),
                 short_value(&kv.value),
             ],
@@ -257,7 +257,7 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         field("version", kv.version.to_string())?;
         field("created", format!("revision {}, {}", kv.create_revision, render::time(kv.created_unix_ms)))?;
         field("modified", format!("revision {}, {}", kv.mod_revision, render::time(kv.modified_unix_ms)))?;
-        field("lease", render::lease_text(kv.lease))?;
+        field("lease", render::id_text(kv.lease))?;
     }
     if let Some(directory) = &found.directory {
         field("children", directory.children.to_string())?;
