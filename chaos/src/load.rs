@@ -86,7 +86,7 @@ impl Load {
         let (world, clients) = (self.world.clone(), &mut self.clients);
         let native = |id: u64| -> quorate::Result<NativeClient> {
             let rng = rng.named(("client", id));
-            let client = world.client(&rng)?;
+            let client = world.settings(&rng).build()?;
             Ok(Caller::new(id, world.clone(), rng, client))
         };
         let etcd = |id: u64| -> EtcdClient { Caller::new(id, world.clone(), rng.named(("client", id)), None) };

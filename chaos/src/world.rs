@@ -68,9 +68,7 @@ impl World {
     pub fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.plan.prefix)
     }
-}
 
-impl World {
     pub fn is_over(&self) -> bool {
         *self.over.borrow()
     }
@@ -82,12 +80,7 @@ impl World {
         let _ = tokio::time::timeout(time, over.wait_for(|over| *over)).await;
     }
 
-    /// A native client that starts with any member.
-    pub fn client(&self, rng: &Rng) -> quorate::Result<Client> {
-        self.settings(rng).build()
-    }
-
-    /// The settings of such a client.
+    /// The settings of a native client that starts with any member.
     pub fn settings(&self, rng: &Rng) -> ClientBuilder {
         self.plan.connect_to(&rng.shuffled(self.plan.endpoints.clone())).deadline(self.plan.patience)
     }
