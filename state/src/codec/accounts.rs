@@ -169,36 +169,24 @@ fn read_right(reader: &mut Reader<'_>) -> Result<Right, DecodeError> {
 }
 
 pub(super) fn read_change(reader: &mut Reader<'_>) -> Result<AccountChange, DecodeError> {
-    let kind = reader.byte()?;
-    if (3..=11).contains(&kind) {
-        return read_named_change(reader, kind);
-    }
-    Ok(match kind {
+    Ok(match reader.byte()? {
         1 => AccountChange::Enable,
         2 => AccountChange::Disable,
+        3 => AccountChange::UserAdd { name: reader.string()?, password: read_hash(reader)? },
+        4 => AccountChange::UserDelete { name: reader.string()? },
+        5 => AccountChange::UserPassword { name: reader.string()?, password: read_hash(reader)? },
+        6 => AccountChange::UserGrantRole { name: reader.string()?, role: reader.string()? },
+        7 => AccountChange::UserRevokeRole { name: reader.string()?, role: reader.string()? },
+        8 => AccountChange::RoleAdd { name: reader.string()? },
+        9 => AccountChange::RoleDelete { name: reader.string()? },
+        10 => AccountChange::RoleGrant { name: reader.string()?, right: read_right(reader)? },
+        11 => AccountChange::RoleRevoke { name: reader.string()?, right: read_right(reader)? },
         12 => AccountChange::TokenAdd { id: read_api_token_id(reader)?, token: read_api_token_fields(reader)? },
         13 => AccountChange::TokenDelete { id: read_api_token_id(reader)? },
         14 => AccountChange::SessionKey {
             member: MemberId::new(reader.u64()?).ok_or(DecodeError::Invalid("a member of id 0"))?,
             public_key: reader.option(Reader::bytes)?,
         },
-        found => return Err(DecodeError::UnknownKind { what: "a change of accounts", found }),
-    })
-}
-
-/// Reads a change of a user or role.
-fn read_named_change(reader: &mut Reader<'_>, kind: u8) -> Result<AccountChange, DecodeError> {
-    let name = reader.string()?;
-    Ok(match kind {
-        3 => AccountChange::UserAdd { name, password: read_hash(reader)? },
-        4 => AccountChange::UserDelete { name },
-        5 => AccountChange::UserPassword { name, password: read_hash(reader)? },
-        6 => AccountChange::UserGrantRole { name, role: reader.string()? },
-        7 => AccountChange::UserRevokeRole { name, role: reader.string()? },
-        8 => AccountChange::RoleAdd { name },
-        9 => AccountChange::RoleDelete { name },
-        10 => AccountChange::RoleGrant { name, right: read_right(reader)? },
-        11 => AccountChange::RoleRevoke { name, right: read_right(reader)? },
         found => return Err(DecodeError::UnknownKind { what: "a change of accounts", found }),
     })
 }
