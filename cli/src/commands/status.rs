@@ -168,13 +168,10 @@ impl Row {
     }
 
     fn json(&self) -> Json {
-        match &self.status {
-            Ok(status) => self.answer(status),
-            Err(failure) => json!({"name": self.name, "endpoint": self.endpoint, "error": failure.to_string()}),
-        }
-    }
-
-    fn answer(&self, status: &Status) -> Json {
+        let status = match &self.status {
+            Ok(status) => status,
+            Err(failure) => return json!({"name": self.name, "endpoint": self.endpoint, "error": failure.to_string()}),
+        };
         json!({
             "name": status.member.name, "id": status.member.id.map(|id| id.to_string()), "endpoint": self.endpoint,
             "role": Self::role(status), "leader": status.leader.map(|id| id.to_string()),
