@@ -5,7 +5,7 @@
 //! - A page is fetched only when the caller needs it.
 
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use quorate_proto::{Revision, v1};
+use quorate_proto::{Key, Revision, v1};
 
 use super::{awaited, boxed_stream, fresh};
 use crate::call::CallOptions;
@@ -146,9 +146,7 @@ impl Range {
         if self.request.order() == v1::range_request::Order::Descending {
             self.request.end = last.key.clone();
         } else {
-            let mut next = last.key.to_vec();
-            next.push(0);
-            self.request.start = next.into();
+            self.request.start = Key::after(&last.key).into();
         }
         Some(self)
     }
