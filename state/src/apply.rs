@@ -194,7 +194,8 @@ impl<S: Store> Machine<S> {
 /// Refuses a store in an unknown format. Returns its head, or the default for an empty store.
 pub(crate) fn check_format<R: Read>(read: &R) -> Result<records::Head, Fault> {
     let head = read.get(keys::HEAD)?;
-    match (view::number(read, keys::FORMAT)?, head) {
+    let format = read.get(keys::FORMAT)?.map(|bytes| records::read_number(&bytes)).transpose()?;
+    match (format, head) {
         (None, None) => Ok(records::Head::default()),
         (Some(found), Some(head)) if found == u64::from(records::STORE_FORMAT) => Ok(records::Head::decode(&head)?),
         (Some(found), _) if found > u64::from(records::STORE_FORMAT) => {

@@ -419,10 +419,6 @@ pub(crate) fn head<R: Read>(read: &R) -> Result<records::Head, Fault> {
     Ok(read.get(keys::HEAD)?.map(|bytes| records::Head::decode(&bytes)).transpose()?.unwrap_or_default())
 }
 
-pub(crate) fn number<R: Read>(read: &R, key: &[u8]) -> Result<Option<u64>, Fault> {
-    Ok(read.get(key)?.map(|bytes| records::read_number(&bytes)).transpose()?)
-}
-
 pub(crate) fn membership<R: Read>(read: &R) -> Result<Option<(LogPosition, Bytes)>, Fault> {
     Ok(read.get(keys::MEMBERSHIP)?.map(|bytes| records::read_membership(&bytes)).transpose()?)
 }
