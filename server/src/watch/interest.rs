@@ -81,25 +81,25 @@ fn below(key: &[u8], top: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn holds(scope: Scope, key: &str) -> bool {
-        Interest { scope, puts: true, deletes: true }.holds(&Key::new(key.to_owned()).unwrap())
+    fn holds(scope: &Scope, key: &str) -> bool {
+        scope.holds(&Key::new(key.to_owned()).unwrap())
     }
 
     #[test]
     fn scopes_have_the_right_keys() {
         let children = || Scope::Children("/a".into());
-        assert!(holds(children(), "/a/b") && !holds(children(), "/a/b/c") && !holds(children(), "/a"));
+        assert!(holds(&children(), "/a/b") && !holds(&children(), "/a/b/c") && !holds(&children(), "/a"));
         let subtree = || Scope::Subtree("/a".into());
-        assert!(holds(subtree(), "/a") && holds(subtree(), "/a/b/c") && !holds(subtree(), "/ab"));
-        assert!(holds(subtree(), "/a//b") && holds(subtree(), "/a/"), "not paths, but deleted with the subtree");
+        assert!(holds(&subtree(), "/a") && holds(&subtree(), "/a/b/c") && !holds(&subtree(), "/ab"));
+        assert!(holds(&subtree(), "/a//b") && holds(&subtree(), "/a/"), "not paths, but deleted with the subtree");
         let all = || Scope::Subtree("/".into());
-        assert!(holds(all(), "/a") && holds(all(), "//") && holds(all(), "/") && !holds(all(), "a"));
-        assert!(holds(Scope::Children("/".into()), "/a") && !holds(Scope::Children("/".into()), "/a/b"));
+        assert!(holds(&all(), "/a") && holds(&all(), "//") && holds(&all(), "/") && !holds(&all(), "a"));
+        assert!(holds(&Scope::Children("/".into()), "/a") && !holds(&Scope::Children("/".into()), "/a/b"));
         let range = || Scope::Range { start: "b".into(), end: Some("d".into()) };
-        assert!(holds(range(), "b") && holds(range(), "cc") && !holds(range(), "d") && !holds(range(), "a"));
-        assert!(holds(Scope::Range { start: "b".into(), end: None }, "zz"));
+        assert!(holds(&range(), "b") && holds(&range(), "cc") && !holds(&range(), "d") && !holds(&range(), "a"));
+        assert!(holds(&Scope::Range { start: "b".into(), end: None }, "zz"));
         let any = || Scope::AnyOf(vec![subtree(), range()]);
-        assert!(holds(any(), "/a/b") && holds(any(), "c") && !holds(any(), "/b"));
+        assert!(holds(&any(), "/a/b") && holds(&any(), "c") && !holds(&any(), "/b"));
     }
 
     #[test]
