@@ -24,7 +24,7 @@ pub const PREFIX: &str = "qt_";
 /// The beginning of a stored hash. It names the algorithm: HMAC of the id, with the random bytes as the key.
 const ALGORITHM: &[u8] = b"hmac-sha256:";
 
-/// Makes a token, which counts once the caller has stored it. The text is for its user, and cannot be had again.
+/// Makes a token, which is valid once the caller has stored it. The text is for its user, and cannot be recovered.
 pub fn create(role: String, expires_ms: Option<i64>, note: String) -> (ApiTokenId, ApiToken, String) {
     let (id, secret) = (chance::id(ApiTokenId::new), chance::secret());
     let tag = hmac::sign(&key(&secret), &id.get().to_be_bytes());

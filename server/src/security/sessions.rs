@@ -27,7 +27,7 @@ use quorate_state::view::View;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
 use crate::chance;
-use crate::consensus::store::state_dir::{read_if_exists, write_with_mode};
+use crate::consensus::store::state_dir::{read_if_exists, remove_if_exists, write_with_mode};
 
 const PREFIX: &str = "qs_";
 /// The private key in the data directory. The public key follows it, which shows damage.
@@ -172,13 +172,6 @@ pub fn recover_root(data_dir: &Path, ends_ms: i64) -> io::Result<String> {
 
 fn with_name(file: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", file.display()))
-}
-
-fn remove_if_exists(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::error::{ConsensusError, Happened};
 
 /// Shortest pause between two checks of who leads.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a leader that stops waits for a successor (DESIGN 13.16).
+/// A leader that stops waits this long for a successor: long enough to ask again, and short enough for a restart.
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Consensus {
@@ -46,7 +46,7 @@ impl Consensus {
         tokio::time::timeout_at(until, gone).await.is_ok_and(|gone| gone.is_ok())
     }
 
-    /// The member stops afterwards, even if it still leads.
+    /// Tries to hand leadership over, and logs a failure. The only voter of a cluster has no successor to try.
     pub(crate) async fn hand_over_before_stop(&self) {
         let is_alone = self.parts.raft.metrics().borrow().membership_config.voter_ids().eq([self.parts.id.get()]);
         if !is_alone && !self.hand_over(STOP_PATIENCE).await {

@@ -93,7 +93,7 @@ impl Session {
                     }
                     Ok(Some(request)) => {
                         if matches!(request.request, Some(Request::Barrier(_))) {
-                            self.leader_stream.links.thrift.note_barrier(self.from.get());
+                            self.leader_stream.links.grouping.lock().note_barrier(self.from.get());
                         }
                         self.running.push(Box::pin(answer(self.consensus.clone(), request)));
                     }

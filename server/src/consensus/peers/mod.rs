@@ -2,10 +2,10 @@
 
 pub(crate) mod commit_notice;
 pub mod contact;
+pub(crate) mod grouping;
 pub mod leader_end;
 pub mod links;
 pub(crate) mod network;
 pub(crate) mod rpc_codec;
 pub(crate) mod service;
 pub(crate) mod snapshot_send;
-pub(crate) mod thrift;

@@ -170,9 +170,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 Some(stream) => stream,
                 None => self.open().await?,
             };
-            let (input, sent, notices, accepted, rest) =
+            let (input, sent, notices, accepted, pause) =
                 (Some(input), VecDeque::new(), CommitNotices::default(), None, None);
-            let call = AppendCall { network: self, stream, input, notices, sent, accepted, rest, answer_ttl };
+            let call = AppendCall { network: self, stream, input, notices, sent, accepted, pause, answer_ttl };
             Ok(futures::stream::unfold(Some(call), next_answer).boxed())
         })
     }
@@ -281,8 +281,8 @@ struct AppendCall<'s, S> {
     sent: VecDeque<Instant>,
     /// The last entry that the follower has accepted. Heartbeats do not count.
     accepted: Option<LogId>,
-    /// No request is taken from the input until then.
-    rest: Option<Instant>,
+    /// The end of a pause, during which requests stay in the input.
+    pause: Option<Instant>,
     answer_ttl: Duration,
 }
 
@@ -303,10 +303,10 @@ where
                 let goes_on = matches!(answer, Ok(Ok(_)));
                 return Some((answer, goes_on.then_some(call)));
             }
-            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX && call.rest.is_none() => {
+            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX && call.pause.is_none() => {
                 if let Some(request) = request {
-                    let (thrift, follower) = (&call.network.links.thrift, call.network.target);
-                    call.rest = call.accepted.and_then(|accepted| thrift.rest_after(follower, accepted, &request));
+                    let (grouping, to) = (&call.network.links.grouping, call.network.target);
+                    call.pause = call.accepted.and_then(|accepted| grouping.lock().pause_after(to, accepted, &request));
                     call.notices.next(request)
                 } else {
                     call.input = None;
@@ -314,7 +314,7 @@ where
                 }
             }
             () = due::at(notice) => call.notices.release(),
-            () = due::at(call.rest) => { call.rest = None; None }
+            () = due::at(call.pause) => { call.pause = None; None }
             () = due::at(late) => {
                 let error = network(format!("no answer to an append within {} ms", call.answer_ttl.as_millis()));
                 return Some((Err(error), None));

@@ -16,8 +16,8 @@ use tonic::transport::server::TcpIncoming;
 
 use super::*;
 use crate::config::Timing;
+use crate::consensus::peers::grouping::Grouping;
 use crate::consensus::peers::links::{LocalMember, removal};
-use crate::consensus::peers::thrift;
 use crate::consensus::types::{Membership, log_id};
 use crate::security::tls::MemberTls;
 
@@ -164,19 +164,21 @@ async fn requests_go_out_while_earlier_ones_are_unanswered() {
 
 /// The fake accepts each append up to its `prev_log_id`, so the second append tells of a commit without its answer.
 #[tokio::test]
-async fn a_spare_follower_rests_and_then_gets_the_next_append() {
+async fn the_stream_to_a_follower_that_was_not_needed_pauses_and_goes_on() {
     let mut test = test(Manner::Answers).await;
     let (links, (requests, input)) = (test.network.links.clone(), mpsc::channel(2));
     requests.try_send(append(1)).unwrap();
     let mut answers = test.network.stream_append(ReceiverStream::new(input), option()).await.unwrap();
     answers.next().await.unwrap().unwrap().unwrap();
-    links.thrift.assume(true);
-    let began = Instant::now();
+    *links.grouping.lock() = Grouping::short_of_cpu();
     requests.try_send(AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), ..append(2) }).unwrap();
     requests.try_send(append(3)).unwrap();
     drop(requests);
     assert_eq!(indexes(answers.collect().await), [2, 3]);
-    assert!(began.elapsed() >= thrift::REST);
+    let until = links.grouping.lock().paused_until().expect("a pause");
+    let nodes: BTreeMap<u64, Node> = [1, 2].map(|id| (id, Node::default())).into();
+    let last_sent = test.contacts.quorum_answered(1, &Membership::new(vec![[1, 2].into()], nodes).unwrap());
+    assert!(last_sent >= Some(until));
 }
 
 #[tokio::test]
