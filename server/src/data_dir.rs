@@ -30,7 +30,7 @@ use quorate_proto::{ClusterId, MemberId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::chance;
-use crate::consensus::store::state_dir::{create_dir_durably, read_if_exists, write_atomically};
+use crate::consensus::store::state_dir::{create_dir_durably, read_if_exists, remove_if_exists, write_atomically};
 
 /// The version of the layout that this program writes.
 pub const FORMAT: u32 = 1;
@@ -218,10 +218,7 @@ impl DataDir {
     /// Deletes the stored answers: the first start is over.
     pub(crate) fn end_founding(&self) -> Result<(), DataDirError> {
         let file = self.path.join(FOUNDING);
-        match fs::remove_file(&file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(&file)(error)),
-            _ => Ok(()),
-        }
+        remove_if_exists(&file).map_err(io_error(&file))
     }
 
     pub fn path(&self) -> &Path {
