@@ -1,7 +1,7 @@
-# What people type. `make demo` and `make test` do all the set-up on a fresh Debian machine with cargo.
+# The commands of the project. `make demo` and `make test` do all the set-up on a fresh Debian machine with cargo.
 #
-# RocksDB is compiled from source once, which takes some minutes (scripts/c++). It happens in one profile and with one
-# set of features for all commands here, so nothing compiles it again.
+# RocksDB is compiled from source once, which takes some minutes (scripts/c++). All commands here use one profile and
+# one set of features, so that it is not compiled again.
 
 CARGO ?= cargo
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
@@ -16,13 +16,13 @@ help:
 	@echo "make example NAME=leader_election  run a program of examples/ against the cluster of QUORATE_ENDPOINTS"
 	@echo "make test    build, then run every test"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd"
-	@echo "make fuzz SECONDS=60  throw damaged bytes at every decoder, so long at each"
+	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
-	@echo "make flaws SEEDS=20  put one bug after the other in, and count the seeds until each is found"
+	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
 	@echo "make soak HOURS=8  real members under load and faults, checked minute by minute (MINUTES=5 for less)"
 	@echo "make pauses MINUTES=60  pause the leader every second under clients that repeat calls; fails on a double write or stale read"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
-	@echo "make fix     format and mend what can be mended by itself"
+	@echo "make fix     format the code, and apply the corrections that clippy suggests"
 	@echo "make restart measure restarts of one and of three members with a million keys"
 	@echo "make build   only build; the binary is $(BIN)"
 	@echo "make release build the optimised binary, $(RELEASE)"
@@ -41,7 +41,7 @@ build: setup
 demo: build
 	$(BIN) demo
 
-# Of the whole workspace, as all else: for a single package everything would be compiled with other features again.
+# Builds the whole workspace. A single package has other features, so its dependencies would be compiled again.
 NAME ?= tour
 example: build
 	$(CARGO) build --locked --workspace --examples
@@ -56,7 +56,7 @@ restart: build
 	$(CARGO_TARGET_DIR)/debug/examples/restart 1
 	$(CARGO_TARGET_DIR)/debug/examples/restart 3
 
-# etcd and the clients that the conformance tests run, beside what is built.
+# Installs etcd and the clients of the conformance tests into the target folder.
 foreign:
 	@scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients
 
@@ -69,7 +69,7 @@ fuzz: setup
 	@scripts/announce-build
 	QUORATE_FUZZ_SECONDS=$(SECONDS) $(CARGO) test --locked --workspace --lib --bins -- --nocapture --test-threads 1 fuzz::
 
-# Whole clusters, each in one thread: docs/simulation.md. For many of them it pays to have all of it optimised.
+# Runs whole clusters, each in one thread: docs/simulation.md. For many seeds, an optimised build saves time.
 simulate: setup
 	@scripts/announce-build
 	$(if $(SEED),QUORATE_SEED=$(SEED),QUORATE_SEEDS=$(SEEDS)) $(if $(SCENARIO),QUORATE_SCENARIO=$(SCENARIO)) \
@@ -80,7 +80,7 @@ flaws: setup
 	@scripts/announce-build
 	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --nocapture every_planted_bug
 
-# Hours, not for CI: docs/reliability.md.
+# These two run for hours, and not in CI: docs/reliability.md.
 HOURS ?= 1
 MINUTES ?= $(shell expr $(HOURS) \* 60)
 soak: build

@@ -1,4 +1,4 @@
-//! What Quorate sets out to reach against etcd on two cores.
+//! Quorate's targets, compared with etcd on two cores.
 //!
 //! Invariants:
 //! - Every target names a work and a figure that the run knows; a test checks it.
@@ -24,11 +24,11 @@ pub struct Target {
     pub work: &'static str,
     pub metric: Metric,
     pub bound: Bound,
-    /// Whether it is one for Quorate's own client.
+    /// The target applies to Quorate's own client.
     pub native: bool,
 }
 
-/// A target of what is driven on etcd's wire, as etcd is.
+/// A target for a client of etcd's API.
 const fn same_wire(work: &'static str, metric: Metric, bound: Bound) -> Target {
     Target { work, metric, bound, native: false }
 }
@@ -82,7 +82,7 @@ pub const SECURED: [Target; 6] = [
 pub const NATIVE: Target = Target { work: "put-512", metric: Rate, bound: AtLeast(100_000.0), native: true };
 
 impl Bound {
-    /// Whether a subject's median keeps it; `None` when it was not measured.
+    /// Whether the median of a subject is within this bound. `None` if it was not measured.
     pub fn is_met(self, figures: &Figures, target: &Target, subject: Subject) -> Option<bool> {
         let row = figures.row(target.work, target.metric)?;
         Some(match self {
@@ -104,7 +104,7 @@ impl Bound {
 }
 
 impl Target {
-    /// Whose figure decides: the etcd wire's, and while that is not served, Quorate's own client's.
+    /// The client whose figure decides: that of etcd's API, unless the target or the work is only for the own client.
     pub fn subject(&self, figures: &Figures) -> Subject {
         let wire = Subject::QuorateEtcdWire;
         let has_wire = figures.row(self.work, self.metric).is_some_and(|row| row.median(wire).is_some());

@@ -219,14 +219,21 @@ fn documents() -> Vec<PathBuf> {
     found
 }
 
+fn build_files() -> Vec<PathBuf> {
+    let mut found = ["Makefile", "Cargo.toml", ".cargo/config.toml", ".ci/run"].map(|name| root().join(name)).to_vec();
+    walk(&root().join("scripts"), &mut found);
+    found
+}
+
 #[test]
 fn comments_and_documents_name_the_things_they_are_about() {
     let mut wrong = Vec::new();
-    for path in rust_files().into_iter().chain(documents()) {
-        let is_document = path.extension().is_some_and(|extension| extension == "md");
+    // Each file with the text that begins its comments. A document counts as a whole.
+    let code = rust_files().into_iter().map(|path| (path, "//"));
+    let documents = documents().into_iter().map(|path| (path, ""));
+    for (path, mark) in code.chain(documents).chain(build_files().into_iter().map(|path| (path, "# "))) {
         for (number, line) in std::fs::read_to_string(&path).unwrap().lines().enumerate() {
-            let text = if is_document { line } else { line.split_once("//").map_or("", |(_, comment)| comment) };
-            let text = text.to_lowercase();
+            let text = line.split_once(mark).map_or("", |(_, comment)| comment).to_lowercase();
             let found = PHRASES.iter().filter(|phrase| text.contains(**phrase));
             wrong.extend(found.map(|phrase| format!("{}:{}: {phrase}", shown(&path), number + 1)));
         }

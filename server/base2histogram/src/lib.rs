@@ -1,20 +1,21 @@
-//! Stands in for the crate `base2histogram`: openraft counts messages and batches in it and gives the counts out only
-//! with its feature `runtime-stats`, which we do without. At its first use that crate computes tables for all widths
-//! of buckets, 27 MB of them, which stay with the process; most of them nobody ever looks at.
+//! An empty replacement for the crate `base2histogram`, in which openraft counts messages and batches.
+//!
+//! At its first use, the original crate computes 27 MB of tables, and keeps them. Only openraft's feature
+//! `runtime-stats` reads the counts, and Quorate does not use that feature.
 //!
 //! Invariants:
-//! - It has what openraft names and keeps nothing. With `runtime-stats` openraft does not compile against it, so no
-//!   count that is wrong can be read.
+//! - This crate has only the items that openraft uses without `runtime-stats`. With that feature, openraft does not
+//!   compile, so it cannot report wrong counts.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Keeps nothing of what is recorded.
+/// A histogram that discards its samples.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty one.
+    /// An empty histogram.
     pub const fn new() -> Self {
         Self(PhantomData)
     }
@@ -25,17 +26,17 @@ impl<T> Histogram<T> {
     /// Does nothing.
     pub const fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// Those of no samples.
+    /// All percentiles are 0.
     pub const fn percentile_stats(&self) -> PercentileStats {
         PercentileStats { samples: 0, p0_1: 0, p1: 0, p5: 0, p10: 0, p50: 0, p90: 0, p99: 0, p99_9: 0 }
     }
 }
 
-/// Of no samples.
+/// The percentiles of a histogram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)] // Percentiles, by their names.
 pub struct PercentileStats {
-    /// How many were recorded.
+    /// The number of samples.
     pub samples: u64,
     pub p0_1: u64,
     pub p1: u64,
@@ -58,7 +59,7 @@ impl fmt::Display for PercentileStats {
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one.
+    /// An empty chart.
     pub const fn new() -> Self {
         Self
     }
