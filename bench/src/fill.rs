@@ -12,6 +12,7 @@ use rand::RngExt as _;
 
 use crate::failure::Result;
 use crate::keys::{Values, key, random};
+use crate::load::with_timeout;
 use crate::plan::{FILL_CALLERS, FILL_TXN_KEYS, HISTORY_CALLERS, KEYS};
 use crate::wire::Connection;
 
@@ -32,7 +33,7 @@ pub async fn fill(connections: &[Connection], keys: Range<u64>) -> Result<()> {
                     return Ok(());
                 }
                 let up_to = (from + FILL_TXN_KEYS).min(end);
-                connection.fill((from..up_to).map(|n| (key(n), values.fresh())).collect()).await?;
+                with_timeout(connection.fill((from..up_to).map(|n| (key(n), values.fresh())).collect())).await?;
             }
         }
     });
@@ -52,7 +53,8 @@ pub async fn history(connections: &[Connection], revisions: u64, round: usize) -
             let mut values = Values::new(&mut random);
             let take = |left: u64| left.checked_sub(1);
             while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-                let written = connection.put(key(random.random_range(0..KEYS)), values.fresh(), 0).await?;
+                let written =
+                    with_timeout(connection.put(key(random.random_range(0..KEYS)), values.fresh(), 0)).await?;
                 last.fetch_max(written, Ordering::Relaxed);
             }
             Ok(())

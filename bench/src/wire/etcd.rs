@@ -16,11 +16,13 @@ use quorate_proto::etcd::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcd::v3lockpb;
 use quorate_proto::etcd::v3lockpb::lock_client::LockClient;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Watcher;
 use crate::failure::{Failure, Result, call, wrong};
+use crate::plan::PATIENCE;
 
 /// The flow-control windows of HTTP/2, with the sizes of Quorate's own client.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
@@ -155,8 +157,30 @@ impl KeepAlives {
 
 /// Asks a member of either system for its status. This needs no quorum.
 pub async fn status(address: SocketAddrV4, tls: Option<&Tls>) -> Result<MemberStatus> {
-    let mut client = MaintenanceClient::new(channel(address, tls).await?);
-    let answer = client.status(pb::StatusRequest {}).await.map_err(call("status"))?.into_inner();
+    let asked = async {
+        let mut client = MaintenanceClient::new(channel(address, tls).await?);
+        client.status(pb::StatusRequest {}).await.map_err(call("status"))
+    };
+    let Ok(answer) = timeout(PATIENCE, asked).await else {
+        return wrong(format!("the member at {address} has not answered within {PATIENCE:?}"));
+    };
+    let answer = answer?.into_inner();
     let header = answer.header.unwrap_or_default();
     Ok(MemberStatus { member: header.member_id, leader: answer.leader, term: answer.raft_term })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use super::*;
+
+    /// A restarted etcd can accept connections and never serve them.
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_never_answers_ends_the_wait_for_its_status() {
+        let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, silent.local_addr().unwrap().port());
+        let failure = timeout(PATIENCE * 2, status(address, None)).await.unwrap().unwrap_err();
+        assert_eq!(failure.0, format!("the member at {address} has not answered within 120s"));
+    }
 }

@@ -38,5 +38,5 @@ pub async fn run(pool: &Pool, cluster: &Cluster, round: usize, plan: &Plan, figu
 
 async fn compact(pool: &Pool, revision: i64, warm_up: Duration) -> Result<()> {
     sleep(warm_up).await;
-    pool.connections[0].compact(revision).await
+    load::with_timeout(pool.connections[0].compact(revision)).await
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::point;
 use crate::cluster::Cluster;
 use crate::failure::Result;
-use crate::figures::{Figures, Metric, float, mb};
+use crate::figures::{Figures, Metric, float};
 use crate::load::{self, Caller, with_timeout};
 use crate::plan::{EXPIRY_CALLERS, LEASE_CALLERS, Plan};
 use crate::stage::{Pool, Stage, Subject};
@@ -43,10 +43,7 @@ pub async fn run(stage: &Stage, plan: &Plan, figures: &mut Figures) -> Result<()
 }
 
 async fn one(pool: &Pool, cluster: &Cluster, plan: &Plan, figures: &mut Figures) -> Result<()> {
-    let before = cluster.resident_bytes()?;
     let leases: Arc<[i64]> = grant(pool, plan).await?.into();
-    let after = cluster.resident_bytes()?;
-    figures.add(KEEP_ALIVES, Metric::Memory, pool.subject, mb(after.saturating_sub(before)));
     let renewer = |caller| renew(caller, Arc::clone(&leases));
     let mut kept = load::run(pool, cluster, 0, LEASE_CALLERS, renewer, plan.warm_up, plan.measured).await?;
     figures.add_window(KEEP_ALIVES, pool.subject, &mut kept);

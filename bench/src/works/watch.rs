@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::failure::{Result, call, wrong};
 use crate::keys::{Values, own_key, random};
-use crate::load::Window;
+use crate::load::{Window, with_timeout};
 use crate::plan::{PATIENCE, WATCHED_KEYS, WATCHERS};
 use crate::stage::Pool;
 use crate::wire::Watcher;
@@ -99,7 +99,7 @@ pub async fn run(
     let mut source = Source { watched, values: Values::new(&mut random(round, 0)), count: 0 };
     if watched == Watched::Service {
         // Every round begins with the same weight.
-        pool.connections[0].put(source.key(0), discovery::document(INITIAL_WEIGHT), 0).await?;
+        with_timeout(pool.connections[0].put(source.key(0), discovery::document(INITIAL_WEIGHT), 0)).await?;
     }
     let (key, end) = (source.key(0), source.key(WATCHED_KEYS));
     let opened = stream::iter(0..WATCHERS).map(|i| {
@@ -113,7 +113,7 @@ pub async fn run(
             }
         }
     });
-    let watchers: Vec<Watcher> = opened.buffer_unordered(OPENING).try_collect().await?;
+    let watchers: Vec<Watcher> = with_timeout(opened.buffer_unordered(OPENING).try_collect()).await?;
     let delivered = Arc::new(Delivered { events: AtomicU64::new(0), fan_out: Notify::new() });
     let mut watching = JoinSet::new();
     for watcher in watchers {
@@ -168,7 +168,7 @@ async fn write(
         });
         turn += 1;
         let begun = Instant::now();
-        try_join_all(puts).await?;
+        with_timeout(try_join_all(puts)).await?;
         let all = timeout(PATIENCE, delivered.fan_out.notified()).await;
         if all.is_err() {
             return wrong("an event has not reached all watchers");
