@@ -2,8 +2,8 @@
 //! appends pauses after each append.
 //!
 //! With one caller, each entry costs each follower a message, a sync and an apply. Members that share processors delay
-//! each other by this work, and groups save most of it at one follower. On two cores, one caller then writes about a
-//! tenth more. That is needed to stay well ahead of etcd there. A leader with free processors sends everything at once.
+//! each other by this work, and groups save most of it at one follower. On two cores, that keeps the puts of one caller
+//! ahead of etcd's. A leader with free processors sends everything at once.
 //!
 //! Invariants:
 //! - One stream pauses at a time, and only after an entry was committed without the answer of its follower.
