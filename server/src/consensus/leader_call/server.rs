@@ -91,12 +91,7 @@ impl Session {
                     Ok(Some(ForwardRequest { request: Some(Request::FreeBytes(free_bytes)), .. })) => {
                         self.leader_stream.disks.record(self.from, free_bytes);
                     }
-                    Ok(Some(request)) => {
-                        if matches!(request.request, Some(Request::Barrier(_))) {
-                            self.leader_stream.links.grouping.lock().note_barrier(self.from.get());
-                        }
-                        self.running.push(Box::pin(answer(self.consensus.clone(), request)));
-                    }
+                    Ok(Some(request)) => self.running.push(Box::pin(answer(self.consensus.clone(), request))),
                     Ok(None) => self.ended = true,
                     // The sender is gone and needs no answers. Commands that are already in a batch are still decided.
                     Err(_) => return Ok(None),

@@ -43,7 +43,7 @@ use crate::consensus::peers::links::{Links, Purpose};
 use crate::consensus::peers::rpc_codec as codec;
 use crate::consensus::peers::snapshot_send;
 use crate::consensus::store::snapshotter::PurgeMark;
-use crate::consensus::types::{LogId, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use crate::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use crate::due;
 use crate::telemetry::metrics::{Metrics, PeerMetrics};
 
@@ -170,9 +170,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 Some(stream) => stream,
                 None => self.open().await?,
             };
-            let (input, sent, notices, accepted, pause) =
-                (Some(input), VecDeque::new(), CommitNotices::default(), None, None);
-            let call = AppendCall { network: self, stream, input, notices, sent, accepted, pause, answer_ttl };
+            let (sent, notices) = (VecDeque::new(), CommitNotices::default());
+            let call = AppendCall { network: self, stream, input: Some(input), notices, sent, answer_ttl };
             Ok(futures::stream::unfold(Some(call), next_answer).boxed())
         })
     }
@@ -279,10 +278,6 @@ struct AppendCall<'s, S> {
     notices: CommitNotices,
     /// Sending times of the requests that have no answer yet.
     sent: VecDeque<Instant>,
-    /// The last entry that the follower has accepted. Heartbeats do not count.
-    accepted: Option<LogId>,
-    /// The end of a pause, during which requests stay in the input.
-    pause: Option<Instant>,
     answer_ttl: Duration,
 }
 
@@ -303,10 +298,8 @@ where
                 let goes_on = matches!(answer, Ok(Ok(_)));
                 return Some((answer, goes_on.then_some(call)));
             }
-            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX && call.pause.is_none() => {
+            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX => {
                 if let Some(request) = request {
-                    let (grouping, to) = (&call.network.links.grouping, call.network.target);
-                    call.pause = call.accepted.and_then(|accepted| grouping.lock().pause_after(to, accepted, &request));
                     call.notices.next(request)
                 } else {
                     call.input = None;
@@ -314,7 +307,6 @@ where
                 }
             }
             () = due::at(notice) => call.notices.release(),
-            () = due::at(call.pause) => { call.pause = None; None }
             () = due::at(late) => {
                 let error = network(format!("no answer to an append within {} ms", call.answer_ttl.as_millis()));
                 return Some((Err(error), None));
@@ -349,8 +341,6 @@ impl<S> AppendCall<'_, S> {
                 let answer = codec::decode_appended(frame.body).map_err(unreachable)?;
                 if self.network.purpose == Purpose::Heartbeat {
                     self.network.metrics.round_trip_seconds.observe(sent.elapsed().as_secs_f64());
-                } else if let Ok(accepted) = answer {
-                    self.accepted = accepted;
                 }
                 if answer.is_ok() {
                     self.network.contacts.answered(self.network.target, sent);

@@ -16,7 +16,6 @@ use tonic::transport::server::TcpIncoming;
 
 use super::*;
 use crate::config::Timing;
-use crate::consensus::peers::grouping::Grouping;
 use crate::consensus::peers::links::{LocalMember, removal};
 use crate::consensus::types::{Membership, log_id};
 use crate::security::tls::MemberTls;
@@ -160,25 +159,6 @@ async fn requests_go_out_while_earlier_ones_are_unanswered() {
     let mut test = test(Manner::Collects(IN_FLIGHT_MAX)).await;
     let all = 3 * IN_FLIGHT_MAX as u64;
     assert_eq!(indexes(test.call(0..all).await), (0..all).collect::<Vec<_>>());
-}
-
-/// The fake accepts each append up to its `prev_log_id`, so the second append tells of a commit without its answer.
-#[tokio::test]
-async fn the_stream_to_a_follower_that_was_not_needed_pauses_and_goes_on() {
-    let mut test = test(Manner::Answers).await;
-    let (links, (requests, input)) = (test.network.links.clone(), mpsc::channel(2));
-    requests.try_send(append(1)).unwrap();
-    let mut answers = test.network.stream_append(ReceiverStream::new(input), option()).await.unwrap();
-    answers.next().await.unwrap().unwrap().unwrap();
-    *links.grouping.lock() = Grouping::short_of_cpu();
-    requests.try_send(AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), ..append(2) }).unwrap();
-    requests.try_send(append(3)).unwrap();
-    drop(requests);
-    assert_eq!(indexes(answers.collect().await), [2, 3]);
-    let until = links.grouping.lock().paused_until().expect("a pause");
-    let nodes: BTreeMap<u64, Node> = [1, 2].map(|id| (id, Node::default())).into();
-    let last_sent = test.contacts.quorum_answered(1, &Membership::new(vec![[1, 2].into()], nodes).unwrap());
-    assert!(last_sent >= Some(until));
 }
 
 #[tokio::test]
