@@ -89,8 +89,7 @@ impl ReadCache {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<&KeyValue>, Miss> {
-        let range = self.ranges.get_prev(key).map(|(_, range)| range).filter(|range| range.reaches(key));
-        let range = range.ok_or(Miss)?;
+        let range = self.range_of(key)?;
         range.note_read();
         Ok(range.position(key).ok().map(|at| &range.kvs[at]))
     }
@@ -130,29 +129,26 @@ impl ReadCache {
 
     /// Visits the keys of the bounds in order, until `visit` returns false.
     fn visit(&self, (start, end): &Bounds, mut visit: impl FnMut(&KeyValue) -> bool) -> Result<(), Miss> {
-        let (first, range) = self.ranges.get_prev(start).ok_or(Miss)?;
-        if !range.reaches(start) {
-            return Err(Miss);
-        }
-        let (mut known_upto, mut left) = (first, KEYS_MAX);
-        for (from, range) in self.ranges.range(first.clone()..) {
-            if from != known_upto {
-                return Err(Miss);
-            }
+        let mut range = self.range_of(start)?;
+        let (mut before, mut left) = (range.kvs.partition_point(|kv| kv.key.as_bytes() < start), KEYS_MAX);
+        loop {
             range.note_read();
-            let before = if from == first { range.kvs.partition_point(|kv| kv.key.as_bytes() < start) } else { 0 };
             left = left.checked_sub(range.kvs.len()).ok_or(Miss)?;
             for kv in &range.kvs[before..] {
                 if end.as_ref().is_some_and(|end| kv.key.as_bytes() >= end) || !visit(kv) {
                     return Ok(());
                 }
             }
-            known_upto = match &range.end {
-                Some(upto) if end.as_ref().is_none_or(|end| upto < end) => upto,
+            (range, before) = match &range.end {
+                Some(upto) if end.as_ref().is_none_or(|end| upto < end) => (self.ranges.get(upto).ok_or(Miss)?, 0),
                 _ => return Ok(()),
             };
         }
-        Err(Miss)
+    }
+
+    /// The range to which a key belongs.
+    fn range_of(&self, key: &[u8]) -> Result<&Arc<CachedRange>, Miss> {
+        self.ranges.get_prev(key).map(|(_, range)| range).filter(|range| range.reaches(key)).ok_or(Miss)
     }
 
     /// Applies the changes of these entries, which the machine has just applied.
@@ -174,7 +170,7 @@ impl ReadCache {
     fn change(&mut self, change: &Change) {
         let key = change.key.as_bytes();
         // Checked first, because `get_prev_mut` copies what readers share, even if nothing is found.
-        let is_known = self.ranges.get_prev(key).is_some_and(|(_, range)| range.reaches(key));
+        let is_known = self.range_of(key).is_ok();
         let Some((_, range)) = self.ranges.get_prev_mut(key).filter(|_| is_known) else { return };
         let range = Arc::make_mut(range);
         self.bytes -= range.bytes();
