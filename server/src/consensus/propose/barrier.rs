@@ -97,30 +97,25 @@ impl BarrierHandle {
 impl Barrier {
     /// Works until the member stops.
     pub async fn run(mut self, tasks: Tasks) -> Result<(), std::convert::Infallible> {
+        let mut waiting: Vec<(Target, Answer)> = Vec::new();
         loop {
-            let first = tokio::select! {
-                biased;
-                first = self.queue.recv() => match first { Some(first) => first, None => return Ok(()) },
-                () = tasks.stopped() => return Ok(()),
+            let Some(&(target, _)) = waiting.first() else {
+                tokio::select! {
+                    biased;
+                    first = self.queue.recv() => match first { Some(first) => waiting.push(first), None => return Ok(()) },
+                    () = tasks.stopped() => return Ok(()),
+                }
+                continue;
             };
-            let (target, answer) = first;
-            let mut group = vec![answer];
-            let mut others = Vec::new();
-            // The round serves all callers that are in the queue before it starts.
-            while let Some((wanted, answer)) = self.queue.try_recv() {
-                if wanted == target { group.push(answer) } else { others.push((wanted, answer)) }
-            }
+            // The round serves the callers that are in the queue before it starts. If leadership has moved meanwhile,
+            // those with another target stay for the next round.
+            waiting.extend(std::iter::from_fn(|| self.queue.try_recv()));
+            let mut group: Vec<_> = waiting.extract_if(.., |(wanted, _)| *wanted == target).collect();
             let done = self.round(target).await;
-            while let Some((_, answer)) = Flaw::JoinsRound.is_put_in().then(|| self.queue.try_recv()).flatten() {
-                group.push(answer);
-            }
-            answer_all(group, &done);
-            // Rare: leadership moved while these callers queued. Each target gets a round of its own.
-            while let Some((target, _)) = others.first() {
-                let target = *target;
-                let (group, rest): (Vec<_>, Vec<_>) = others.into_iter().partition(|(wanted, _)| *wanted == target);
-                others = rest;
-                answer_all(group.into_iter().map(|(_, answer)| answer).collect(), &self.round(target).await);
+            group.extend(std::iter::from_fn(|| Flaw::JoinsRound.is_put_in().then(|| self.queue.try_recv()).flatten()));
+            for (_, answer) in group {
+                // The caller may be gone.
+                let _ = answer.send(done.clone());
             }
         }
     }
@@ -199,13 +194,6 @@ impl RaftRounds {
             () = self.contacts.quorum_answers(own, membership.membership(), began) => Ok(()),
             () = deposed => Err(no_quorum("this member does not lead any more")),
         }
-    }
-}
-
-fn answer_all(group: Vec<Answer>, result: &Result<Round, ConsensusError>) {
-    for answer in group {
-        // The caller may be gone.
-        let _ = answer.send(result.clone());
     }
 }
 
