@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::{ConsensusError, Happened};
 
@@ -87,6 +88,14 @@ impl<T: Send + 'static> QueueReceiver<T> {
         let (bytes, item) = self.items.try_recv().ok()?;
         self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Some(item)
+    }
+
+    /// An item that is already queued, or that comes until this time.
+    pub(crate) async fn recv_until(&mut self, until: Option<Instant>) -> Option<T> {
+        match (self.try_recv(), until) {
+            (None, Some(until)) => timeout_at(until, self.recv()).await.ok()?,
+            (queued, _) => queued,
+        }
     }
 
     pub(crate) fn into_stream(self) -> impl Stream<Item = T> + Send + 'static {

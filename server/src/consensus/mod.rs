@@ -27,6 +27,7 @@ pub mod store;
 pub mod types;
 
 pub use handle::Consensus;
+pub use propose::unhurried;
 pub use start::{Params, StartError};
 
 use tokio::time::Instant;

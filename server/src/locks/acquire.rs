@@ -25,6 +25,7 @@ use super::error::LockError;
 use super::handle::{LockHandle, QueueView};
 use super::pending::{PendingContender, Undo};
 use super::queues::WaitError;
+use crate::consensus::unhurried;
 use crate::due;
 use crate::error::{ConsensusError, Happened};
 use crate::member::Weight;
@@ -93,7 +94,8 @@ pub(super) struct Acquiring<'a> {
 
 impl Acquiring<'_> {
     async fn wait(&self) -> Result<Held, LockError> {
-        let contender = self.enter_queue().await?;
+        let is_behind_others = self.handle.queues.has_waiters(self.handle);
+        let contender = unhurried::scope(is_behind_others, self.enter_queue()).await?;
         if contender.succeeded {
             return Ok(self.holds_at_once(contender));
         }

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::handle::LockHandle;
 use super::release::{deletion, without};
 use crate::connection::Connection;
+use crate::consensus::unhurried;
 use crate::error::RequestError;
 use crate::member::unexpected;
 use crate::security::call::carry;
@@ -91,7 +92,7 @@ impl PendingContender {
             drop(answer.send(contender));
             Ok::<(), Infallible>(())
         };
-        tasks.spawn(Task::PutContender, &Handle::current(), carry(write));
+        tasks.spawn(Task::PutContender, &Handle::current(), carry(unhurried::scope(unhurried::may_wait(), write)));
         answered
     }
 

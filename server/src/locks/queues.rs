@@ -98,6 +98,11 @@ impl FollowedQueues {
         queue
     }
 
+    /// Whether a call waits for this lock at this member. False for elections, because their observers follow too.
+    pub(super) fn has_waiters(&self, handle: &LockHandle) -> bool {
+        handle.kind == Kind::Lock && self.followed.lock().contains_key(&(handle.kind, handle.name.clone()))
+    }
+
     pub fn len(&self) -> usize {
         self.followed.lock().len()
     }

@@ -29,6 +29,7 @@ use quorate_server::consensus::Consensus;
 use quorate_server::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_server::consensus::peers::contact::Contacts;
 use quorate_server::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use quorate_server::consensus::unhurried;
 use quorate_server::error::{ConsensusError, Happened};
 use quorate_tests::chaos::Rng;
 use tokio::sync::{Notify, oneshot};
@@ -555,13 +556,13 @@ impl Peers for SimPeers {
         };
         // The deadline starts again when the request arrives, as on a real stream.
         let left = deadline.saturating_duration_since(Instant::now());
-        let net = Arc::clone(&self.net);
+        let (net, may_wait) = (Arc::clone(&self.net), unhurried::may_wait());
         let ask = move |target: Consensus| {
             if matches!(call, LeaderCall::Write(_)) {
                 net.commands.notify_waiters();
             }
             let call = call.clone();
-            async move { target.answer(call, Instant::now() + left).await }
+            unhurried::scope(may_wait, async move { target.answer(call, Instant::now() + left).await })
         };
         self.forward(leader, deadline, what, ask).boxed()
     }

@@ -17,6 +17,7 @@ mod noted;
 mod overtaken;
 mod repeated;
 mod revoked;
+mod shared_entry;
 mod unconfirmed;
 mod unheard;
 

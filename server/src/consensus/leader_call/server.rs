@@ -22,6 +22,7 @@ use super::codec::{decode_call, encode_answer};
 use super::stream::{LeaderStream, UNANSWERED_MAX};
 use crate::consensus::Consensus;
 use crate::consensus::peers::links::{index, removal};
+use crate::consensus::propose::unhurried;
 
 /// Calls of one stream that run at a time.
 const RUNNING_MAX: usize = UNANSWERED_MAX;
@@ -70,7 +71,7 @@ pub fn serve(
 async fn answer(consensus: Consensus, request: ForwardRequest) -> ForwardResponse {
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms).min(TIMEOUT_MAX);
     let answer = match decode_call(request.request) {
-        Ok(call) => consensus.answer(call, deadline).await,
+        Ok(call) => unhurried::scope(request.with_others, consensus.answer(call, deadline)).await,
         Err(error) => Err(error),
     };
     encode_answer(request.tag, answer)
@@ -91,7 +92,12 @@ impl Session {
                     Ok(Some(ForwardRequest { request: Some(Request::FreeBytes(free_bytes)), .. })) => {
                         self.leader_stream.disks.record(self.from, free_bytes);
                     }
-                    Ok(Some(request)) => self.running.push(Box::pin(answer(self.consensus.clone(), request))),
+                    Ok(Some(request)) => {
+                        if matches!(request.request, Some(Request::Barrier(_))) {
+                            self.consensus.contacts().asked_for_barrier(self.from.get());
+                        }
+                        self.running.push(Box::pin(answer(self.consensus.clone(), request)));
+                    }
                     Ok(None) => self.ended = true,
                     // The sender is gone and needs no answers. Commands that are already in a batch are still decided.
                     Err(_) => return Ok(None),

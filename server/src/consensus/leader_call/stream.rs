@@ -33,6 +33,7 @@ use crate::consensus::cluster::disk_space::{DiskReports, DiskSpace};
 use crate::consensus::errors::no_quorum;
 use crate::consensus::peers::leader_end::StreamEnd;
 use crate::consensus::peers::links::{Links, Purpose};
+use crate::consensus::propose::unhurried;
 use crate::consensus::types::TypeConfig;
 use crate::error::ConsensusError;
 use crate::sync::latest;
@@ -163,8 +164,9 @@ impl LeaderStream {
         let bytes = if let Request::Command(envelope) = request { envelope.len() } else { 0 };
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
-        let tag = calls.next_tag;
-        match requests.try_send(ForwardRequest { tag, timeout_ms, request: Some(request.clone()) }, bytes) {
+        let (tag, with_others) = (calls.next_tag, unhurried::may_wait());
+        match requests.try_send(ForwardRequest { tag, timeout_ms, with_others, request: Some(request.clone()) }, bytes)
+        {
             Ok(()) => {}
             Err(ConsensusError::ShuttingDown { .. }) => return Ok(None),
             Err(overloaded) => return Err(overloaded),
@@ -317,7 +319,7 @@ async fn report_free_bytes(disk: &DiskSpace, requests: QueueSender<ForwardReques
         tick.tick().await;
         let request = Some(Request::FreeBytes(disk.free_bytes()));
         // When the queue is full, the leader waits for the next report.
-        let sent = requests.try_send(ForwardRequest { tag: u64::MAX, timeout_ms: 0, request }, 0);
+        let sent = requests.try_send(ForwardRequest { tag: u64::MAX, request, ..ForwardRequest::default() }, 0);
         if matches!(sent, Err(ConsensusError::ShuttingDown { .. })) {
             return "the stream to the leader has ended".to_owned();
         }

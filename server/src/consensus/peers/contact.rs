@@ -1,5 +1,5 @@
-//! Remembers contact with the other members: when a leader's append arrived here, and which followers answered this
-//! leader.
+//! Remembers contact with the other members: when a leader's append arrived here, which followers answered this
+//! leader, and which have readers.
 //!
 //! The followers' answers prove leadership (DESIGN 13.5). openraft's own record, `last_quorum_acked`, is no proof: it
 //! lets the answer to an old append count for newer requests that no follower has answered.
@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_proto::MemberId;
@@ -19,11 +20,16 @@ use tokio::time::Instant;
 use crate::consensus::types::Membership;
 use crate::sync::latest;
 
+/// A follower with less frequent read barriers counts as having no readers.
+const READING: Duration = Duration::from_millis(300);
+
 #[derive(Default)]
 pub struct Contacts {
     heard: Mutex<HashMap<MemberId, Heard>>,
     /// By follower: the sending time of the newest request that it accepted.
     answered: latest::Sender<HashMap<u64, Instant>>,
+    /// By follower: when it last asked for a read barrier.
+    barriers: Mutex<HashMap<u64, Instant>>,
 }
 
 #[derive(Default)]
@@ -66,6 +72,15 @@ impl Contacts {
             let newest = answered.entry(follower).or_insert(sent);
             *newest = sent.max(*newest);
         });
+    }
+
+    pub fn asked_for_barrier(&self, follower: u64) {
+        self.barriers.lock().insert(follower, Instant::now());
+    }
+
+    /// Whether callers at this follower are likely to wait until it has applied the newest entries.
+    pub fn has_readers(&self, follower: u64) -> bool {
+        self.barriers.lock().get(&follower).is_some_and(|asked| asked.elapsed() < READING)
     }
 
     /// The latest time since which a quorum has accepted requests of this member, `own`.

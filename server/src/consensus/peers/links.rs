@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 
 use crate::config::Timing;
 use crate::consensus::apply::applier::Raft;
+use crate::consensus::peers::grouping::Grouping;
 use crate::consensus::types::{Node, RaftMetrics, StoredMembership};
 use crate::security::tls::{MemberTls, NEEDS_TLS};
 use crate::sync::latest;
@@ -72,6 +73,7 @@ pub struct Links {
     pub local: Arc<LocalMember>,
     pub timing: Timing,
     pub tls: MemberTls,
+    pub grouping: Mutex<Grouping>,
     kept: Mutex<HashMap<(u64, Purpose), (String, Client)>>,
     /// Members that do not answer heartbeats, and why.
     silent: Mutex<HashMap<u64, String>>,
@@ -216,7 +218,7 @@ impl LocalMember {
 
 impl Links {
     pub fn new(local: Arc<LocalMember>, timing: Timing, tls: MemberTls) -> Self {
-        Self { local, timing, tls, kept: Mutex::default(), silent: Mutex::default() }
+        Self { local, timing, tls, grouping: Mutex::default(), kept: Mutex::default(), silent: Mutex::default() }
     }
 
     /// A client on the kept connection to `target`, which connects when it is first used.

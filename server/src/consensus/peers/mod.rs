@@ -2,6 +2,7 @@
 
 pub(crate) mod commit_notice;
 pub mod contact;
+pub(crate) mod grouping;
 pub mod leader_end;
 pub mod links;
 pub(crate) mod network;

@@ -43,7 +43,7 @@ use crate::consensus::peers::links::{Links, Purpose};
 use crate::consensus::peers::rpc_codec as codec;
 use crate::consensus::peers::snapshot_send;
 use crate::consensus::store::snapshotter::PurgeMark;
-use crate::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use crate::consensus::types::{LogId, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use crate::due;
 use crate::telemetry::metrics::{Metrics, PeerMetrics};
 
@@ -170,8 +170,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 Some(stream) => stream,
                 None => self.open().await?,
             };
-            let (sent, notices) = (VecDeque::new(), CommitNotices::default());
-            let call = AppendCall { network: self, stream, input: Some(input), notices, sent, answer_ttl };
+            let (input, sent, notices, accepted, pause) =
+                (Some(input), VecDeque::new(), CommitNotices::default(), None, None);
+            let call = AppendCall { network: self, stream, input, notices, sent, accepted, pause, answer_ttl };
             Ok(futures::stream::unfold(Some(call), next_answer).boxed())
         })
     }
@@ -181,11 +182,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let answer = self.call(
-            Frame { body: codec::encode_vote_request(&rpc) },
-            option.hard_ttl(),
-            async |mut peer, request| peer.vote(request).await,
-        );
+        let request = Frame { body: codec::encode_vote_request(&rpc) };
+        let answer = self.call(request, option.hard_ttl(), async |mut peer, request| peer.vote(request).await);
         codec::decode_vote_response(answer.await?.body).map_err(unreachable)
     }
 
@@ -194,11 +192,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let answer = self.call(
-            Frame { body: codec::encode_vote_request(&rpc) },
-            option.hard_ttl(),
-            async |mut peer, request| peer.pre_vote(request).await,
-        );
+        let request = Frame { body: codec::encode_vote_request(&rpc) };
+        let answer = self.call(request, option.hard_ttl(), async |mut peer, request| peer.pre_vote(request).await);
         let answer = answer.await.inspect_err(|failure| {
             // This may be why there is no quorum. The log drops repeated lines.
             tracing::warn!(member = format!("{:016x}", self.target), %failure, "a member does not answer");
@@ -278,6 +273,10 @@ struct AppendCall<'s, S> {
     notices: CommitNotices,
     /// Sending times of the requests that have no answer yet.
     sent: VecDeque<Instant>,
+    /// The last entry that the follower has accepted. Heartbeats do not count.
+    accepted: Option<LogId>,
+    /// The end of a pause, during which requests stay in the input.
+    pause: Option<Instant>,
     answer_ttl: Duration,
 }
 
@@ -298,15 +297,16 @@ where
                 let goes_on = matches!(answer, Ok(Ok(_)));
                 return Some((answer, goes_on.then_some(call)));
             }
-            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX => {
+            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX && call.pause.is_none() => {
                 if let Some(request) = request {
-                    call.notices.next(request)
+                    call.pace(request)
                 } else {
                     call.input = None;
                     call.notices.release()
                 }
             }
             () = due::at(notice) => call.notices.release(),
+            () = due::at(call.pause) => { call.pause = None; None }
             () = due::at(late) => {
                 let error = network(format!("no answer to an append within {} ms", call.answer_ttl.as_millis()));
                 return Some((Err(error), None));
@@ -323,6 +323,16 @@ where
 }
 
 impl<S> AppendCall<'_, S> {
+    /// Returns what to send now. A follower with readers gets everything at once.
+    fn pace(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
+        if self.network.contacts.has_readers(self.network.target) {
+            self.notices = CommitNotices::default();
+        } else if let Some(accepted) = self.accepted {
+            self.pause = self.network.links.grouping.lock().pause_after(accepted, &request);
+        }
+        self.notices.next(request)
+    }
+
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RpcError> {
         let frame = Frame { body: codec::encode_append(request) };
         self.network.metrics.sent_bytes.inc_by(frame.body.len() as u64);
@@ -341,6 +351,8 @@ impl<S> AppendCall<'_, S> {
                 let answer = codec::decode_appended(frame.body).map_err(unreachable)?;
                 if self.network.purpose == Purpose::Heartbeat {
                     self.network.metrics.round_trip_seconds.observe(sent.elapsed().as_secs_f64());
+                } else if let Ok(accepted) = answer {
+                    self.accepted = accepted;
                 }
                 if answer.is_ok() {
                     self.network.contacts.answered(self.network.target, sent);

@@ -2,3 +2,4 @@
 
 pub mod barrier;
 pub mod proposer;
+pub mod unhurried;

@@ -29,6 +29,7 @@ use crate::consensus::cluster::disk_space::DiskSpace;
 use crate::consensus::errors::{failed, no_quorum, unconfirmed};
 use crate::consensus::flaws;
 use crate::consensus::leader_call::{EncodedCommand, Peers};
+use crate::consensus::propose::unhurried;
 use crate::consensus::types::{EncodedBatch, TypeConfig};
 use crate::consensus::{Committed, Leadership};
 use crate::error::{ConsensusError, Happened};
@@ -37,7 +38,7 @@ use crate::tasks::Tasks;
 use crate::telemetry::WriteStages;
 
 const BATCH_COMMANDS_MAX: usize = 512;
-/// A single command may be larger, and then has a batch of its own.
+/// A batch takes commands until it has this many bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Encoded bytes of one command.
 const COMMAND_BYTES_MAX: usize = 17 << 20;
@@ -53,8 +54,6 @@ pub struct ProposerHandle {
 
 pub struct Proposer {
     queue: QueueReceiver<Waiting>,
-    /// The command that did not fit into the previous batch.
-    left_over: Option<Waiting>,
     context: ProposerContext,
 }
 
@@ -70,6 +69,8 @@ pub(crate) struct Waiting {
     grows: bool,
     /// The only term in which the command may be proposed. `None`: any.
     term: Option<u64>,
+    /// Until when the command may wait for others: see `unhurried.rs`.
+    until: Option<Instant>,
     /// Set by whichever side claims the command first: the proposer, or the caller after its deadline.
     claimed: Arc<AtomicBool>,
     answer: Answer,
@@ -90,7 +91,7 @@ impl ProposerHandle {
     pub fn new(context: ProposerContext) -> (Self, Proposer) {
         let (sender, queue) = bounded_queue("the queue of writes", QUEUE_COMMANDS_MAX);
         let applied = context.applied.clone();
-        (Self { queue: sender, applied }, Proposer { queue, left_over: None, context })
+        (Self { queue: sender, applied }, Proposer { queue, context })
     }
 
     /// Queues a command at this member, which must lead (in `term`, if given), and waits for its outcome. When the
@@ -116,7 +117,8 @@ impl ProposerHandle {
         let claimed = Arc::new(AtomicBool::new(false));
         let (answer, answered) = oneshot::channel();
         let EncodedCommand { envelope, grows, .. } = command;
-        self.queue.try_send(Waiting { envelope, grows, term, claimed: claimed.clone(), answer }, bytes)?;
+        let waiting = Waiting { envelope, grows, term, until: unhurried::until(), claimed: claimed.clone(), answer };
+        self.queue.try_send(waiting, bytes)?;
         let result = tokio::time::timeout_at(deadline, answered).await;
         if let Ok(Ok(result)) = result {
             return result;
@@ -136,33 +138,25 @@ impl Proposer {
         loop {
             let first = tokio::select! {
                 biased;
-                first = self.next_waiting() => first,
+                first = self.queue.recv() => first,
                 () = tasks.stopped() => None,
             };
             let Some(first) = first else { return Ok(()) };
-            let batch = self.fill_batch(first);
+            let batch = self.fill_batch(first).await;
             self.run_batch(batch, &tasks).await;
         }
     }
 
-    async fn next_waiting(&mut self) -> Option<Waiting> {
-        match self.left_over.take() {
-            None => self.queue.recv().await,
-            left_over => left_over,
-        }
-    }
-
-    /// Adds the waiting commands that fit into one batch.
-    fn fill_batch(&mut self, first: Waiting) -> Vec<Waiting> {
-        let (mut bytes, mut batch) = (first.envelope.len(), vec![first]);
+    /// Adds waiting commands until the batch is full.
+    async fn fill_batch(&mut self, first: Waiting) -> Vec<Waiting> {
+        let (mut until, mut bytes, mut batch) = (first.until, first.envelope.len(), vec![first]);
         while batch.len() < BATCH_COMMANDS_MAX
-            && let Some(next) = self.queue.try_recv()
+            && bytes < BATCH_BYTES_MAX
+            && let Some(next) = self.queue.recv_until(until).await
         {
+            // `None` is less than any time.
+            until = until.min(next.until);
             bytes += next.envelope.len();
-            if bytes > BATCH_BYTES_MAX {
-                self.left_over = Some(next);
-                break;
-            }
             batch.push(next);
         }
         batch

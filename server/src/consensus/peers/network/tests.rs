@@ -16,8 +16,9 @@ use tonic::transport::server::TcpIncoming;
 
 use super::*;
 use crate::config::Timing;
+use crate::consensus::peers::grouping::Grouping;
 use crate::consensus::peers::links::{LocalMember, removal};
-use crate::consensus::types::{Membership, log_id};
+use crate::consensus::types::{Entry, EntryPayload, Membership, log_id};
 use crate::security::tls::MemberTls;
 
 /// How the peer treats appends.
@@ -159,6 +160,51 @@ async fn requests_go_out_while_earlier_ones_are_unanswered() {
     let mut test = test(Manner::Collects(IN_FLIGHT_MAX)).await;
     let all = 3 * IN_FLIGHT_MAX as u64;
     assert_eq!(indexes(test.call(0..all).await), (0..all).collect::<Vec<_>>());
+}
+
+/// The fake accepts each append up to its `prev_log_id`, so the second append tells of a commit without its answer.
+#[tokio::test]
+async fn the_stream_to_a_follower_that_was_not_needed_pauses_and_goes_on() {
+    let mut test = test(Manner::Answers).await;
+    let (links, (requests, input)) = (test.network.links.clone(), mpsc::channel(2));
+    requests.try_send(append(1)).unwrap();
+    let mut answers = test.network.stream_append(ReceiverStream::new(input), option()).await.unwrap();
+    answers.next().await.unwrap().unwrap().unwrap();
+    *links.grouping.lock() = Grouping::short_of_cpu();
+    requests.try_send(AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), ..append(2) }).unwrap();
+    requests.try_send(append(3)).unwrap();
+    drop(requests);
+    assert_eq!(indexes(answers.collect().await), [2, 3]);
+    let until = links.grouping.lock().paused_until().expect("a pause");
+    let nodes: BTreeMap<u64, Node> = [1, 2].map(|id| (id, Node::default())).into();
+    let last_sent = test.contacts.quorum_answered(1, &Membership::new(vec![[1, 2].into()], nodes).unwrap());
+    assert!(last_sent >= Some(until));
+}
+
+/// A lock waiter at that follower would hear late that it holds, and the next write waits for just that.
+#[tokio::test]
+async fn a_follower_with_readers_gets_every_notice_without_a_pause() {
+    let mut test = test(Manner::Answers).await;
+    test.call(0..1).await;
+    let stream = test.network.kept.take().unwrap();
+    *test.network.links.grouping.lock() = Grouping::short_of_cpu();
+    let (network, sent, notices) = (&mut test.network, VecDeque::new(), CommitNotices::default());
+    let (accepted, answer_ttl) = (Some(log_id(1, 1)), ANSWER_TTL_MIN);
+    let mut call = AppendCall { network, stream, input: Some(()), notices, sent, accepted, pause: None, answer_ttl };
+    let notice = || AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), entries: Vec::new(), ..append(2) };
+    let entries = vec![Entry { log_id: log_id(1, 3), payload: EntryPayload::Blank }];
+    let mut paused_and_held = || {
+        let rounds = (0..20).map(|_| {
+            call.pace(AppendEntriesRequest { entries: entries.clone(), ..notice() });
+            (call.pause.take().is_some(), call.pace(notice()).is_none())
+        });
+        rounds.fold((false, false), |any, round| (any.0 || round.0, any.1 || round.1))
+    };
+    tokio::time::pause();
+    test.contacts.asked_for_barrier(2);
+    assert_eq!(paused_and_held(), (false, false));
+    tokio::time::advance(Duration::from_millis(300)).await;
+    assert_eq!(paused_and_held(), (true, true), "its readers are gone");
 }
 
 #[tokio::test]
