@@ -2,7 +2,8 @@
 //! callers share one disk sync, one quorum round and one write to the store.
 //!
 //! Invariants:
-//! - One batch is in flight. The next one holds the commands that were queued meanwhile.
+//! - One batch is in flight. The next one holds the commands that were queued meanwhile. It waits for further commands
+//!   only while all of its commands allow that: see `unhurried.rs`.
 //! - Either the proposer or the caller claims a waiting command. The proposer then proposes it, and the caller gets the
 //!   outcome of the entry. A caller whose deadline has passed claims it to say for certain that it is not proposed.
 //! - A command above the state version in force is refused before it is queued, because a member might not know it.

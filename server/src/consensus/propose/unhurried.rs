@@ -1,14 +1,14 @@
 //! Lets a write wait for another write, so that both share one log entry.
 //!
-//! When a lock is handed over, the former holder often queues again. With an entry of its own, that write delays the next
-//! release by a whole round of the log. It gains nothing by being early, because other contenders are ahead of it. So
-//! it waits in the proposer for that release, and a hand-over costs one sync instead of two.
+//! When a lock is handed over, the former holder often queues again. With an entry of its own, that write delays the
+//! next release by a whole round of the log. It gains nothing by being early, because other contenders are ahead of it.
+//! So it waits in the proposer for that release, and a hand-over costs one sync instead of two.
 //!
 //! The mark belongs to the task and not to the command, so the functions between a lock and the proposer need not pass
 //! it on. The stream to the leader carries it.
 //!
 //! Invariants:
-//! - A write waits for [`WAIT_MAX`] at most, and commands keep the order in which they reached the leader.
+//! - A write waits for `WAIT_MAX` at most, and commands keep the order in which they reached the leader.
 //! - A write without the mark never waits.
 
 use std::time::Duration;
