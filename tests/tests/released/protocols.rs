@@ -10,8 +10,7 @@ use crate::keeps_all_lines;
 
 /// Messages between members that are no longer sent. Their numbers stay reserved. They were only hints: a member works
 /// without a response to them, so rolling upgrades do not need them.
-const RETIRED: [(&str, i32, &str); 4] = [
-    ("ForwardRequest", 9, "with_others = 9: bool"),
+const RETIRED: [(&str, i32, &str); 3] = [
     ("ForwardRequest", 10, "turn = 10: .quorate.peer.v1.Turn in request"),
     ("ForwardRequest", 11, "unwanted = 11: bool"),
     ("ForwardResponse", 8, "turn = 8: .quorate.peer.v1.TurnDone in response"),
