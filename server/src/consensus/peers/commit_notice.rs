@@ -9,7 +9,7 @@
 //! - A notice is held for [`HOLD_MAX`] at most.
 //! - A notice is held only after entries have followed soon several times. One wrong guess starts the count again. So a
 //!   program that writes again only after a follower has applied its last write waits seldom.
-//! - No notice is held from a follower with readers. Among them are lock waiters, whose next write needs the notice.
+//! - No notice is held from a follower with readers. A lock waiter there learns only from the notice that it holds.
 
 use std::time::Duration;
 

@@ -1,15 +1,15 @@
 //! Lets a write wait for another write, so that both share one log entry.
 //!
-//! When a lock is handed over, the former holder often queues again. With an entry of its own, that write delays the
-//! next release by a whole round of the log. It gains nothing by being early, because other contenders are ahead of it.
-//! So it waits in the proposer for that release, and a hand-over costs one sync instead of two.
+//! After a client has released a lock, it often writes a new contender key. A separate log entry for that key would
+//! delay the next release by a whole round of the log. The new contender cannot hold before that release, because
+//! others are ahead of it. So its write waits in the proposer for the release, and a hand-over costs one sync, not two.
 //!
-//! The mark belongs to the task and not to the command, so the functions between a lock and the proposer need not pass
-//! it on. The stream to the leader carries it.
+//! The flag `MAY_WAIT` belongs to the task and not to the command, so the functions between a lock and the proposer
+//! need not pass it on. The stream to the leader carries the flag.
 //!
 //! Invariants:
 //! - A write waits for `WAIT_MAX` at most, and commands keep the order in which they reached the leader.
-//! - A write without the mark never waits.
+//! - A write without the flag never waits.
 
 use std::time::Duration;
 

@@ -181,7 +181,7 @@ async fn the_stream_to_a_follower_that_was_not_needed_pauses_and_goes_on() {
     assert!(last_sent >= Some(until));
 }
 
-/// A lock waiter at that follower would hear late that it holds, and the next write waits for just that.
+/// Otherwise a lock waiter at that follower would hear late that it holds, which would delay its release.
 #[tokio::test]
 async fn a_follower_with_readers_gets_every_notice_without_a_pause() {
     let mut test = test(Manner::Answers).await;
