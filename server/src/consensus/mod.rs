@@ -21,13 +21,12 @@ pub(crate) mod handle;
 pub mod leader_call;
 pub mod log;
 pub mod peers;
-pub(crate) mod propose;
+pub mod propose;
 pub mod start;
 pub mod store;
 pub mod types;
 
 pub use handle::Consensus;
-pub use propose::unhurried;
 pub use start::{Params, StartError};
 
 use tokio::time::Instant;

@@ -25,7 +25,7 @@ use super::error::LockError;
 use super::handle::{LockHandle, QueueView};
 use super::pending::{PendingContender, Undo};
 use super::queues::WaitError;
-use crate::consensus::unhurried;
+use crate::consensus::propose::unhurried;
 use crate::due;
 use crate::error::{ConsensusError, Happened};
 use crate::member::Weight;

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::handle::LockHandle;
 use super::release::{deletion, without};
 use crate::connection::Connection;
-use crate::consensus::unhurried;
+use crate::consensus::propose::unhurried;
 use crate::error::RequestError;
 use crate::member::unexpected;
 use crate::security::call::carry;

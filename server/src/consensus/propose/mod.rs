@@ -1,5 +1,5 @@
 //! Writes and read barriers at the leader. All callers that wait at the same time share one quorum round.
 
-pub mod barrier;
-pub mod proposer;
+pub(crate) mod barrier;
+pub(crate) mod proposer;
 pub mod unhurried;
