@@ -25,10 +25,12 @@ const SOON: Duration = Duration::from_micros(1_500);
 const EXPERIENCE: u32 = 8;
 const EXPERIENCE_MAX: u32 = 16;
 
+type Append = AppendEntriesRequest<TypeConfig>;
+
 /// The commit notices to one follower.
 #[derive(Default)]
 pub struct CommitNotices {
-    held: Option<AppendEntriesRequest<TypeConfig>>,
+    held: Option<Append>,
     /// The time of the last notice, unless an entry has followed.
     noticed: Option<Instant>,
     experience: u32,
@@ -36,12 +38,12 @@ pub struct CommitNotices {
 
 impl CommitNotices {
     /// Takes the next append, and returns what to send now. `None`: the notice is held.
-    pub fn next(&mut self, append: AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
+    pub fn next(&mut self, append: Append, may_hold: bool) -> Option<Append> {
         // A newer append says all that a held notice says.
         self.held = None;
         if append.entries.is_empty() {
             self.noticed.get_or_insert_with(Instant::now);
-            if self.experience < EXPERIENCE {
+            if !may_hold || self.experience < EXPERIENCE {
                 return Some(append);
             }
             self.held = Some(append);
@@ -61,7 +63,7 @@ impl CommitNotices {
     }
 
     /// The held notice, for which no entry has come in time.
-    pub fn release(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
+    pub fn release(&mut self) -> Option<Append> {
         let held = self.held.take()?;
         self.experience = 0;
         Some(held)
@@ -73,19 +75,19 @@ mod tests {
     use super::*;
     use crate::consensus::types::{Entry, EntryPayload, Vote, log_id};
 
-    fn append(entry: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
+    fn append(entry: Option<u64>) -> Append {
         let blank = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
         let entries = entry.map(blank).into_iter().collect();
-        AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries, leader_commit: None }
+        Append { vote: Vote::new(1, 1), prev_log_id: None, entries, leader_commit: None }
     }
 
     /// Sends a notice and then an entry, several times. Returns how many of the notices were held.
     async fn writes(notices: &mut CommitNotices, count: usize, gap: Duration) -> usize {
         let mut held = 0;
         for index in 0..count {
-            held += usize::from(notices.next(append(None)).is_none());
+            held += usize::from(notices.next(append(None), true).is_none());
             tokio::time::advance(gap).await;
-            assert!(notices.next(append(Some(index as u64))).is_some(), "an entry is never held");
+            assert!(notices.next(append(Some(index as u64)), true).is_some(), "an entry is never held");
             assert_eq!(notices.due(), None, "the entry replaces the notice");
         }
         held
@@ -103,11 +105,11 @@ mod tests {
         let mut notices = CommitNotices::default();
         writes(&mut notices, 8, SOON).await;
         let start = Instant::now();
-        assert!(notices.next(append(None)).is_none());
-        assert!(notices.next(append(None)).is_none(), "a second notice does not delay the first");
+        assert!(notices.next(append(None), true).is_none());
+        assert!(notices.next(append(None), true).is_none(), "a second notice does not delay the first");
         assert_eq!(notices.due(), Some(start + HOLD_MAX));
         assert!(notices.release().is_some());
         assert_eq!((notices.due(), notices.release().is_none()), (None, true));
-        assert!(notices.next(append(None)).is_some());
+        assert!(notices.next(append(None), true).is_some());
     }
 }

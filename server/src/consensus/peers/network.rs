@@ -325,12 +325,11 @@ where
 impl<S> AppendCall<'_, S> {
     /// Returns what to send now. A follower with readers gets everything at once.
     fn pace(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
-        if self.network.contacts.has_readers(self.network.target) {
-            self.notices = CommitNotices::default();
-        } else if let Some(accepted) = self.accepted {
+        let may_delay = !self.network.contacts.has_readers(self.network.target);
+        if may_delay && let Some(accepted) = self.accepted {
             self.pause = self.network.links.grouping.lock().pause_after(accepted, &request);
         }
-        self.notices.next(request)
+        self.notices.next(request, may_delay)
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RpcError> {
