@@ -143,24 +143,9 @@ impl Proposer {
                 () = tasks.stopped() => None,
             };
             let Some(first) = first else { return Ok(()) };
-            let batch = self.fill_batch(first).await;
+            let batch = fill_batch(first, &mut self.queue).await;
             self.run_batch(batch, &tasks).await;
         }
-    }
-
-    /// Adds waiting commands until the batch is full.
-    async fn fill_batch(&mut self, first: Waiting) -> Vec<Waiting> {
-        let (mut until, mut bytes, mut batch) = (first.until, first.envelope.len(), vec![first]);
-        while batch.len() < BATCH_COMMANDS_MAX
-            && bytes < BATCH_BYTES_MAX
-            && let Some(next) = self.queue.recv_until(until).await
-        {
-            // `None` is less than any time.
-            until = until.min(next.until);
-            bytes += next.envelope.len();
-            batch.push(next);
-        }
-        batch
     }
 
     /// Proposes a batch as one log entry, waits until the entry is applied, and answers the callers.
@@ -226,6 +211,21 @@ impl Proposer {
     }
 }
 
+/// Adds waiting commands until the batch is full.
+async fn fill_batch(first: Waiting, queue: &mut QueueReceiver<Waiting>) -> Vec<Waiting> {
+    let (mut until, mut bytes, mut batch) = (first.until, first.envelope.len(), vec![first]);
+    while batch.len() < BATCH_COMMANDS_MAX
+        && bytes < BATCH_BYTES_MAX
+        && let Some(next) = queue.recv_until(until).await
+    {
+        // `None` is less than any time.
+        until = until.min(next.until);
+        bytes += next.envelope.len();
+        batch.push(next);
+    }
+    batch
+}
+
 /// Sends the outcome of a log entry to the callers of its commands.
 fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<Answer>) {
     let error = match result {
@@ -258,3 +258,6 @@ fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, St
         let _ = answer.send(Err(error.clone()));
     }
 }
+
+#[cfg(test)]
+mod tests;
