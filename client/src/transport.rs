@@ -79,17 +79,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> CheckedStream<S> {
         Self { stream, is_answered: false }
     }
 
-    /// A refusing server closes the connection, so a write may fail before the refusal was read. Then its text replaces
-    /// the error of the write.
-    fn check<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if self.is_answered || !matches!(written, Poll::Ready(Err(_))) {
-            return written;
-        }
-        let mut byte = [0];
-        match Pin::new(self).poll_read(context, &mut ReadBuf::new(&mut byte)) {
-            Poll::Ready(Err(refusal)) => Poll::Ready(Err(refusal)),
+    /// A refusing server closes the connection, so a write may fail before the refusal was read. HTTP/2 does not pass the
+    /// error of a write on to the calls. So this write counts as `done`, and the next read reports the cause.
+    fn check<T>(&self, written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>> {
+        written.map(|written| match written.as_ref().map_err(io::Error::kind) {
+            Err(io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) if !self.is_answered => Ok(done),
             _ => written,
-        }
+        })
     }
 }
 
@@ -116,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for CheckedStream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CheckedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.check(context, written)
+        self.check(written, bytes.len())
     }
 
     fn poll_write_vectored(
@@ -125,7 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CheckedStream<S> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
-        self.check(context, written)
+        self.check(written, parts.iter().map(|part| part.len()).sum())
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -134,10 +130,40 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CheckedStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.check(context, flushed)
+        self.check(flushed, ())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::v1::PutRequest;
+    use quorate_proto::v1::kv_client::KvClient;
+    use tokio::io::{AsyncWriteExt as _, duplex, join};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::Error;
+
+    /// Time is paused, so each `sleep` ends only when the client can do nothing more.
+    #[tokio::test(start_paused = true)]
+    async fn a_call_learns_the_refusal_although_a_write_fails_before_it_is_read() {
+        // The pipe to the server takes the preface of HTTP/2 and no more, so the next write waits.
+        let ((reader, mut to_client), (writer, from_client)) = (duplex(1), duplex(24));
+        let mut stream = Some(CheckedStream::new(join(reader, writer)));
+        let connect = service_fn(move |_| std::future::ready(stream.take().map(TokioIo::new).ok_or("used twice")));
+        let mut kv = KvClient::new(Endpoint::from_static("http://server").connect_with_connector_lazy(connect));
+        let put = tokio::spawn(async move { kv.put(PutRequest::default()).await });
+
+        sleep(Duration::from_secs(1)).await;
+        drop(from_client);
+        sleep(Duration::from_secs(1)).await;
+        let is_read = to_client.write_all(&[TLS_ALERT]).await.is_ok();
+
+        let error = Error::from_status(&put.await.unwrap().unwrap_err(), "server");
+        assert!(is_read && matches!(error, Error::Tls { fault: TlsFault::TlsRequired, .. }), "{error:?}");
     }
 }
