@@ -275,9 +275,9 @@ impl Registration {
     /// in the background.
     pub async fn deregister(mut self) -> Result<bool> {
         let (service, id) = self.names();
-        stop(&self.commands).await;
+        let may_own_id = stop(&self.commands).await;
         self.permanent = false;
-        let was_there = self.client.deregister(service, id).await?;
+        let was_there = may_own_id && self.client.deregister(service, id).await?;
         self.released = true;
         Ok(was_there)
     }
@@ -297,9 +297,9 @@ impl Drop for Registration {
         let (client, commands, task) = (self.client.clone(), self.commands.clone(), self.task.take());
         let runtime = client.state().runtime.clone();
         tasks::spawn_detached(&runtime, Task::Deregister, async move {
-            stop(&commands).await;
+            let may_own_id = stop(&commands).await;
             drop(task);
-            if let Err(error) = client.deregister(&service, &id).await {
+            if may_own_id && let Err(error) = client.deregister(&service, &id).await {
                 tracing::debug!(service, id, %error, "a dropped registration was not removed; its lease will expire");
             }
         });
@@ -316,16 +316,16 @@ impl std::fmt::Debug for Registration {
 }
 
 /// Stops the task and its stream, so that no heartbeat is in flight afterwards.
-async fn stop(commands: &mpsc::Sender<Command>) {
+/// Returns false if the instance with this id is known to be that of another program, which must stay.
+async fn stop(commands: &mpsc::Sender<Command>) -> bool {
     let (done, stopped) = oneshot::channel();
     let ended = async {
-        if commands.send(Command::Stop(done)).await.is_ok() {
-            // An error means that the task has already ended.
-            let _ = stopped.await;
-        }
+        // An error means that the task has already ended.
+        commands.send(Command::Stop(done)).await.ok()?;
+        stopped.await.ok()
     };
     // After a timeout, a heartbeat may still arrive after the removal. The stream ends with this process at the latest.
-    let _ = tokio::time::timeout(CLOSE_WITHIN, ended).await;
+    tokio::time::timeout(CLOSE_WITHIN, ended).await.ok().flatten().unwrap_or(true)
 }
 
 #[cfg(test)]

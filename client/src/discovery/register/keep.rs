@@ -40,7 +40,8 @@ const QUEUE: usize = 8;
 pub(super) enum Command {
     Update(Box<Instance>, oneshot::Sender<Result<()>>),
     Reported(Health, String),
-    Stop(oneshot::Sender<()>),
+    /// The answer says whether the instance with this id may be that of the task.
+    Stop(oneshot::Sender<bool>),
 }
 
 pub(super) struct RegistrationTask {
@@ -66,6 +67,8 @@ pub(super) struct RegistrationTask {
     open_at: Option<Instant>,
     /// The send time of the last confirmed message.
     confirmed: Option<Instant>,
+    /// False before the first message, and after a member has said that another registration has the id.
+    may_own_id: bool,
 }
 
 impl RegistrationTask {
@@ -87,6 +90,7 @@ impl RegistrationTask {
             sent: Instant::now(),
             open_at: Some(Instant::now()),
             confirmed: None,
+            may_own_id: false,
         }
     }
 
@@ -99,7 +103,7 @@ impl RegistrationTask {
                         self.close().await;
                         self.status.send_modify(|status| status.state = RegistrationState::Ended);
                         // The caller may have stopped waiting.
-                        let _ = done.send(());
+                        let _ = done.send(self.may_own_id);
                         return;
                     }
                     Some(Command::Update(instance, done)) => self.update(*instance, done),
@@ -176,6 +180,7 @@ impl RegistrationTask {
     fn send(&mut self, message: v1::register_request::Message) {
         let Some((_, requests)) = &self.requests else { return };
         self.sent = Instant::now();
+        self.may_own_id = true;
         // If the channel is full or closed, no answer comes, and the timeout notices that.
         let _ = requests.try_send(v1::RegisterRequest { message: Some(message) });
         self.unanswered.push_back(self.sent);
@@ -240,8 +245,9 @@ impl RegistrationTask {
     fn failed(&mut self, error: Error) {
         self.requests = None;
         let mut pause = self.stream.failed(&self.client.state().endpoints, &error);
-        let first = self.confirmed.is_none();
-        if first && error.reason() == Some(Reason::InstanceExists) {
+        let is_taken = error.reason() == Some(Reason::InstanceExists);
+        self.may_own_id &= !is_taken;
+        if is_taken && self.confirmed.is_none() {
             // The id usually belongs to the previous run of the same program, whose lease will end.
             let last = self.status.borrow().last_error.as_ref().and_then(Error::reason);
             if last != Some(Reason::InstanceExists) {
@@ -282,8 +288,11 @@ impl RegistrationTask {
     async fn close(&mut self) {
         let patience = self.patience();
         let answered = async {
-            while self.stream.is_open() && !self.unanswered.is_empty() && self.stream.next().await.is_ok() {
-                self.unanswered.pop_front();
+            while self.stream.is_open() && self.unanswered.pop_front().is_some() {
+                if let Err(error) = self.stream.next().await {
+                    self.may_own_id &= error.reason() != Some(Reason::InstanceExists);
+                    break;
+                }
             }
         };
         // After a timeout, the stream is cut anyway.

@@ -122,6 +122,42 @@ async fn a_program_that_was_killed_and_started_again_waits_for_its_earlier_self(
     registering.await.unwrap().unwrap().deregister().await.unwrap();
 }
 
+/// Regression: the dropped guard of the waiting registration removed the instance of the other program.
+#[tokio::test]
+async fn a_cancelled_wait_for_the_id_leaves_the_other_instance() {
+    for is_refusal_known in [true, false] {
+        let registry = Registry::new();
+        let member = registry.member();
+        let client = client([&member]);
+        registry.put(quorate_proto::v1::Instance { lease_id: 7, ..instance().wire() });
+        let register = client.register(instance());
+        let mut status = register.subscribe();
+        let mut registering = register.into_future();
+        assert!(futures::poll!(&mut registering).is_pending());
+        if is_refusal_known {
+            status.wait_for(|status| status.last_error.is_some()).await.unwrap();
+        }
+        drop(registering);
+        status.wait_for(|status| status.state == RegistrationState::Ended).await.unwrap();
+        // A removal would be sent before the second of these calls.
+        for _ in 0..2 {
+            assert_eq!(client.service("orders").resolve().await.unwrap().instances.len(), 1, "{is_refusal_known}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn deregistering_leaves_an_instance_that_has_taken_over_the_id() {
+    let registry = Registry::new();
+    let member = registry.member();
+    let registration = client([&member]).register(instance()).ttl(Duration::from_secs(1)).await.unwrap();
+    registry.put(quorate_proto::v1::Instance { lease_id: 7, ..instance().wire() });
+    let reason = |status: &crate::RegistrationStatus| status.last_error.as_ref().and_then(crate::Error::reason);
+    registration.subscribe().wait_for(|status| reason(status) == Some(Reason::InstanceExists)).await.unwrap();
+    assert!(!registration.deregister().await.unwrap());
+    assert_eq!(registry.instance("a").unwrap().lease_id, 7);
+}
+
 #[tokio::test]
 async fn a_member_that_falls_silent_is_left_and_the_loss_is_told() {
     let registry = Registry::new();
