@@ -64,7 +64,9 @@ pub fn ending() -> Vec<Signal> {
 }
 
 pub fn ignores(process: Pid, signal: Signal) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_pid())).unwrap_or_default();
+    let status = std::fs::read(format!("/proc/{}/status", process.as_raw_pid())).unwrap_or_default();
+    // The name of the process may be any bytes.
+    let status = String::from_utf8_lossy(&status);
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
     u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
 }

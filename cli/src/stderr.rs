@@ -2,17 +2,20 @@
 //!
 //! Invariants:
 //! - If text cannot be written, it is lost and the program goes on. `eprintln!` would panic, for example on a full disk.
-//! - After [`write_in_background`], no caller waits for the reader of stderr. Otherwise a full pipe would stop the member.
+//! - After [`write_in_background`], no caller waits for the reader of stderr. Otherwise a full pipe would stop a member,
+//!   or the holder of a lock.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::io::{self, Write};
 use std::panic::PanicHookInfo;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use quorate_server::log_queue::{self, LogQueue};
 
-static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+/// The queue, and how long [`flush`] waits for it.
+static QUEUE: OnceLock<(Arc<LogQueue>, Duration)> = OnceLock::new();
 
 /// Prints text to stderr and ignores failures.
 pub fn print(text: fmt::Arguments<'_>) {
@@ -21,17 +24,18 @@ pub fn print(text: fmt::Arguments<'_>) {
 }
 
 /// Starts a thread that writes to stderr, so that no caller has to wait. Panic messages also go through this thread.
-pub fn write_in_background() -> io::Result<()> {
+/// At its end, the process waits at most `patience` for the reader.
+pub fn write_in_background(patience: Duration) -> io::Result<()> {
     // This fails only in a second call.
-    let _ = QUEUE.set(log_queue::stderr()?);
+    let _ = QUEUE.set((log_queue::stderr()?, patience));
     std::panic::set_hook(Box::new(report_panic));
     Ok(())
 }
 
-/// Waits a moment until all text is written, because the process is about to end.
+/// Waits until all text is written, because the process is about to end.
 pub fn flush() {
-    if let Some(queue) = QUEUE.get() {
-        queue.flush();
+    if let Some((queue, patience)) = QUEUE.get() {
+        queue.flush_within(*patience);
     }
 }
 
@@ -53,7 +57,7 @@ pub struct LogWriter;
 impl Write for LogWriter {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         match QUEUE.get() {
-            Some(queue) => queue.add(text),
+            Some((queue, _)) => queue.add(text),
             None => drop(io::stderr().lock().write_all(text)),
         }
         Ok(text.len())

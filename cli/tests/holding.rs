@@ -7,21 +7,12 @@ mod support;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 use rustix::process::Signal;
-use support::{json, quorate, run, signal, start};
+use support::{busy, json, quorate, run, signal, start};
 
 async fn waiting(cluster: &Cluster, lock: &str, count: u64) {
     until("waiters", || async {
         let info = json(cluster, &["lock", lock, "--who"]);
         if info["waiting"] == count { Ok(()) } else { Err(info) }
-    })
-    .await;
-}
-
-/// Asserts that a wait ends as busy. On a slow machine the answer may come too late, so this tries again.
-async fn busy(cluster: &Cluster, arguments: &[&str]) {
-    until("a wait that ends as busy", || async {
-        let code = run(cluster, arguments).0;
-        if code == 7 { Ok(()) } else { Err(code) }
     })
     .await;
 }

@@ -18,7 +18,7 @@ const STDERR_BYTES_MAX: usize = 1 << 20;
 /// The pause between two attempts to write to a full non-blocking pipe.
 const FULL_PIPE_PAUSE: Duration = Duration::from_millis(10);
 /// [`LogQueue::flush`] waits at most this long, because the reader of a pipe may hang.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+pub const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
 static STDERR: Mutex<Option<Arc<LogQueue>>> = Mutex::new(None);
 
@@ -86,8 +86,13 @@ impl LogQueue {
 
     /// Waits until all lines are written, but at most `FLUSH_PATIENCE`.
     pub fn flush(&self) {
+        self.flush_within(FLUSH_PATIENCE);
+    }
+
+    /// Waits until all lines are written, but at most `patience`.
+    pub fn flush_within(&self, patience: Duration) {
         let is_busy = |state: &mut State| state.is_writing || !state.text.is_empty();
-        drop(self.changed.wait_timeout_while(self.state(), FLUSH_PATIENCE, is_busy));
+        drop(self.changed.wait_timeout_while(self.state(), patience, is_busy));
     }
 
     /// Ends the thread once it has written all lines.

@@ -5,6 +5,7 @@
 //! - `quorate` releases the hold after the last process of the command has ended, unless the hold was lost before.
 //! - After a loss, the command gets SIGTERM, and SIGKILL after a grace period.
 //! - Signals to `quorate`, and its end, reach every process of the command.
+//! - Neither stderr nor the terminal can halt the holder, because the command would go on without the hold.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -14,15 +15,17 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::OptionFuture;
+use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
 use quorate::{ErrorKind, LeaseGuard};
 use rustix::process::{Signal, getpid};
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep_until};
 
 use self::processes::{Process, Processes};
 use crate::failure::Failure;
-use crate::input;
 use crate::output::note;
 use crate::signals::Signals;
+use crate::{input, stderr};
 
 mod front;
 mod processes;
@@ -42,6 +45,20 @@ const BY_SIGNAL: u8 = 128;
 
 /// Signals that do not end a process by default, but that a command may handle.
 const HARMLESS: &[Signal] = &[Signal::TSTP, Signal::CONT, Signal::WINCH];
+
+/// Starts the threads of a holder. One thread writes to stderr, which may be a full pipe. Another one runs the client's
+/// tasks, so that keep-alives go on while this thread waits for the `exec` of the command.
+pub fn holder_runtime() -> Result<Runtime, Failure> {
+    let start = || {
+        // After `stty tostop`, a thread outside the terminal's foreground can print only if it blocks SIGTTOU. The new
+        // thread inherits the mask. This thread restores it, because the command would inherit it too.
+        let mask = SigSet::from(SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        stderr::write_in_background(Duration::MAX)?;
+        mask.thread_set_mask()?;
+        Builder::new_multi_thread().worker_threads(1).enable_all().build()
+    };
+    start().map_err(|error| Failure::io("cannot start", &error))
+}
 
 /// The failure of a verb that a signal has ended.
 pub fn ended_by(signal: Signal) -> Failure {
@@ -130,6 +147,8 @@ impl HeldCommand {
             });
         };
         signals.add(HARMLESS)?;
+        // A terminal stops a whole job with these. The handlers stay after the drop, so this process is not stopped.
+        drop(Signals::listen(&[Signal::TTIN, Signal::TTOU])?);
         let mut command = Command::new(program);
         command.args(arguments).envs(environment);
         let mut processes =

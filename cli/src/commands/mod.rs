@@ -63,19 +63,17 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Doctor(args) => block_on(until_interrupted(doctor::run(args, &global.connection()?, output))),
         Command::Reload(args) => block_on(until_interrupted(reload::run(args, &global.connection()?, output))),
         Command::Import(verb) => block_on(until_interrupted(import::run(verb, &global.connection()?, output))),
-        Command::Lock(args) => hold::in_two_processes(!args.command.is_empty(), || {
-            let connection = &global.connection()?;
-            block_on(naming_silent_members(lock::run(*args, connection, output), connection, output))
+        Command::Lock(args) => holding(!args.command.is_empty(), global, output, async |connection| {
+            lock::run(*args, connection, output).await
         }),
-        Command::Elect(args) => hold::in_two_processes(!args.command.is_empty(), || {
-            let connection = &global.connection()?;
-            block_on(naming_silent_members(elect::run(*args, connection, output), connection, output))
+        Command::Elect(args) => holding(!args.command.is_empty(), global, output, async |connection| {
+            elect::run(*args, connection, output).await
         }),
-        Command::Service(ServiceCommand::Register(args)) => hold::in_two_processes(!args.command.is_empty(), || {
-            let connection = &global.connection()?;
-            let registered = async { service::register(*args, &connection.client()?, output).await };
-            block_on(naming_silent_members(registered, connection, output))
-        }),
+        Command::Service(ServiceCommand::Register(args)) => {
+            holding(!args.command.is_empty(), global, output, async |connection| {
+                service::register(*args, &connection.client()?, output).await
+            })
+        }
         Command::Get(args) => request(global, output, async |client| kv::get(args, client, output).await),
         Command::Put(args) => request(global, output, async |client| kv::put(args, client, output).await),
         Command::Delete(args) => request(global, output, async |client| kv::delete(args, client, output).await),
@@ -124,6 +122,20 @@ fn request_on(
 ) -> Result<(), Failure> {
     let verb = async { verb(&connection.client()?).await };
     block_on(until_interrupted(naming_silent_members(verb, connection, output)))
+}
+
+/// Runs a verb that holds a lock, a leadership or a registration.
+fn holding(
+    has_command: bool,
+    global: &Global,
+    output: Output,
+    verb: impl AsyncFnOnce(&Connection) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    hold::in_two_processes(has_command, || {
+        let connection = &global.connection()?;
+        let verb = naming_silent_members(verb(connection), connection, output);
+        if has_command { hold::holder_runtime()?.block_on(verb) } else { block_on(verb) }
+    })
 }
 
 /// Runs a future on a new runtime of this thread.

@@ -10,6 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use quorate_tests::cluster::Cluster;
 pub use quorate_tests::process::without_settings;
+use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
@@ -31,6 +32,15 @@ pub fn run(cluster: &Cluster, arguments: &[&str]) -> (i32, String, String) {
     let Output { status, stdout, stderr } = quorate(cluster, arguments).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (status.code().unwrap(), text(stdout), text(stderr))
+}
+
+/// Asserts that a wait ends as busy. On a slow machine the answer may come too late, so this tries again.
+pub async fn busy(cluster: &Cluster, arguments: &[&str]) {
+    until("a wait that ends as busy", || async {
+        let code = run(cluster, arguments).0;
+        if code == 7 { Ok(()) } else { Err(code) }
+    })
+    .await;
 }
 
 /// Runs a command that must succeed, and returns its JSON output.

@@ -135,9 +135,9 @@ pub struct Process {
 pub fn below(root: Pid) -> Vec<Process> {
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        // Some entries are not processes, and a process may end at any time.
-        let stat = std::fs::read_to_string(entry.path().join("stat")).ok();
-        if let Some(process) = stat.as_deref().and_then(parse) {
+        // Some entries are not processes, and a process may end at any time. Its name may be any bytes.
+        let stat = std::fs::read(entry.path().join("stat")).unwrap_or_default();
+        if let Some(process) = parse(&String::from_utf8_lossy(&stat)) {
             children.entry(process.parent).or_default().push(process);
         }
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_server::config::{Config, LogFormat};
+use quorate_server::log_queue::FLUSH_PATIENCE;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
@@ -33,7 +34,7 @@ const PERIOD: Duration = Duration::from_mins(1);
 pub fn start(config: &Config) -> Result<(Filter, Repeats), Failure> {
     let (filter, handle) = reload::Layer::new(parse(&config.log)?);
     let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    if let Err(error) = stderr::write_in_background() {
+    if let Err(error) = stderr::write_in_background(FLUSH_PATIENCE) {
         note(&format!("cannot start the log thread, so a full pipe on stderr would stop this member: {error}"));
     }
     let lines = tracing_subscriber::fmt::layer().with_writer(|| LogWriter);

@@ -86,7 +86,9 @@ pub async fn run(args: RegisterArgs, client: &Client, output: Output) -> Result<
         _ = signals.next() => return Err(Failure::Interrupted),
         never = note_waiting(status) => match never {},
     };
-    let status = registration.status();
+    let mut changes = registration.subscribe();
+    let status = changes.borrow_and_update().clone();
+    let notes = note_changes(changes, status.instance.health);
     print(&status, output)?;
     for warning in &status.warnings {
         note(warning);
@@ -100,18 +102,22 @@ pub async fn run(args: RegisterArgs, client: &Client, output: Output) -> Result<
     if args.command.is_empty() {
         tokio::select! {
             _ = signals.next() => {}
-            () = note_changes(registration.subscribe()) => {}
+            () = notes => {}
         }
         registration.deregister().await?;
         return Err(Failure::Interrupted);
     }
-    run_command(args.command, registration, &mut signals).await
+    run_command(args.command, registration, notes, &mut signals).await
 }
 
-async fn run_command(words: Vec<OsString>, registration: Registration, signals: &mut Signals) -> Result<(), Failure> {
+async fn run_command(
+    words: Vec<OsString>,
+    registration: Registration,
+    notes: impl Future<Output = ()>,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
     // The sender of the signal decides how long the server may take to end.
     let command = HeldCommand { grace: Duration::MAX, leave_running: false, words };
-    let changes = registration.subscribe();
     let mut registration = Some(registration);
     let mut removed = Ok(false);
     let mut deregister = async || {
@@ -120,7 +126,7 @@ async fn run_command(words: Vec<OsString>, registration: Registration, signals: 
         }
     };
     let notes = async {
-        note_changes(changes).await;
+        notes.await;
         // The instance is deregistered, but the command may still run.
         std::future::pending().await
     };
@@ -154,10 +160,9 @@ fn out_of_service(instance: &Instance) -> String {
     format!("callers do not see it: {} ({reason})", instance.health)
 }
 
-/// Prints a message whenever callers stop seeing the instance, or see it again.
-async fn note_changes(mut status: watch::Receiver<RegistrationStatus>) {
+/// Prints a message whenever callers stop seeing the instance, or see it again. `health` was reported last.
+async fn note_changes(mut status: watch::Receiver<RegistrationStatus>, mut health: Health) {
     let mut before = RegistrationState::Registered;
-    let mut health = status.borrow().instance.health;
     while status.changed().await.is_ok() {
         let now = status.borrow_and_update().clone();
         if std::mem::replace(&mut health, now.instance.health) != now.instance.health {
