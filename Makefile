@@ -36,7 +36,7 @@ setup:
 
 build: setup
 	@scripts/announce-build
-	$(CARGO) build --locked --workspace --bins
+	$(CARGO) build --locked --workspace --bin quorate
 
 demo: build
 	$(BIN) demo
@@ -49,7 +49,7 @@ example: build
 
 test: setup foreign
 	@scripts/announce-build
-	$(CARGO) test --locked --workspace
+	$(CARGO) test --locked --workspace --no-fail-fast
 
 restart: build
 	$(CARGO) build --locked --workspace --examples
