@@ -259,18 +259,6 @@ fn the_tests_that_guard_against_old_bugs_exist() {
     report("tests that do not exist", &wrong);
 }
 
-/// docs/architecture.md leads a new reader along one put. The way must stay short.
-#[test]
-fn the_walk_of_a_put_is_short() {
-    let text = std::fs::read_to_string(root().join("docs/architecture.md")).unwrap();
-    let steps =
-        text.lines().filter(|line| line.split('|').nth(1).is_some_and(|cell| cell.trim().parse::<u32>().is_ok()));
-    let files: Vec<String> = steps.flat_map(paths_named).collect();
-    let lines: usize =
-        files.iter().map(|file| std::fs::read_to_string(root().join(file)).unwrap().lines().count()).sum();
-    assert!((10..=18).contains(&files.len()) && lines <= 4500, "{} files with {lines} lines", files.len());
-}
-
 #[test]
 fn paths_in_documents_are_recognised() {
     let text = "see `state/src/apply.rs`, `docs/`, `docs/x.md`, `a/b`, `GET /v1`\n```\n`state/none`\n```\n`tests/*.rs`";

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A [`Config`] is valid: every value is within its limits, and no two values contradict each other.
-//! - There are at most 50 settings. A value that nobody should need to change is a constant where it is used.
+//! - A value that nobody should need to change is a constant where it is used.
 
 mod file;
 mod log_filter;

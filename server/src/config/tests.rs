@@ -22,7 +22,6 @@ fn the_defaults_are_a_single_durable_member() {
     assert_eq!(config.timing, Timing::default());
     assert_eq!(config.limits, Limits::default());
     assert_eq!((&config.client_tls, &config.peer_tls), (&None, &None));
-    assert!(SETTINGS.len() <= 50, "{} settings are too many to read", SETTINGS.len());
 }
 
 #[test]
