@@ -57,6 +57,10 @@ table! {
     Proposer,       "q-proposer",     EndsMember;
     /// Confirms leadership for linearizable reads.
     Barrier,        "q-barrier",      EndsMember;
+    /// Keeps the stream of heartbeats to one follower.
+    Heartbeats,     "q-heartbeat",    EndsMember;
+    /// Measures the round trips to the other members.
+    Distance,       "q-distance",     EndsMember;
     /// Sends calls to the leader.
     LeaderStream,   "q-forward",      EndsMember;
     /// Notices that the leader's process has ended.

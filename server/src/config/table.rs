@@ -104,14 +104,14 @@ pub const SETTINGS: &[Setting] = &[
         "MS",
         "75",
         (10, 5_000),
-        "How often the leader sends heartbeats. Raise it with the election timeouts when members are far apart.",
+        "How often the leader sends heartbeats. Raise it only with the election timeouts.",
     ),
     number(
         "election-min-ms",
         "MS",
         "250",
         (30, 50_000),
-        "A follower waits at least this long for the leader; at least twice the heartbeat. Raise it when a busy network causes elections.",
+        "A follower waits at least this long for the leader; at least twice the heartbeat. Raise it when a busy network causes elections, or when members are more than half of it apart.",
     ),
     number(
         "election-max-ms",

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{ConsensusError, Happened};
+use crate::tasks::Tasks;
 
 /// A queue with more bytes than this takes nothing. The item that crosses the limit is still taken.
 const BYTES_MAX: usize = 64 << 20;
@@ -81,6 +82,15 @@ impl<T: Send + 'static> QueueReceiver<T> {
         let (bytes, item) = self.items.recv().await?;
         self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Some(item)
+    }
+
+    /// The next item. `None` also when the member stops, and no item is left.
+    pub(crate) async fn recv_unless_stopped(&mut self, tasks: &Tasks) -> Option<T> {
+        tokio::select! {
+            biased;
+            item = self.recv() => item,
+            () = tasks.stopped() => None,
+        }
     }
 
     /// An item that is already queued.

@@ -4,6 +4,8 @@
 //! Invariants:
 //! - Labels have few values: methods, status codes and member ids. No client can create a new series.
 
+use std::collections::VecDeque;
+
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
@@ -42,13 +44,17 @@ pub struct Metrics {
     peer_sent_bytes: IntCounterVec,
     peer_received_bytes: IntCounterVec,
     peer_failures: IntCounterVec,
-    newest: Mutex<NewestEntry>,
+    newest: Mutex<NewestEntries>,
 }
 
-/// When the newest log entry passed each stage.
-#[derive(Default, Clone, Copy)]
-struct NewestEntry {
-    synced: Option<Instant>,
+/// One sync for each entry in flight, and as many for the callers that are not answered yet.
+const SYNCS_KEPT: usize = 64;
+
+/// When the newest syncs and the newest apply began and ended.
+#[derive(Default)]
+struct NewestEntries {
+    /// Newest first.
+    syncs: VecDeque<(Instant, Instant)>,
     applied: Option<(Instant, Instant)>,
 }
 
@@ -119,7 +125,9 @@ impl Metrics {
     pub fn log_synced(&self, began: Instant) {
         let now = Instant::now();
         self.log_sync_seconds.observe((now - began).as_secs_f64());
-        self.newest.lock().synced = Some(now);
+        let syncs = &mut self.newest.lock().syncs;
+        syncs.push_front((began, now));
+        syncs.truncate(SYNCS_KEPT);
     }
 
     /// The apply thread has just written entries, which it began at `began`.
@@ -129,16 +137,17 @@ impl Metrics {
         self.newest.lock().applied = Some((began, now));
     }
 
-    /// The stages of the entry that was proposed at `proposed`, and has just been applied. The proposer has one entry in
-    /// flight, so the newest sync and the newest apply belong to it.
+    /// The stages of the entry that was proposed at `proposed`, and has just been applied. The newest apply and the first
+    /// sync after `proposed` belong to it.
     pub fn stages_since(&self, proposed: Instant) -> WriteStages {
-        let newest = *self.newest.lock();
+        let newest = self.newest.lock();
         let Some((committed, applied)) = newest.applied.filter(|(began, _)| *began >= proposed) else {
             return WriteStages::default();
         };
         self.commit_seconds.observe((committed - proposed).as_secs_f64());
         // The followers alone can commit an entry before the leader's own sync has ended.
-        let synced = newest.synced.filter(|synced| (proposed..committed).contains(synced)).unwrap_or(committed);
+        let sync = newest.syncs.iter().take_while(|(began, _)| *began >= proposed).last();
+        let synced = sync.map_or(committed, |(_, ended)| committed.min(*ended));
         WriteStages::new([synced - proposed, committed - synced, applied - committed])
     }
 

@@ -70,7 +70,7 @@ enum Fault {
     BrokenDisk,
     /// Changes the wall clock of one member.
     Clock,
-    /// Makes the network bad or good.
+    /// Makes the network bad, distant or good.
     Network,
     Transfer,
     /// Flushes the store of one member.
@@ -172,7 +172,8 @@ impl Faults {
                 }
             }
             Fault::Network => {
-                let quality = if self.rng.happens(600) { NetworkQuality::BAD } else { NetworkQuality::GOOD };
+                let calm = if self.rng.happens(500) { NetworkQuality::DISTANT } else { NetworkQuality::GOOD };
+                let quality = if self.rng.happens(500) { NetworkQuality::BAD } else { calm };
                 world.environment.net.set_quality(quality);
             }
             Fault::Transfer => {

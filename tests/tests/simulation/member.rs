@@ -187,7 +187,12 @@ impl Machine {
             tasks: tasks.clone(),
             runtime: Handle::current(),
             sink: Arc::new(sink),
-            network: Links { net: Arc::clone(net), contacts: Arc::clone(&contacts), from: process_id },
+            network: Links {
+                tasks: tasks.clone(),
+                net: Arc::clone(net),
+                contacts: Arc::clone(&contacts),
+                from: process_id,
+            },
             contacts,
             peers: Arc::new(SimPeers { net: Arc::clone(net), from: process_id }),
             disk: Arc::new(DiskSpace::pretended(1 << 20)),

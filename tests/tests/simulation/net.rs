@@ -25,12 +25,15 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use quorate_proto::MemberId;
+use quorate_server::config::Timing;
 use quorate_server::consensus::Consensus;
 use quorate_server::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_server::consensus::peers::contact::Contacts;
+use quorate_server::consensus::peers::heartbeats::Heartbeats;
 use quorate_server::consensus::propose::unhurried;
 use quorate_server::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use quorate_server::error::{ConsensusError, Happened};
+use quorate_server::tasks::Tasks;
 use quorate_tests::chaos::Rng;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -41,7 +44,7 @@ use crate::trace::Trace;
 /// The deadline of an append or a vote: a little longer than TCP needs to repeat a lost packet.
 const ANSWER_PATIENCE: Duration = Duration::from_millis(300);
 /// The most appends in flight to one member.
-const IN_FLIGHT_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 64;
 /// A stream of requests counts as broken after this time without a response.
 const STREAM_PATIENCE: Duration = Duration::from_secs(1);
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
@@ -64,6 +67,8 @@ impl NetworkQuality {
         Self { delay_ms: (0, 2), late_per_mille: 10, late_ms: (5, 30), lost_per_mille: 0, twice_per_mille: 2 };
     pub const BAD: Self =
         Self { delay_ms: (1, 10), late_per_mille: 60, late_ms: (50, 400), lost_per_mille: 30, twice_per_mille: 30 };
+    /// Round trips of up to 100 ms.
+    pub const DISTANT: Self = Self { delay_ms: (10, 50), late_per_mille: 0, twice_per_mille: 0, ..Self::GOOD };
 }
 
 /// A process of a member. Each start of the member has another number.
@@ -337,10 +342,12 @@ pub struct Link {
     contacts: Arc<Contacts>,
     from: ProcessId,
     to: u64,
+    heartbeats: Option<Heartbeats>,
 }
 
 #[derive(Clone)]
 pub struct Links {
+    pub tasks: Tasks,
     pub net: Arc<Net>,
     pub contacts: Arc<Contacts>,
     pub from: ProcessId,
@@ -349,7 +356,13 @@ pub struct Links {
 impl RaftNetworkFactory<TypeConfig> for Links {
     type Network = Link;
     async fn new_client(&mut self, target: u64, _node: &Node) -> Link {
-        Link { net: Arc::clone(&self.net), contacts: Arc::clone(&self.contacts), from: self.from, to: target }
+        let (net, contacts) = (Arc::clone(&self.net), Arc::clone(&self.contacts));
+        Link { net, contacts, from: self.from, to: target, heartbeats: None }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> Link {
+        let link = self.new_client(target, node).await;
+        Link { heartbeats: Some(Heartbeats::start(link.clone(), Timing::default().heartbeat, &self.tasks)), ..link }
     }
 }
 
@@ -416,6 +429,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if let Some(heartbeats) = self.heartbeats.clone() {
+            return async move { Ok(heartbeats.send(input).await) }.boxed();
+        }
         let fifo = Fifo::default();
         let append = move |rpc: AppendEntriesRequest<TypeConfig>| {
             let (link, fifo, before) = (self.clone(), fifo.clone(), rpc.prev_log_id);

@@ -10,6 +10,7 @@ mod contender;
 mod credited;
 mod deposed;
 mod discarded;
+mod distant;
 mod edge;
 mod joined;
 mod late;

@@ -46,6 +46,7 @@ async fn status(member: &Member) -> Result<v1::StatusResponse> {
         alarms.push(format!("{cause}; writes that grow the store are refused"));
     }
     alarms.extend(member.operations.backup_failure.lock().clone());
+    alarms.extend(member.consensus.distance_alarms());
     alarms.extend(member.tls.alarms());
     alarms.extend(member.tls.without_users().filter(|_| !member.authenticator.is_enabled()));
     if let Some(reason) = member.tasks.failed().borrow().clone() {

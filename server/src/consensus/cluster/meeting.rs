@@ -24,7 +24,7 @@ use crate::config::Start;
 use crate::consensus::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, derive_cluster, refused};
 use crate::consensus::cluster::founding::{choose, read_pledge};
 use crate::consensus::cluster::membership::MembershipLock;
-use crate::consensus::peers::links::{ANSWER_MAX, answered, reason};
+use crate::consensus::peers::links::{answer_max, answered, reason};
 use crate::consensus::types::Node;
 use crate::data_dir::DataDirError;
 
@@ -158,7 +158,7 @@ impl Bootstrap {
 
     async fn ask_pledge(&self, address: &str, request: FoundRequest) -> Result<FoundResponse, Status> {
         let mut peer = self.links.connect(address)?;
-        answered(ANSWER_MAX, peer.found(request)).await
+        answered(answer_max(address), peer.found(request)).await
     }
 
     /// Asks a member of a running cluster, at its peer address, to add this one as a learner, or to change its record.

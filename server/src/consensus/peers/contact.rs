@@ -1,5 +1,5 @@
 //! Remembers contact with the other members: when a leader's append arrived here, which followers answered this
-//! leader, and which have readers.
+//! leader, which have readers, and how far away they are.
 //!
 //! The followers' answers prove leadership (DESIGN 13.5). openraft's own record, `last_quorum_acked`, is no proof: it
 //! lets the answer to an old append count for newer requests that no follower has answered.
@@ -9,7 +9,7 @@
 //! - A stream counts as open from when it is accepted until either side ends it.
 //! - The time recorded for a follower is when the leader sent the request that the follower accepted.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use crate::sync::latest;
 
 /// A follower with less frequent read barriers counts as having no readers.
 const READING: Duration = Duration::from_millis(300);
+/// The shortest of this many round trips counts. A busy machine or a new connection delays single ones.
+const ROUND_TRIPS: usize = 4;
 
 #[derive(Default)]
 pub struct Contacts {
@@ -30,6 +32,8 @@ pub struct Contacts {
     answered: latest::Sender<HashMap<u64, Instant>>,
     /// By follower: when it last asked for a read barrier.
     barriers: Mutex<HashMap<u64, Instant>>,
+    /// By member: the newest round trips since it last failed to answer.
+    round_trips: Mutex<HashMap<u64, VecDeque<Duration>>>,
 }
 
 #[derive(Default)]
@@ -81,6 +85,20 @@ impl Contacts {
     /// Whether callers at this follower are likely to wait until it has applied the newest entries.
     pub fn has_readers(&self, follower: u64) -> bool {
         self.barriers.lock().get(&follower).is_some_and(|asked| asked.elapsed() < READING)
+    }
+
+    /// `None`: the member did not answer.
+    pub(crate) fn note_round_trip(&self, member: u64, took: Option<Duration>) {
+        let mut all = self.round_trips.lock();
+        let Some(took) = took else { return drop(all.remove(&member)) };
+        let newest = all.entry(member).or_default();
+        newest.push_front(took);
+        newest.truncate(ROUND_TRIPS);
+    }
+
+    /// The round trip to a member, once it was measured often enough.
+    pub(crate) fn round_trip(&self, member: u64) -> Option<Duration> {
+        self.round_trips.lock().get(&member).filter(|newest| newest.len() == ROUND_TRIPS)?.iter().min().copied()
     }
 
     /// The latest time since which a quorum has accepted requests of this member, `own`.

@@ -132,7 +132,8 @@ impl LeaderEndDetector {
             suspect.heard = heard;
         }
         let address = &suspect.end.address;
-        let patience = self.timing.heartbeat;
+        // The refusal of a distant host takes longer than a heartbeat.
+        let patience = self.timing.election_min;
         if !self.is_still_suspect(&suspect) || !is_refused(address, patience).await {
             return None;
         }

@@ -6,9 +6,12 @@
 //! - A member learns that it was removed only if it proves that an older committed membership had it. That is final,
 //!   because ids are never reused. A member that is merely unknown gets another answer.
 //! - Appends, heartbeats, snapshots and forwarded calls have separate connections, so bulk data delays no heartbeat.
+//! - A connection on which a call has failed takes no further calls. Its address may belong to another process by now,
+//!   so the next call resolves the name again.
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,7 +26,6 @@ use tonic::{Request, Response, Status};
 
 use crate::config::Timing;
 use crate::consensus::apply::applier::Raft;
-use crate::consensus::peers::grouping::Grouping;
 use crate::consensus::types::{Node, RaftMetrics, StoredMembership};
 use crate::security::tls::{MemberTls, NEEDS_TLS};
 use crate::sync::latest;
@@ -37,6 +39,8 @@ pub const REMOVED: &str = "quorate-removed";
 
 /// Time for a member to say which one it is.
 pub const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Time for DNS. A resolver asks its second server after 5 s.
+const LOOKUP_MAX: Duration = Duration::from_secs(10);
 /// Largest message between members. The largest command, with the data around it, is well below.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Unread bytes that a stream may have in flight.
@@ -68,12 +72,11 @@ pub enum Purpose {
 
 type Client = PeerClient<Channel>;
 
-/// Connections to the other members. Each is made when it is first needed, and then kept.
+/// Connections to the other members. Each is made when it is first needed, and kept until a call fails.
 pub struct Links {
     pub local: Arc<LocalMember>,
     pub timing: Timing,
     pub tls: MemberTls,
-    pub grouping: Mutex<Grouping>,
     kept: Mutex<HashMap<(u64, Purpose), (String, Client)>>,
     /// Members that do not answer heartbeats, and why.
     silent: Mutex<HashMap<u64, String>>,
@@ -218,11 +221,11 @@ impl LocalMember {
 
 impl Links {
     pub fn new(local: Arc<LocalMember>, timing: Timing, tls: MemberTls) -> Self {
-        Self { local, timing, tls, grouping: Mutex::default(), kept: Mutex::default(), silent: Mutex::default() }
+        Self { local, timing, tls, kept: Mutex::default(), silent: Mutex::default() }
     }
 
     /// A client on the kept connection to `target`, which connects when it is first used.
-    pub fn peer(&self, target: u64, address: &str, purpose: Purpose) -> Result<Client, Status> {
+    fn peer(&self, target: u64, address: &str, purpose: Purpose) -> Result<Client, Status> {
         // Raft keeps the old address of a member that has moved.
         let moved = self.local.node_of(target);
         if moved.as_ref().is_some_and(Node::is_awaited) {
@@ -251,6 +254,7 @@ impl Links {
         match call(peer, request).await {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) => {
+                self.kept.lock().remove(&(target, purpose));
                 self.local.note_refusal(&status);
                 Err(reason(&status))
             }
@@ -277,7 +281,7 @@ impl Links {
     /// Asks which member is at an address.
     pub async fn hello(&self, address: &str) -> Result<HelloResponse, Status> {
         let mut peer = self.connect(address)?;
-        answered(ANSWER_MAX, peer.hello(self.local.hello())).await
+        answered(answer_max(address), peer.hello(self.local.hello())).await
     }
 
     /// A client on a connection of its own, which is not kept. For a member whose id is unknown, and for calls on
@@ -297,6 +301,12 @@ impl Links {
         let client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         Ok(client.max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
+}
+
+/// Time for the first answer on a new connection. A member that is down or hangs fails earlier, by the deadlines of the
+/// connection.
+pub fn answer_max(address: &str) -> Duration {
+    if address.parse::<SocketAddr>().is_ok() { ANSWER_MAX } else { LOOKUP_MAX + ANSWER_MAX }
 }
 
 /// The answer to a call, if it comes in time.

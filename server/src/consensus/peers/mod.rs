@@ -2,7 +2,8 @@
 
 pub(crate) mod commit_notice;
 pub mod contact;
-pub(crate) mod grouping;
+pub(crate) mod distance;
+pub mod heartbeats;
 pub mod leader_end;
 pub mod links;
 pub(crate) mod network;

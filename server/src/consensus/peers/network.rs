@@ -10,7 +10,8 @@
 //! - A stream opens only when there is a request to send, because openraft applies its back-off before the first
 //!   request.
 //! - A pre-vote without an answer is an error, never a grant.
-//! - Heartbeats and read barriers have their own stream, so no large append delays them.
+//! - Heartbeats and read barriers have their own stream, so no large append delays them: see
+//!   `heartbeats.rs`.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -39,20 +40,24 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::consensus::peers::commit_notice::CommitNotices;
 use crate::consensus::peers::contact::Contacts;
+use crate::consensus::peers::heartbeats::Heartbeats;
 use crate::consensus::peers::links::{Links, Purpose};
 use crate::consensus::peers::rpc_codec as codec;
 use crate::consensus::peers::snapshot_send;
+use crate::consensus::propose::rounds;
 use crate::consensus::store::snapshotter::PurgeMark;
-use crate::consensus::types::{LogId, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use crate::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use crate::due;
-use crate::telemetry::metrics::{Metrics, PeerMetrics};
+use crate::tasks::Tasks;
+use crate::telemetry::metrics::PeerMetrics;
 
 type RpcError = RPCError<TypeConfig>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
 
-/// Appends in flight to one follower. The queue before the socket has the same length.
-const IN_FLIGHT_MAX: usize = 32;
-/// Shortest deadline of an append's answer: under load, the follower's disk sync takes long.
+/// Appends in flight to one follower: an entry and a commit notice for each round. The queue before the socket has the
+/// same length.
+const IN_FLIGHT_MAX: usize = 2 * rounds::WEIGHT_MAX;
+/// Shortest deadline of the answer to an append or a heartbeat: under load, the follower's disk sync takes long.
 const ANSWER_TTL_MIN: Duration = Duration::from_secs(2);
 
 /// Entries of an append. Large entries are fewer: see `REPLICATE_BYTES_MAX`.
@@ -66,7 +71,7 @@ pub struct NetworkFactory {
     pub links: Arc<Links>,
     /// Records which followers answer.
     pub contacts: Arc<Contacts>,
-    pub metrics: Arc<Metrics>,
+    pub tasks: Tasks,
 }
 
 /// Raft's connection to one other member, for one purpose.
@@ -78,6 +83,8 @@ pub struct PeerNetwork {
     contacts: Arc<Contacts>,
     metrics: PeerMetrics,
     kept: Option<AppendStream>,
+    /// Set if Raft sends heartbeats here. They have a task with another `PeerNetwork`.
+    heartbeats: Option<Heartbeats>,
 }
 
 struct AppendStream {
@@ -86,8 +93,7 @@ struct AppendStream {
 }
 
 impl AppendStream {
-    /// The stream, unless it has ended since the last call. Otherwise the next heartbeat would be lost, and a leader
-    /// whose connections broke would be silent for two heartbeats instead of one.
+    /// The stream, unless it has ended since the last call. Otherwise the next request would be lost.
     fn standing(mut self) -> Option<Self> {
         // Nothing is in flight, so anything that can be read now is the end.
         self.answers.message().now_or_never().is_none().then_some(self)
@@ -96,8 +102,9 @@ impl AppendStream {
 
 impl NetworkFactory {
     fn network(&self, target: u64, node: &Node, purpose: Purpose) -> PeerNetwork {
-        let (links, contacts, metrics) = (self.links.clone(), self.contacts.clone(), self.metrics.peer(target));
-        PeerNetwork { links, target, address: node.peer_address.clone(), purpose, contacts, metrics, kept: None }
+        let (links, contacts, address) = (self.links.clone(), self.contacts.clone(), node.peer_address.clone());
+        let metrics = self.tasks.metrics.peer(target);
+        PeerNetwork { links, target, address, purpose, contacts, metrics, kept: None, heartbeats: None }
     }
 }
 
@@ -109,7 +116,9 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> PeerNetwork {
-        self.network(target, node, Purpose::Heartbeat)
+        let network = || self.network(target, node, Purpose::Heartbeat);
+        let heartbeats = Heartbeats::start(network(), self.links.timing.heartbeat, &self.tasks);
+        PeerNetwork { heartbeats: Some(heartbeats), ..network() }
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Node) -> PeerNetwork {
@@ -142,10 +151,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let answer_ttl = match self.purpose {
-                Purpose::Heartbeat => option.hard_ttl(),
-                _ => option.soft_ttl().max(ANSWER_TTL_MIN),
-            };
+            if let Some(heartbeats) = &self.heartbeats {
+                return Ok(heartbeats.send(input).await);
+            }
+            let answer_ttl = option.soft_ttl().max(ANSWER_TTL_MIN);
             // Ask for the first request before opening a stream: openraft applies its back-off there. Otherwise an
             // address that refuses connections would be tried again without a pause.
             let mark = match self.links.local.raft() {
@@ -170,9 +179,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 Some(stream) => stream,
                 None => self.open().await?,
             };
-            let (input, sent, notices, accepted, pause) =
-                (Some(input), VecDeque::new(), CommitNotices::default(), None, None);
-            let call = AppendCall { network: self, stream, input, notices, sent, accepted, pause, answer_ttl };
+            let (input, sent, notices) = (Some(input), VecDeque::new(), CommitNotices::default());
+            let call = AppendCall { network: self, stream, input, notices, sent, answer_ttl };
             Ok(futures::stream::unfold(Some(call), next_answer).boxed())
         })
     }
@@ -273,10 +281,6 @@ struct AppendCall<'s, S> {
     notices: CommitNotices,
     /// Sending times of the requests that have no answer yet.
     sent: VecDeque<Instant>,
-    /// The last entry that the follower has accepted. Heartbeats do not count.
-    accepted: Option<LogId>,
-    /// The end of a pause, during which requests stay in the input.
-    pause: Option<Instant>,
     answer_ttl: Duration,
 }
 
@@ -297,7 +301,7 @@ where
                 let goes_on = matches!(answer, Ok(Ok(_)));
                 return Some((answer, goes_on.then_some(call)));
             }
-            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX && call.pause.is_none() => {
+            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX => {
                 if let Some(request) = request {
                     call.pace(request)
                 } else {
@@ -306,7 +310,6 @@ where
                 }
             }
             () = due::at(notice) => call.notices.release(),
-            () = due::at(call.pause) => { call.pause = None; None }
             () = due::at(late) => {
                 let error = network(format!("no answer to an append within {} ms", call.answer_ttl.as_millis()));
                 return Some((Err(error), None));
@@ -325,11 +328,7 @@ where
 impl<S> AppendCall<'_, S> {
     /// Returns what to send now. A follower with readers gets everything at once.
     fn pace(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
-        let may_delay = !self.network.contacts.has_readers(self.network.target);
-        if may_delay && let Some(accepted) = self.accepted {
-            self.pause = self.network.links.grouping.lock().pause_after(accepted, &request);
-        }
-        self.notices.next(request, may_delay)
+        self.notices.next(request, !self.network.contacts.has_readers(self.network.target))
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RpcError> {
@@ -350,8 +349,6 @@ impl<S> AppendCall<'_, S> {
                 let answer = codec::decode_appended(frame.body).map_err(unreachable)?;
                 if self.network.purpose == Purpose::Heartbeat {
                     self.network.metrics.round_trip_seconds.observe(sent.elapsed().as_secs_f64());
-                } else if let Ok(accepted) = answer {
-                    self.accepted = accepted;
                 }
                 if answer.is_ok() {
                     self.network.contacts.answered(self.network.target, sent);

@@ -3,14 +3,14 @@
 //! Invariants:
 //! - A round serves only callers that asked before it *started*. Later callers wait for the next round. This holds at
 //!   each hop: all readers of a follower are one caller at the leader.
-//! - One round runs at a time. A round without an answer fails after `ROUND_MAX`.
+//! - `rounds.rs` says when a round may start. A round without an answer fails after `ROUND_MAX`.
 //! - A round at the leader succeeds only when a quorum has accepted requests that were sent after the round began.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::ReadPolicy;
+use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 use quorate_proto::MemberId;
 use quorate_state::flaw::Flaw;
@@ -22,6 +22,7 @@ use crate::consensus::bounded_queue::{QueueReceiver, QueueSender, bounded_queue}
 use crate::consensus::errors::no_quorum;
 use crate::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers, wrong_answer};
 use crate::consensus::peers::contact::Contacts;
+use crate::consensus::propose::rounds::Rounds;
 use crate::error::{ConsensusError, Happened};
 use crate::tasks::Tasks;
 
@@ -55,7 +56,7 @@ pub enum Target {
     At(MemberId),
 }
 
-/// The task that runs one round after another.
+/// The task that runs the rounds.
 pub struct Barrier {
     queue: QueueReceiver<(Target, Answer)>,
     confirm: Box<dyn Confirm>,
@@ -96,38 +97,45 @@ impl BarrierHandle {
 
 impl Barrier {
     /// Works until the member stops.
-    pub async fn run(mut self, tasks: Tasks) -> Result<(), std::convert::Infallible> {
-        let mut waiting: Vec<(Target, Answer)> = Vec::new();
+    pub async fn run(self, tasks: Tasks) -> Result<(), std::convert::Infallible> {
+        let Self { mut queue, confirm } = self;
+        let (mut rounds, mut waiting) = (Rounds::default(), Vec::new());
         loop {
             let Some(&(target, _)) = waiting.first() else {
-                tokio::select! {
-                    biased;
-                    first = self.queue.recv() => match first { Some(first) => waiting.push(first), None => return Ok(()) },
-                    () = tasks.stopped() => return Ok(()),
-                }
+                let Some(first) = rounds.during(queue.recv_unless_stopped(&tasks)).await else { break };
+                waiting.push(first);
                 continue;
             };
+            rounds.wait_for_turn().await;
             // The round serves the callers that are in the queue before it starts. If leadership has moved meanwhile,
             // those with another target stay for the next round.
-            waiting.extend(std::iter::from_fn(|| self.queue.try_recv()));
-            let mut group: Vec<_> = waiting.extract_if(.., |(wanted, _)| *wanted == target).collect();
-            let done = self.round(target).await;
-            group.extend(std::iter::from_fn(|| Flaw::JoinsRound.is_put_in().then(|| self.queue.try_recv()).flatten()));
-            for (_, answer) in group {
-                // The caller may be gone.
-                let _ = answer.send(done.clone());
+            waiting.extend(std::iter::from_fn(|| queue.try_recv()));
+            let group: Vec<_> = waiting.extract_if(.., |(wanted, _)| *wanted == target).collect();
+            let round = run_round(confirm.as_ref(), target);
+            if Flaw::JoinsRound.is_put_in() {
+                let done = round.await;
+                answer_all(group.into_iter().chain(std::iter::from_fn(|| queue.try_recv())), &done);
+            } else {
+                rounds.start(1, async move { answer_all(group, &round.await) });
             }
         }
+        rounds.finish().await;
+        Ok(())
     }
+}
 
-    async fn round(&self, target: Target) -> Result<Round, ConsensusError> {
-        match tokio::time::timeout(ROUND_MAX, self.confirm.round(target)).await {
-            // The deadline of the round has passed, not that of the callers: they may ask for another round.
-            Err(_) | Ok(Err(ConsensusError::Deadline { .. })) => {
-                Err(no_quorum("the leader got no answer from a quorum"))
-            }
-            Ok(result) => result,
-        }
+async fn run_round(confirm: &dyn Confirm, target: Target) -> Result<Round, ConsensusError> {
+    match tokio::time::timeout(ROUND_MAX, confirm.round(target)).await {
+        // The deadline of the round has passed, not that of the callers: they may ask for another round.
+        Err(_) | Ok(Err(ConsensusError::Deadline { .. })) => Err(no_quorum("the leader got no answer from a quorum")),
+        Ok(result) => result,
+    }
+}
+
+fn answer_all(group: impl IntoIterator<Item = (Target, Answer)>, done: &Result<Round, ConsensusError>) {
+    for (_, answer) in group {
+        // The caller may be gone.
+        let _ = answer.send(done.clone());
     }
 }
 
@@ -155,13 +163,16 @@ impl RaftRounds {
             return Ok(Round { term: metrics.current_term, read_index });
         }
         let began = Instant::now();
-        // openraft gives the committed index and sends heartbeats. Its own check of the quorum is no proof: see
-        // `Contacts`.
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        // While its lease holds, openraft gives the committed index at once. That is no proof: see `Contacts`.
+        let index = self.raft.get_read_linearizer(LinearizerOption::new(None, true));
+        // If the heartbeat fails, Raft has ended, and the other call says so.
+        let (_, index) = futures::future::join(self.raft.trigger().heartbeat(), index).await;
+        match index {
             Ok(linearizer) => {
                 let id = linearizer.read_log_id();
-                self.confirm_leadership_since(began).await?;
-                Ok(Round { term: id.committed_leader_id().term, read_index: id.index() })
+                let term = id.committed_leader_id().term;
+                self.confirm_leadership_since(began, term).await?;
+                Ok(Round { term, read_index: id.index() })
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
                 Err(no_quorum("this member does not lead"))
@@ -175,8 +186,8 @@ impl RaftRounds {
         }
     }
 
-    /// Waits until a quorum has accepted requests that this member sent at `began` or later.
-    async fn confirm_leadership_since(&self, began: Instant) -> Result<(), ConsensusError> {
+    /// Waits until a quorum has accepted requests that this member sent at `began` or later, while it leads in `term`.
+    async fn confirm_leadership_since(&self, began: Instant, term: u64) -> Result<(), ConsensusError> {
         if Flaw::CreditsOldAnswers.is_put_in() {
             return Ok(());
         }
@@ -187,12 +198,13 @@ impl RaftRounds {
         };
         let deposed = async {
             let mut metrics = self.raft.server_metrics();
-            while metrics.borrow_and_update().state.is_leader() && metrics.changed().await.is_ok() {}
+            // An error means that Raft has ended.
+            let _ = metrics.wait_for(|now| !now.state.is_leader() || now.vote.leader_id.term != term).await;
         };
         tokio::select! {
             biased;
-            () = self.contacts.quorum_answers(own, membership.membership(), began) => Ok(()),
             () = deposed => Err(no_quorum("this member does not lead any more")),
+            () = self.contacts.quorum_answers(own, membership.membership(), began) => Ok(()),
         }
     }
 }
@@ -279,6 +291,20 @@ mod tests {
         assert!(held.begun.lock().is_empty());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_does_not_wait_for_the_end_of_a_slow_round() {
+        let held = Held::default();
+        let handle = running(&held);
+        let slow = ask(&handle, Target::Here);
+        let (_, _never) = held.next().await;
+        *held.committed.lock() = 7;
+        tokio::time::advance(Duration::from_millis(2)).await;
+        let late = ask(&handle, Target::Here);
+        held.next().await.1.send(()).expect("the round waits");
+        assert_eq!(index(late).await, 7);
+        assert!(!slow.is_finished());
+    }
+
     /// Leadership moves while callers queue: those that wait for one leader are not served by another leader's round.
     #[tokio::test(start_paused = true)]
     async fn each_target_has_its_round() {
@@ -309,8 +335,8 @@ mod tests {
         let handle = running(&held);
         let lost = ask(&handle, Target::Here);
         let (_, _never) = held.next().await;
-        let next = ask(&handle, Target::Here);
         let error = lost.await.expect("it ends").unwrap_err();
+        let next = ask(&handle, Target::Here);
         assert!(matches!(error, ConsensusError::NoQuorum { happened: Happened::No, .. }), "{error}");
         let (_, end) = held.next().await;
         end.send(()).expect("the round waits");

@@ -2,4 +2,5 @@
 
 pub(crate) mod barrier;
 pub(crate) mod proposer;
+pub(crate) mod rounds;
 pub mod unhurried;

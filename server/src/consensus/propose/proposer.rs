@@ -2,8 +2,9 @@
 //! callers share one disk sync, one quorum round and one write to the store.
 //!
 //! Invariants:
-//! - One batch is in flight. The next one holds the commands that were queued meanwhile. It waits for further commands
-//!   only while all of its commands allow that: see `unhurried.rs`.
+//! - `rounds.rs` says when a batch may start. It holds the commands that were queued until then. It waits for further
+//!   commands only while all of its commands allow that: see `unhurried.rs`.
+//! - Commands reach the log in the order of the queue.
 //! - Either the proposer or the caller claims a waiting command. The proposer then proposes it, and the caller gets the
 //!   outcome of the entry. A caller whose deadline has passed claims it to say for certain that it is not proposed.
 //! - A command above the state version in force is refused before it is queued, because a member might not know it.
@@ -30,6 +31,7 @@ use crate::consensus::cluster::disk_space::DiskSpace;
 use crate::consensus::errors::{failed, no_quorum, unconfirmed};
 use crate::consensus::flaws;
 use crate::consensus::leader_call::{EncodedCommand, Peers};
+use crate::consensus::propose::rounds::Rounds;
 use crate::consensus::propose::unhurried;
 use crate::consensus::types::{EncodedBatch, TypeConfig};
 use crate::consensus::{Committed, Leadership};
@@ -41,6 +43,8 @@ use crate::telemetry::WriteStages;
 const BATCH_COMMANDS_MAX: usize = 512;
 /// A batch takes commands until it has this many bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// A batch weighs one more round for each this many bytes. So 8 MiB and one batch are in flight at most.
+const BYTES_PER_WEIGHT: usize = 256 << 10;
 /// Encoded bytes of one command.
 const COMMAND_BYTES_MAX: usize = 17 << 20;
 /// Commands that wait for the proposer.
@@ -136,20 +140,18 @@ impl ProposerHandle {
 impl Proposer {
     /// Works until the member stops.
     pub async fn run(mut self, tasks: Tasks) -> Result<(), std::convert::Infallible> {
-        loop {
-            let first = tokio::select! {
-                biased;
-                first = self.queue.recv() => first,
-                () = tasks.stopped() => None,
-            };
-            let Some(first) = first else { return Ok(()) };
-            let batch = fill_batch(first, &mut self.queue).await;
-            self.run_batch(batch, &tasks).await;
+        let mut rounds = Rounds::default();
+        while let Some(first) = rounds.during(self.queue.recv_unless_stopped(&tasks)).await {
+            rounds.wait_for_turn().await;
+            let batch = rounds.during(fill_batch(first, &mut self.queue)).await;
+            self.run_batch(batch, &mut rounds, &tasks).await;
         }
+        rounds.finish().await;
+        Ok(())
     }
 
-    /// Proposes a batch as one log entry, waits until the entry is applied, and answers the callers.
-    async fn run_batch(&self, batch: Vec<Waiting>, tasks: &Tasks) {
+    /// Proposes a batch as one log entry. Its round answers the callers when the entry is applied.
+    async fn run_batch<'a>(&self, batch: Vec<Waiting>, rounds: &mut Rounds<'a>, tasks: &'a Tasks) {
         let (term, envelopes, answers) = self.claim(batch);
         if envelopes.is_empty() {
             return;
@@ -161,13 +163,17 @@ impl Proposer {
             answers
         };
         drop(envelopes);
+        let weight = 1 + data.0.len() / BYTES_PER_WEIGHT;
         let ((responder, answered), proposed) = (ProgressResponder::complete_only(), Instant::now());
-        let sent = self.context.raft.write(data).responder(responder).with_leader(term).await;
-        let result = match sent {
-            Ok(()) => answered.await.map_err(|_| "it lost track of the write".to_owned()),
-            Err(fatal) => Err(fatal.to_string()),
-        };
-        answer_callers(term, tasks.metrics.stages_since(proposed), result, answers);
+        let write = self.context.raft.write(data).responder(responder).with_leader(term);
+        let sent = rounds.during(write.into_future()).await;
+        rounds.start(weight, async move {
+            let result = match sent {
+                Ok(()) => answered.await.map_err(|_| "it lost track of the write".to_owned()),
+                Err(fatal) => Err(fatal.to_string()),
+            };
+            answer_callers(term, tasks.metrics.stages_since(proposed), result, answers);
+        });
     }
 
     /// Claims the commands that may be proposed now, and refuses the others. Also gives the term in which this member

@@ -21,6 +21,7 @@ use crate::consensus::cluster::state_version::VersionRaise;
 use crate::consensus::leader_call::stream::LeaderStream;
 use crate::consensus::log::disk::{LogDisk, RocksLogDisk};
 use crate::consensus::peers::contact::Contacts;
+use crate::consensus::peers::distance;
 use crate::consensus::peers::leader_end::{LeaderEndDetector, Verdicts};
 use crate::consensus::peers::links::{Links, LocalMember};
 use crate::consensus::peers::network::NetworkFactory;
@@ -97,11 +98,7 @@ impl Assembly {
             tasks: tasks.clone(),
             runtime: runtime.clone(),
             sink: self.sink,
-            network: NetworkFactory {
-                links: links.clone(),
-                contacts: contacts.clone(),
-                metrics: tasks.metrics.clone(),
-            },
+            network: NetworkFactory { links: links.clone(), contacts: contacts.clone(), tasks: tasks.clone() },
             contacts,
             peers: leader_stream.clone(),
             disk: disk.clone(),
@@ -120,6 +117,7 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::DigestCompare, &runtime, comparison.clone().run());
         let raise = VersionRaise { consensus: consensus.clone(), links: links.clone() };
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, raise.run());
+        tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), links.clone()));
         consensus.run();
         let bootstrap = Bootstrap {
             consensus: consensus.clone(),

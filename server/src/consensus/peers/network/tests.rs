@@ -16,7 +16,6 @@ use tonic::transport::server::TcpIncoming;
 
 use super::*;
 use crate::config::Timing;
-use crate::consensus::peers::grouping::Grouping;
 use crate::consensus::peers::links::{LocalMember, removal};
 use crate::consensus::types::{Entry, EntryPayload, Membership, log_id};
 use crate::security::tls::MemberTls;
@@ -38,18 +37,24 @@ enum Manner {
 struct FakePeer {
     manner: Arc<Mutex<Manner>>,
     streams: Arc<AtomicUsize>,
+    callers: Callers,
 }
+
+/// The address from which each stream was opened.
+type Callers = Arc<Mutex<Vec<Option<std::net::SocketAddr>>>>;
 
 struct Test {
     network: PeerNetwork,
     manner: Arc<Mutex<Manner>>,
     streams: Arc<AtomicUsize>,
+    callers: Callers,
     contacts: Arc<Contacts>,
 }
 
 async fn test(manner: Manner) -> Test {
     let (manner, streams) = (Arc::new(Mutex::new(manner)), Arc::new(AtomicUsize::new(0)));
-    let fake = FakePeer { manner: manner.clone(), streams: streams.clone() };
+    let callers = Callers::default();
+    let fake = FakePeer { manner: manner.clone(), streams: streams.clone(), callers: callers.clone() };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let server = tonic::transport::Server::builder().add_service(PeerServer::new(fake));
@@ -57,10 +62,10 @@ async fn test(manner: Manner) -> Test {
     let local = LocalMember::new(MemberId::new(1).unwrap(), "one".into(), String::new(), ClusterId::new(7));
     let links = Arc::new(Links::new(Arc::new(local), Timing::default(), MemberTls::default()));
     let contacts = Arc::<Contacts>::default();
-    let factory = NetworkFactory { links, contacts: contacts.clone(), metrics: Arc::default() };
+    let factory = NetworkFactory { links, contacts: contacts.clone(), tasks: Tasks::default() };
     let node = Node { name: "two".into(), peer_address: address, client_address: String::new() };
     let network = factory.network(2, &node, Purpose::Append);
-    Test { network, manner, streams, contacts }
+    Test { network, manner, streams, callers, contacts }
 }
 
 fn append(index: u64) -> AppendEntriesRequest<TypeConfig> {
@@ -97,7 +102,7 @@ async fn calls_share_a_stream_and_answers_are_in_order() {
         assert_eq!(indexes(test.call(round..round + 3).await), (round..round + 3).collect::<Vec<_>>());
     }
     assert_eq!(test.streams(), 1);
-    // Like a heartbeat: one request, one answer, then the end.
+    // One request, one answer, then the end.
     let answer = test.network.append_entries(append(9), option()).await.unwrap();
     assert!(answer.is_success());
     test.call(0..1).await;
@@ -162,49 +167,40 @@ async fn requests_go_out_while_earlier_ones_are_unanswered() {
     assert_eq!(indexes(test.call(0..all).await), (0..all).collect::<Vec<_>>());
 }
 
-/// The fake accepts each append up to its `prev_log_id`, so the second append tells of a commit without its answer.
-#[tokio::test]
-async fn the_stream_to_a_follower_that_was_not_needed_pauses_and_goes_on() {
-    let mut test = test(Manner::Answers).await;
-    let (links, (requests, input)) = (test.network.links.clone(), mpsc::channel(2));
-    requests.try_send(append(1)).unwrap();
-    let mut answers = test.network.stream_append(ReceiverStream::new(input), option()).await.unwrap();
-    answers.next().await.unwrap().unwrap().unwrap();
-    *links.grouping.lock() = Grouping::short_of_cpu();
-    requests.try_send(AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), ..append(2) }).unwrap();
-    requests.try_send(append(3)).unwrap();
-    drop(requests);
-    assert_eq!(indexes(answers.collect().await), [2, 3]);
-    let until = links.grouping.lock().paused_until().expect("a pause");
-    let nodes: BTreeMap<u64, Node> = [1, 2].map(|id| (id, Node::default())).into();
-    let last_sent = test.contacts.quorum_answered(1, &Membership::new(vec![[1, 2].into()], nodes).unwrap());
-    assert!(last_sent >= Some(until));
-}
-
 /// Otherwise a lock waiter at that follower would hear late that it holds, which would delay its release.
 #[tokio::test]
-async fn a_follower_with_readers_gets_every_notice_without_a_pause() {
+async fn a_follower_with_readers_gets_every_notice_at_once() {
     let mut test = test(Manner::Answers).await;
     test.call(0..1).await;
     let stream = test.network.kept.take().unwrap();
-    *test.network.links.grouping.lock() = Grouping::short_of_cpu();
     let (network, sent, notices) = (&mut test.network, VecDeque::new(), CommitNotices::default());
-    let (accepted, answer_ttl) = (Some(log_id(1, 1)), ANSWER_TTL_MIN);
-    let mut call = AppendCall { network, stream, input: Some(()), notices, sent, accepted, pause: None, answer_ttl };
+    let mut call = AppendCall { network, stream, input: Some(()), notices, sent, answer_ttl: ANSWER_TTL_MIN };
     let notice = || AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), entries: Vec::new(), ..append(2) };
     let entries = vec![Entry { log_id: log_id(1, 3), payload: EntryPayload::Blank }];
-    let mut paused_and_held = || {
-        let rounds = (0..20).map(|_| {
+    let mut holds_a_notice = || {
+        (0..20).any(|_| {
             call.pace(AppendEntriesRequest { entries: entries.clone(), ..notice() });
-            (call.pause.take().is_some(), call.pace(notice()).is_none())
-        });
-        rounds.fold((false, false), |any, round| (any.0 || round.0, any.1 || round.1))
+            call.pace(notice()).is_none()
+        })
     };
     tokio::time::pause();
     test.contacts.asked_for_barrier(2);
-    assert_eq!(paused_and_held(), (false, false));
+    assert!(!holds_a_notice());
     tokio::time::advance(Duration::from_millis(300)).await;
-    assert_eq!(paused_and_held(), (true, true), "its readers are gone");
+    assert!(holds_a_notice(), "its readers are gone");
+}
+
+/// Pods came back with each other's addresses. The connection to the wrong one was kept, and the name never resolved again.
+#[tokio::test]
+async fn a_refusal_ends_the_use_of_its_connection() {
+    let mut test = test(Manner::Answers).await;
+    for manner in [Manner::Answers, Manner::Answers, Manner::Removed, Manner::Answers] {
+        *test.manner.lock() = manner;
+        test.network.kept = None;
+        test.call(0..1).await;
+    }
+    let callers = test.callers.lock();
+    assert_eq!(callers.windows(2).map(|two| two[0] == two[1]).collect::<Vec<_>>(), [true, true, false]);
 }
 
 #[tokio::test]
@@ -245,8 +241,6 @@ async fn a_stream_that_ends_is_an_error_that_is_tried_again_at_once() {
     assert!(matches!(answers[..], [Ok(Ok(_)), Err(RPCError::Network(_))]), "{answers:?}");
 }
 
-/// A heartbeat was lost on a stream that had broken since the previous one. So a leader whose connections were reset
-/// was silent twice as long as necessary.
 #[tokio::test]
 async fn a_kept_stream_that_has_ended_since_is_replaced_before_a_request_is_lost_to_it() {
     let mut test = test(Manner::Leaves).await;
@@ -285,6 +279,7 @@ impl Peer for FakePeer {
 
     async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::AppendStream>, Status> {
         self.streams.fetch_add(1, Ordering::SeqCst);
+        self.callers.lock().push(request.remote_addr());
         let manner = *self.manner.lock();
         if let Manner::Removed = manner {
             return Err(removal(MemberId::new(1).unwrap()));

@@ -1,0 +1,67 @@
+//! Between distant members, a write and a linearizable read take one round trip. Simulated time makes this exact.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::roles;
+use crate::clients::key;
+use crate::net::NetworkQuality;
+use crate::trace::Keep;
+use crate::world::{Plan, Watches, World, run_as};
+
+const PATIENCE: Duration = Duration::from_secs(4);
+/// The gap between rounds, and the syncs of the simulated disks.
+const SLACK_MS: u64 = 12;
+
+/// Eight callers come to the leader one after the other, within a round trip. Returns the longest time of a call.
+async fn slowest_ms(world: &World, one_way_ms: u64, writes: bool) -> u64 {
+    let (leader, _) = roles(world);
+    let call = async |caller: u64| {
+        let mut client = world.client(1001 + caller + 8 * u64::from(writes)).at(leader, PATIENCE);
+        sleep(Duration::from_millis(caller * one_way_ms / 4)).await;
+        let began = Instant::now();
+        if writes {
+            client.put(&key(0)).await;
+        } else {
+            client.get(&key(0), false).await;
+        }
+        // The way between the client and the leader is as long as the others.
+        began.elapsed().as_millis() as u64 - 2 * one_way_ms
+    };
+    join_all((0..8).map(call)).await.into_iter().max().unwrap()
+}
+
+#[test]
+fn a_call_does_not_wait_for_the_round_before_it() {
+    for one_way_ms in [15, 50] {
+        let plan = Plan {
+            seed: 1,
+            members: 3,
+            time: Duration::ZERO,
+            faults: false,
+            secured: false,
+            keep: Keep::Tail,
+            bug: None,
+        };
+        let report = run_as(plan, None, async |world| {
+            world.settle().await;
+            let term = |world: &World| world.running.values().map(|process| process.consensus.term()).max();
+            let before = term(world);
+            let quality = NetworkQuality { delay_ms: (one_way_ms, one_way_ms), ..NetworkQuality::DISTANT };
+            world.environment.net.set_quality(quality);
+            // For this time, only heartbeats keep the leader.
+            sleep(Duration::from_secs(5)).await;
+            for writes in [false, true] {
+                let slowest = slowest_ms(world, one_way_ms, writes).await;
+                let one_round_trip = 2 * one_way_ms..=2 * one_way_ms + SLACK_MS;
+                assert!(one_round_trip.contains(&slowest), "{slowest} ms, not {one_round_trip:?}; writes: {writes}");
+            }
+            assert_eq!(term(world), before);
+            world.environment.net.set_quality(NetworkQuality::GOOD);
+            Watches::begin()
+        });
+        assert_eq!(report.wrong, [""; 0]);
+    }
+}
