@@ -182,8 +182,8 @@ impl Client {
     /// # }
     /// ```
     pub async fn status_of_all(&self) -> Vec<(String, Result<Status>)> {
-        let each = self.state().endpoints.all().iter().map(|endpoint| async move {
-            let status = self.once(endpoint, v1::StatusRequest {}).await.map(Into::into);
+        let each = self.state().endpoints.all().map(|endpoint| async move {
+            let status = self.once(&endpoint, v1::StatusRequest {}).await.map(Into::into);
             (endpoint.address.clone(), status)
         });
         join_all(each).await

@@ -24,7 +24,7 @@ pub(crate) use requests::{Call, Safety, timed};
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// … up to this. It is short because a cluster that has lost its leader elects another within half a second.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// If the client has several endpoints, one attempt may take this part of the call's time.
+/// One attempt may take this part of the call's time.
 pub(crate) const ATTEMPT_PART: f64 = 0.4;
 
 /// The message of an attempt without an answer.
@@ -94,7 +94,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn attempt<C: Call>(&mut self, endpoint: &Arc<Endpoint>, mut call: C) -> Result<C::Answer> {
-        let until = self.attempt_deadline();
+        let (until, told) = self.attempt_deadlines();
         if self.safety == Safety::Id {
             let id = match &self.id {
                 Some(id) => id.clone(),
@@ -105,9 +105,7 @@ impl Run<'_> {
             }
             self.id = Some(id);
         }
-        match tokio::time::timeout_at(until, call.send(endpoint.clone(), self.deadline, self.shared.config.batching))
-            .await
-        {
+        match tokio::time::timeout_at(until, call.send(endpoint.clone(), told, self.shared.config.batching)).await {
             Ok(result) => result,
             Err(_) => Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::Unknown)),
         }
@@ -125,12 +123,16 @@ impl Run<'_> {
         Ok(ids.next())
     }
 
-    fn attempt_deadline(&self) -> Instant {
-        // Without an id, a call is not repeated after silence, so the first attempt gets all the time.
-        if self.safety == Safety::Once || self.shared.endpoints.all().len() == 1 {
-            return self.deadline;
+    /// When the client gives up the attempt, and the deadline that it tells the member.
+    fn attempt_deadlines(&self) -> (Instant, Instant) {
+        let part = self.deadline.min(Instant::now() + self.after.mul_f64(ATTEMPT_PART));
+        match self.safety {
+            // Without an id, a call is not repeated after silence, so the first attempt gets all the time.
+            Safety::Once => (self.deadline, self.deadline),
+            // The address may lead to other members too. The member's own refusal leaves the outcome certain.
+            _ if self.shared.endpoints.is_single() => (self.deadline, part),
+            _ => (part, self.deadline),
         }
-        self.deadline.min(Instant::now() + self.after.mul_f64(ATTEMPT_PART))
     }
 
     /// Waits for the next attempt, or returns the final error.

@@ -68,7 +68,7 @@ impl Client {
     /// # }
     /// ```
     pub fn endpoints(&self) -> Vec<String> {
-        self.0.endpoints.all().iter().map(|endpoint| endpoint.address.clone()).collect()
+        self.0.endpoints.all().map(|endpoint| endpoint.address.clone()).collect()
     }
 
     /// A gRPC channel to the member at this address, with the TLS settings of this client. It is for other generated
@@ -89,8 +89,8 @@ impl Client {
     /// The endpoint with this address, or a new one.
     pub(crate) fn endpoint(&self, address: &str) -> Result<Arc<Endpoint>> {
         let endpoint = Endpoint::new(address, &self.0.config, &self.0.runtime)?;
-        let known = self.0.endpoints.all().iter().find(|known| known.address == endpoint.address);
-        Ok(known.cloned().unwrap_or_else(|| Arc::new(endpoint)))
+        let known = self.0.endpoints.all().find(|known| known.address == endpoint.address);
+        Ok(known.unwrap_or_else(|| Arc::new(endpoint)))
     }
 
     pub(crate) fn state(&self) -> &Arc<ClientState> {

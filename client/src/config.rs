@@ -195,7 +195,7 @@ impl ClientBuilder {
             endpoints.push(Arc::new(Endpoint::new(address, &self.config, &runtime)?));
         }
         Ok(Client(Arc::new(ClientState {
-            endpoints: Endpoints::new(endpoints),
+            endpoints: Endpoints::new(endpoints, self.config.clone()),
             ids: Arc::new(WriteIds::new()),
             config: self.config,
             keeper: Keeper::default(),

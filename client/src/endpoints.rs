@@ -3,6 +3,8 @@
 //! Invariants:
 //! - A client stays with one endpoint until it fails, then takes the next one that is not resting. If all are resting,
 //!   it takes the one that is ready first, so there is always an endpoint to try.
+//! - An endpoint that fails gets a new connection, because its address may lead to several members, as a Service of
+//!   Kubernetes does. Calls and streams on the old connection go on.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -32,6 +34,8 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The shortest and the longest rest of an endpoint after a failure.
 const REST_MIN: Duration = Duration::from_millis(100);
 const REST_MAX: Duration = Duration::from_secs(5);
+/// A timeout replaces only a connection of this age. Otherwise short deadlines could prevent every handshake.
+const RECONNECT_AGE: Duration = Duration::from_secs(1);
 
 /// The connection to one member.
 pub(crate) struct Endpoint {
@@ -43,6 +47,7 @@ pub(crate) struct Endpoint {
     pub(crate) login: Arc<Login>,
     batch_stream: Mutex<Option<Arc<BatchStream>>>,
     runtime: Handle,
+    created: Instant,
 }
 
 macro_rules! service {
@@ -75,7 +80,8 @@ impl Endpoint {
             .http2_max_local_error_reset_streams(None);
         let (plain_channel, login) = (transport::channel(&endpoint, config), Arc::clone(&config.login));
         let channel = MemberChannel::new(plain_channel.clone(), &login);
-        Ok(Self { address, plain_channel, channel, login, batch_stream: Mutex::default(), runtime: runtime.clone() })
+        let (batch_stream, runtime, created) = (Mutex::default(), runtime.clone(), Instant::now());
+        Ok(Self { address, plain_channel, channel, login, batch_stream, runtime, created })
     }
 
     service!(kv, kv_client, KvClient);
@@ -140,8 +146,9 @@ fn is_port(text: &str) -> bool {
 
 /// All endpoints, and the current choice.
 pub(crate) struct Endpoints {
-    all: Vec<Arc<Endpoint>>,
+    all: Vec<Mutex<Arc<Endpoint>>>,
     choice: Mutex<Choice>,
+    config: Config,
 }
 
 struct Choice {
@@ -159,23 +166,27 @@ struct EndpointHealth {
 
 impl Endpoints {
     /// `all` must not be empty.
-    pub(crate) fn new(all: Vec<Arc<Endpoint>>) -> Self {
+    pub(crate) fn new(all: Vec<Arc<Endpoint>>, config: Config) -> Self {
         let choice = Choice {
             current: rand::random_range(0..all.len().max(1)),
             health: vec![EndpointHealth::default(); all.len()],
         };
-        Self { all, choice: Mutex::new(choice) }
+        Self { all: all.into_iter().map(Mutex::new).collect(), choice: Mutex::new(choice), config }
     }
 
-    pub(crate) fn all(&self) -> &[Arc<Endpoint>] {
-        &self.all
+    pub(crate) fn all(&self) -> impl Iterator<Item = Arc<Endpoint>> {
+        self.all.iter().map(|endpoint| endpoint.lock().clone())
+    }
+
+    pub(crate) fn is_single(&self) -> bool {
+        self.all.len() == 1
     }
 
     /// The endpoint for the next request.
     pub(crate) fn pick(&self) -> Arc<Endpoint> {
         let mut choice = self.choice.lock();
         choice.choose(Instant::now());
-        self.all[choice.current].clone()
+        self.all[choice.current].lock().clone()
     }
 
     /// The endpoint has answered.
@@ -202,6 +213,15 @@ impl Endpoints {
         choice.health[at].rest(broken, now);
         choice.health[at].has_tls_fault = matches!(error, Error::Tls { .. });
         choice.choose(now);
+        let cannot_serve =
+            matches!(error.reason(), Some(Reason::NoQuorum | Reason::ShuttingDown | Reason::MemberFailed));
+        if cannot_serve || now >= endpoint.created + RECONNECT_AGE {
+            let _runtime = endpoint.runtime.enter();
+            // The address was accepted before.
+            if let Ok(new) = Endpoint::new(&endpoint.address, &self.config, &endpoint.runtime) {
+                *self.all[at].lock() = Arc::new(new);
+            }
+        }
     }
 
     /// Whether no endpoint is left that could serve the call: after its last attempt, each had a TLS fault. Only people
@@ -210,8 +230,9 @@ impl Endpoints {
         matches!(error, Error::Tls { .. }) && self.choice.lock().health.iter().all(|health| health.has_tls_fault)
     }
 
+    /// `None` for a connection that was replaced. It says nothing about the present one.
     fn index(&self, endpoint: &Arc<Endpoint>) -> Option<usize> {
-        self.all.iter().position(|each| Arc::ptr_eq(each, endpoint))
+        self.all.iter().position(|each| Arc::ptr_eq(&each.lock(), endpoint))
     }
 }
 

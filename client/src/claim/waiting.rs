@@ -120,7 +120,7 @@ impl Waiting<'_> {
 
     fn attempt_deadline(&self) -> Option<Instant> {
         let shared = self.client.state();
-        if self.limit == WaitLimit::Zero && shared.endpoints.all().len() > 1 {
+        if self.limit == WaitLimit::Zero && !shared.endpoints.is_single() {
             let part = Instant::now() + shared.config.deadline.mul_f64(ATTEMPT_PART);
             return Some(self.deadline().map_or(part, |deadline| deadline.min(part)));
         }
