@@ -31,11 +31,12 @@ const TIMEOUTS: u32 = 3;
 pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout: Duration, tasks: &Tasks, on: &Handle) {
     let metrics = Arc::clone(&tasks.metrics);
     tasks.spawn_until_stopped(Task::Contact, on, async move {
-        let started = Instant::now();
+        let mut heard = Instant::now();
         let mut leadership = consensus.leadership();
         let mut logged = None;
         loop {
-            let heard = consensus.leader_contact().unwrap_or(started);
+            // A member that has just handed over leadership has not heard of its successor yet. Its own quorum counts.
+            heard = consensus.leader_contact().map_or(heard, |contact| contact.max(heard));
             let lost = heard.elapsed() > TIMEOUTS * election_timeout;
             // An empty member waits for its cluster, and logs that elsewhere.
             if hub.set_contact_lost(lost) && consensus.is_initialised() {
