@@ -14,6 +14,7 @@
 //! | `leader_changes.rs` | changes of the cluster's own leader |
 //! | `ending.rs` | reads the keys, changes and digests after all clients have ended |
 //! | `recorder.rs` | one clock, one history, one list of faults |
+//! | `forwarder.rs` | a link with a delay, for tests and the bench |
 //! | `report.rs`, `chart.rs`, `figures.rs` | the report |
 //!
 //! Invariants:
@@ -30,6 +31,7 @@ mod etcd;
 mod etcd_lockers;
 mod etcd_watchers;
 mod figures;
+mod forwarder;
 mod guests;
 mod holders;
 mod leader_changes;
@@ -45,6 +47,7 @@ mod world;
 
 pub use ending::FinishError;
 pub use figures::{Figures, percentile};
+pub use forwarder::{Forwarder, Route};
 pub use load::{Load, RunResult};
 pub use native::REPLAYED;
 pub use recorder::{Fault, Recorder};

@@ -23,6 +23,8 @@ pub struct Place {
     pub name: String,
     pub client: String,
     pub peer: String,
+    /// Where the member listens for members, if not at `peer`.
+    pub peer_listen: Option<String>,
     pub data: PathBuf,
     /// The program of the member.
     pub program: PathBuf,
@@ -266,14 +268,18 @@ impl Place {
         let address: Ipv4Addr = loopback();
         let name = format!("n{}", i + 1);
         let data = dir.path().join(&name);
-        Self { client: at(address, 2379), peer: at(address, 2380), name, data, program: binary(), namespace: None }
+        let (client, peer) = (at(address, 2379), at(address, 2380));
+        Self { client, peer, peer_listen: None, name, data, program: binary(), namespace: None }
     }
 
     /// The flags of this member that never change.
     pub fn arguments(&self) -> Vec<String> {
         let data = self.data.display().to_string();
-        ["--name", &self.name, "--data-dir", &data, "--listen", &self.client, "--peer-listen", &self.peer]
-            .map(str::to_owned)
-            .to_vec()
+        let mut flags = vec!["--name", &self.name, "--data-dir", &data, "--listen", &self.client];
+        match &self.peer_listen {
+            Some(listen) => flags.extend(["--peer-listen", listen, "--peer-advertise", &self.peer]),
+            None => flags.extend(["--peer-listen", &self.peer]),
+        }
+        flags.into_iter().map(str::to_owned).collect()
     }
 }

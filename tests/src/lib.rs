@@ -20,6 +20,7 @@ pub mod foreign;
 pub mod load;
 pub mod netns;
 pub mod pauses;
+pub mod pods;
 pub mod process;
 pub mod restart;
 pub mod tmpfs;

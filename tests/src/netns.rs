@@ -6,9 +6,9 @@
 //! - A cut member gets no error: the switch drops the packets, and no interface goes down.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
 /// A switch with a namespace for each member. This process is connected to it, too.
 pub struct Network {
@@ -18,8 +18,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a namespace for each member. Prints the reason and returns `None` if that is not allowed here.
-    pub fn new(members: usize) -> Option<Self> {
+    /// Creates a namespace for each member. The test fails if that is not allowed here.
+    pub fn new(members: usize) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         let (pid, n) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let [_, _, high, low] = pid.to_be_bytes();
@@ -27,13 +27,8 @@ impl Network {
         // Each process uses its own networks in 10.64.0.0/10.
         let prefix = format!("10.{}.{}", 64 + ((high.wrapping_add(n)) & 0x3f), low);
         let mut network = Self { switch: name, namespaces: Vec::new(), prefix };
-        match network.build(members) {
-            Ok(()) => Some(network),
-            Err(why) => {
-                println!("SKIPPED: this test needs to make network namespaces, which takes root: {why}");
-                None
-            }
-        }
+        network.build(members).expect("this test makes network namespaces, which takes root");
+        network
     }
 
     fn build(&mut self, members: usize) -> io::Result<()> {
@@ -61,6 +56,17 @@ impl Network {
     /// The address of member `i`.
     pub fn address(&self, i: usize) -> String {
         format!("{}.{}", self.prefix, i + 1)
+    }
+
+    /// The address with this host number.
+    pub fn host(&self, number: usize) -> Ipv4Addr {
+        format!("{}.{number}", self.prefix).parse().expect("a host number")
+    }
+
+    /// Gives this process a further address in the network.
+    pub fn add_own_address(&self, number: usize) -> Ipv4Addr {
+        ip(&format!("addr add {}/24 dev {}", self.host(number), self.switch)).expect("add an address");
+        self.host(number)
     }
 
     /// The namespace of member `i`.
@@ -91,23 +97,6 @@ impl Network {
         let (namespace, to) = (&self.namespaces[i], self.address(j));
         ip(&format!("-n {namespace} neigh del {to} dev eth0")).expect("send packets where they belong");
     }
-
-    /// Delays every packet to member `i`, or with `None` no longer. Prints the reason and returns false if the kernel
-    /// cannot.
-    pub fn delay(&self, i: usize, time: Option<Duration>) -> bool {
-        let port = self.port(i);
-        let asked = match time {
-            Some(time) => format!("qdisc replace dev {port} root netem delay {}ms", time.as_millis()),
-            None => format!("qdisc del dev {port} root"),
-        };
-        match run("tc", &asked) {
-            Ok(()) => true,
-            Err(why) => {
-                println!("SKIPPED: packets cannot be delayed here: {why}");
-                false
-            }
-        }
-    }
 }
 
 impl Drop for Network {
@@ -124,12 +113,7 @@ impl Drop for Network {
 }
 
 fn ip(arguments: &str) -> io::Result<()> {
-    run("ip", arguments)
-}
-
-fn run(program: &str, arguments: &str) -> io::Result<()> {
-    let output = Command::new(program).args(arguments.split_whitespace()).output()?;
-    let failed =
-        || io::Error::other(format!("{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+    let output = Command::new("ip").args(arguments.split_whitespace()).output()?;
+    let failed = || io::Error::other(format!("ip {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim()));
     if output.status.success() { Ok(()) } else { Err(failed()) }
 }

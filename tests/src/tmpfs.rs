@@ -22,16 +22,9 @@ impl Tmpfs {
         Ok(Self { dir })
     }
 
-    /// Mounts `count` file systems. Prints the reason and returns `None` if that is not allowed here.
-    pub fn mount_many(count: usize, mib: u32) -> Option<Vec<Self>> {
-        let mounts: Result<Vec<_>, String> = (0..count).map(|_| Self::mount(mib)).collect();
-        match mounts {
-            Ok(mounts) => Some(mounts),
-            Err(why) => {
-                println!("SKIPPED: this test needs to mount a small tmpfs, which takes root: {why}");
-                None
-            }
-        }
+    /// Mounts `count` file systems. The test fails if that is not allowed here.
+    pub fn mount_many(count: usize, mib: u32) -> Vec<Self> {
+        (0..count).map(|_| Self::mount(mib).expect("this test mounts a small tmpfs, which takes root")).collect()
     }
 
     /// The path of a directory on it that does not exist yet.

@@ -82,7 +82,7 @@ async fn only_the_end_of_a_killed_leader_is_detected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_network_is_replaced_only_after_timeouts() {
-    let Some(network) = Network::new(3) else { return };
+    let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
     cluster.run_all().await;
@@ -111,7 +111,7 @@ async fn a_leader_without_network_is_replaced_only_after_timeouts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_without_network_causes_no_election() {
-    let Some(network) = Network::new(3) else { return };
+    let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
     cluster.run_all().await;

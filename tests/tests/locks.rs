@@ -174,7 +174,7 @@ async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
-    let Some(network) = Network::new(3) else { return };
+    let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
     cluster.run_all().await;

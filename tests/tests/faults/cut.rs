@@ -1,4 +1,4 @@
-//! Partitions: members are cut off from all others or from some, in one direction or both, and packets are delayed.
+//! Partitions: members are cut off from all others or from some, in one direction or both.
 //! Some leaders reach their clients, but not their followers.
 
 use std::time::Duration;
@@ -8,12 +8,9 @@ use quorate_tests::netns::Network;
 
 use crate::histories::{Run, pass, start};
 
-/// The delay of packets, if the kernel supports it.
-const DELAY: Duration = Duration::from_millis(60);
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_break_no_guarantee() {
-    let Some(network) = Network::new(3) else { return };
+    let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]).await;
     cluster.move_into(&network);
     cluster.run_all().await;
@@ -33,7 +30,7 @@ async fn partition(run: &Run, network: &Network, leader: usize) -> usize {
     let recorder = run.load.recorder().clone();
     let begins = |what: &str| recorder.fault(format!("leader {leader} {what}"));
     let fault;
-    match run.rng.below(6) {
+    match run.rng.below(5) {
         0 => {
             fault = begins("is cut off from all");
             network.cut(leader);
@@ -61,11 +58,6 @@ async fn partition(run: &Run, network: &Network, leader: usize) -> usize {
             pass(time).await;
             network.rejoin(one, leader);
             network.rejoin(two, one);
-        }
-        4 if network.delay(leader, Some(DELAY)) => {
-            fault = begins(&format!("receives packets after {DELAY:?}"));
-            pass(time).await;
-            network.delay(leader, None);
         }
         _ => {
             fault = begins("has an unstable link");

@@ -121,7 +121,7 @@ async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_disks() {
-    let Some(disks) = Tmpfs::mount_many(3, 512) else { return };
+    let disks = Tmpfs::mount_many(3, 512);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
     let mut acknowledged = fill(&client, "/fill").await;
@@ -172,7 +172,7 @@ async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_d
 /// on disk until the databases merged their tables. That merge could take the last byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
-    let Some(disks) = Tmpfs::mount_many(3, 512) else { return };
+    let disks = Tmpfs::mount_many(3, 512);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
     let least = least_free_mib(&disks);
@@ -216,7 +216,7 @@ async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
 /// unmerged tables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn merges_of_a_large_store_leave_free_space_and_do_not_block_writes() {
-    let Some(disks) = Tmpfs::mount_many(1, 1100) else { return };
+    let disks = Tmpfs::mount_many(1, 1100);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
     let (mut refused, mut least, mut n) = (0, u64::MAX, 0_u64);
@@ -273,7 +273,7 @@ async fn keeps_up(cluster: &Cluster, member: usize, leader: usize) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_only_its_own_member() {
-    let Some(disks) = Tmpfs::mount_many(3, 2048) else { return };
+    let disks = Tmpfs::mount_many(3, 2048);
     // The reserve is small, so the disk is full before the members refuse puts.
     let mut cluster = Cluster::prepare(3, &["--disk-reserve-bytes", "1048576"]).await;
     for (place, disk) in cluster.places.iter_mut().zip(&disks) {
