@@ -137,6 +137,7 @@ impl Figures {
         &self.0
     }
 
+    #[cfg(test)]
     pub fn row(&self, work: &str, metric: Metric) -> Option<&Row> {
         self.0.iter().find(|row| row.work == work && row.metric == metric)
     }

@@ -37,6 +37,8 @@ pub const INSTANCES: usize = 10;
 pub const LEASE_CALLERS: usize = 256;
 /// Callers that write while many leases end.
 pub const EXPIRY_CALLERS: usize = 16;
+/// The round trip between members in the distant works, as between regions. Clients stay close to all members.
+pub const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(30);
 /// Writers during the failover work.
 pub const FAILOVER_WRITERS: usize = 6;
 /// A writer waits at most this long for an answer before it tries the next member.

@@ -5,6 +5,7 @@
 //! - Before the first measurement, both clusters have the same keys, with values of the same length.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
@@ -53,10 +54,13 @@ impl Subject {
 impl Stage {
     /// Starts both clusters, fills them with `keys` keys, and opens all pools. `run_in` is explained in
     /// [`Plan`](crate::plan::Plan).
-    pub async fn open(paths: &Paths, keys: u64, run_in: usize) -> Result<Self> {
+    pub async fn open(paths: &Paths, keys: u64, run_in: usize, round_trip: Option<Duration>) -> Result<Self> {
         let systems =
             if paths.peer.is_some() { [System::Peer, System::Quorate] } else { [System::Quorate, System::Secured] };
-        let clusters = [Cluster::start(systems[0], paths).await?, Cluster::start(systems[1], paths).await?];
+        let clusters = [
+            Cluster::start(systems[0], paths, round_trip).await?,
+            Cluster::start(systems[1], paths, round_trip).await?,
+        ];
         let mut stage = Self { clusters, pools: Vec::new() };
         for subject in [Subject::Peer, Subject::QuorateNative] {
             let connections = stage.connect(subject).await?;
@@ -77,7 +81,7 @@ impl Stage {
 
     /// Opens a stage with the keys that most works use.
     pub async fn usual(paths: &Paths, run_in: usize) -> Result<Self> {
-        Self::open(paths, KEYS + UNTOUCHED_KEYS, run_in).await
+        Self::open(paths, KEYS + UNTOUCHED_KEYS, run_in, None).await
     }
 
     pub fn cluster(&self, subject: Subject) -> &Cluster {

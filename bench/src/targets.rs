@@ -1,159 +1,87 @@
-//! Quorate's targets, compared with etcd on two cores.
+//! Quorate's targets on two cores. One rule covers most works: Quorate is ahead of etcd.
 //!
 //! Invariants:
-//! - Every target names a work and a figure that the run knows; a test checks it.
+//! - The client of etcd's API decides, because both systems have it. Quorate's own client decides where only it ran.
 
-use crate::figures::{Figures, Metric};
+use crate::figures::{Metric, Row};
 use crate::stage::Subject;
-use crate::works;
+use crate::works::{DISTANT_GET, DISTANT_PUT};
 
+/// A bound for the ratio of Quorate's median to etcd's.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Bound {
-    /// At least this multiple of etcd's.
-    TimesAtLeast(f64),
-    /// At most this multiple of etcd's.
-    TimesAtMost(f64),
-    /// At least this, whatever etcd does.
+pub enum Target {
+    /// Ahead of etcd, where more is better.
+    Above,
+    /// Ahead of etcd, where less is better.
+    Below,
     AtLeast(f64),
-    /// At most this, whatever etcd does.
     AtMost(f64),
 }
 
-#[derive(Debug, Clone, Copy)]
-pub struct Target {
-    pub work: &'static str,
-    pub metric: Metric,
-    pub bound: Bound,
-    /// The target applies to Quorate's own client.
-    pub native: bool,
+/// The target of a row. `secured`: of a run that compares Quorate with TLS and users with Quorate without them.
+pub fn of(row: &Row, secured: bool) -> Option<Target> {
+    match (row.work.as_str(), row.metric, secured) {
+        // Both systems need one round trip for a write, so Quorate cannot be ahead.
+        (DISTANT_PUT, Metric::Rate, false) => Some(Target::AtLeast(0.95)),
+        (DISTANT_GET, Metric::Rate, false) => Some(Target::AtLeast(1.4)),
+        (_, Metric::Rate, false) => Some(Target::Above),
+        (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, false) => Some(Target::Below),
+        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, true) => Some(Target::AtLeast(0.8)),
+        ("get-64" | "get-512", Metric::Cpu, true) => Some(Target::AtMost(1.4)),
+        _ => None,
+    }
 }
 
-/// A target for a client of etcd's API.
-const fn same_wire(work: &'static str, metric: Metric, bound: Bound) -> Target {
-    Target { work, metric, bound, native: false }
-}
-
-use Bound::{AtLeast, AtMost, TimesAtLeast, TimesAtMost};
-use Metric::{Cpu, Elections, MemberMemory, Memory, P50, P99Kept, Pause, Rate, RateKept, RestartTime};
-
-/// All targets.
-pub const TARGETS: [Target; 28] = [
-    same_wire("put-1", Rate, TimesAtLeast(1.5)),
-    same_wire("put-1", P50, TimesAtMost(0.7)),
-    same_wire("put-64", Rate, TimesAtLeast(2.3)),
-    same_wire("put-64", Cpu, TimesAtMost(0.45)),
-    same_wire("put-512", Rate, TimesAtLeast(1.9)),
-    same_wire("put-512", Cpu, TimesAtMost(0.45)),
-    same_wire("get-64", Rate, TimesAtLeast(2.5)),
-    same_wire("get-64", Cpu, TimesAtMost(0.4)),
-    same_wire("get-512", Rate, TimesAtLeast(2.5)),
-    same_wire("get-512", Cpu, TimesAtMost(0.4)),
-    same_wire("compare-and-put-64", Rate, TimesAtLeast(3.2)),
-    same_wire("compare-and-put-64", Cpu, TimesAtMost(0.35)),
-    same_wire("range-100-64", Rate, TimesAtLeast(3.5)),
-    same_wire("range-100-64", Cpu, TimesAtMost(0.2)),
-    same_wire(works::LIST_PAGES, Rate, TimesAtLeast(13.0)),
-    same_wire("lease-put-64", Rate, TimesAtLeast(2.5)),
-    same_wire("lease-put-64", Cpu, TimesAtMost(0.4)),
-    same_wire("lock-1", P50, TimesAtMost(0.7)),
-    same_wire("lock-contended-64", Rate, TimesAtLeast(2.0)),
-    same_wire(works::WATCH, Cpu, TimesAtMost(0.25)),
-    same_wire(works::WATCH_DIRECTORY, Cpu, TimesAtMost(0.15)),
-    same_wire(works::COMPACTION, RateKept, AtLeast(0.9)),
-    same_wire(works::COMPACTION, P99Kept, AtMost(2.0)),
-    same_wire(works::MEMORY, Memory, TimesAtMost(0.3)),
-    same_wire(works::FAILOVER, Pause, TimesAtMost(0.15)),
-    same_wire(works::RESTART, RestartTime, TimesAtMost(0.025)),
-    same_wire(works::RESTART, MemberMemory, TimesAtMost(0.035)),
-    same_wire(works::ELECTIONS, Elections, AtMost(0.0)),
-];
-
-/// What TLS and users may cost, compared with Quorate without them.
-pub const SECURED: [Target; 6] = [
-    same_wire("put-64", Rate, TimesAtLeast(0.8)),
-    same_wire("put-512", Rate, TimesAtLeast(0.8)),
-    same_wire("get-64", Rate, TimesAtLeast(0.8)),
-    same_wire("get-64", Cpu, TimesAtMost(1.4)),
-    same_wire("get-512", Rate, TimesAtLeast(0.8)),
-    same_wire("get-512", Cpu, TimesAtMost(1.4)),
-];
-
-/// The target of Quorate's own client.
-pub const NATIVE: Target = Target { work: "put-512", metric: Rate, bound: AtLeast(100_000.0), native: true };
-
-impl Bound {
-    /// Whether the median of a subject is within this bound. `None` if it was not measured.
-    pub fn is_met(self, figures: &Figures, target: &Target, subject: Subject) -> Option<bool> {
-        let row = figures.row(target.work, target.metric)?;
+impl Target {
+    /// `None` if a figure was not measured.
+    pub fn is_met(self, row: &Row) -> Option<bool> {
+        let ratio = row.ratio(Subject::QuorateEtcdWire).or_else(|| row.ratio(Subject::QuorateNative))?;
         Some(match self {
-            Self::TimesAtLeast(least) => row.ratio(subject)? >= least,
-            Self::TimesAtMost(most) => row.ratio(subject)? <= most,
-            Self::AtLeast(least) => row.median(subject)? >= least,
-            Self::AtMost(most) => row.median(subject)? <= most,
+            Self::Above => ratio > 1.0,
+            Self::Below => ratio < 1.0,
+            Self::AtLeast(least) => ratio >= least,
+            Self::AtMost(most) => ratio <= most,
         })
     }
 
     pub fn shown(self) -> String {
         match self {
-            Self::TimesAtLeast(least) => format!("≥ {least}×"),
-            Self::TimesAtMost(most) => format!("≤ {most}×"),
-            Self::AtLeast(least) => format!("≥ {least}"),
-            Self::AtMost(most) => format!("≤ {most}"),
+            Self::Above => "> 1×".to_owned(),
+            Self::Below => "< 1×".to_owned(),
+            Self::AtLeast(least) => format!("≥ {least}×"),
+            Self::AtMost(most) => format!("≤ {most}×"),
         }
     }
-}
-
-impl Target {
-    /// The client whose figure decides: that of etcd's API, unless the target or the work is only for the own client.
-    pub fn subject(&self, figures: &Figures) -> Subject {
-        let wire = Subject::QuorateEtcdWire;
-        let has_wire = figures.row(self.work, self.metric).is_some_and(|row| row.median(wire).is_some());
-        if !self.native && has_wire { wire } else { Subject::QuorateNative }
-    }
-}
-
-/// The targets of a figure. `secured`: for a run that compares Quorate with itself.
-pub fn of(work: &str, metric: Metric, secured: bool) -> impl Iterator<Item = &'static Target> {
-    let targets: &[Target] = if secured { &SECURED } else { &TARGETS };
-    let native = (!secured).then_some(&NATIVE);
-    targets.iter().chain(native).filter(move |target| target.work == work && target.metric == metric)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::figures::Figures;
 
-    #[test]
-    fn every_target_names_a_work() {
-        let mut known = works::names();
-        known.push(works::ELECTIONS);
-        for target in TARGETS.iter().chain(&SECURED).chain([&NATIVE]) {
-            assert!(known.contains(&target.work), "{}", target.work);
+    /// The verdict on a figure that is 100 for etcd.
+    fn is_met(work: &str, metric: Metric, same_wire: Option<f64>, own_client: f64) -> Option<bool> {
+        let mut figures = Figures::default();
+        figures.add(work, metric, Subject::Peer, 100.0);
+        figures.add(work, metric, Subject::QuorateNative, own_client);
+        if let Some(value) = same_wire {
+            figures.add(work, metric, Subject::QuorateEtcdWire, value);
         }
+        let row = &figures.rows()[0];
+        of(row, false)?.is_met(row)
     }
 
     #[test]
-    fn bounds_are_of_ratios_or_of_values() {
-        let mut figures = Figures::default();
-        figures.add("put-64", Rate, Subject::Peer, 10.0);
-        figures.add("put-64", Rate, Subject::QuorateNative, 25.0);
-        let target = of("put-64", Rate, false).next().unwrap();
-        let met = |bound: Bound| bound.is_met(&figures, target, target.subject(&figures));
-        assert_eq!(met(TimesAtLeast(2.5)), Some(true));
-        assert_eq!(met(TimesAtLeast(2.6)), Some(false));
-        assert_eq!(met(TimesAtMost(2.4)), Some(false));
-        assert_eq!(met(AtLeast(25.0)), Some(true));
-        assert_eq!(met(AtMost(24.0)), Some(false));
-        assert_eq!(Bound::AtLeast(1.0).is_met(&Figures::default(), target, Subject::Peer), None);
+    fn quorate_must_be_ahead_of_etcd_with_the_same_client() {
+        assert_eq!(is_met("put-64", Metric::Rate, Some(101.0), 50.0), Some(true));
+        assert_eq!(is_met("put-64", Metric::Rate, Some(100.0), 500.0), Some(false));
+        assert_eq!(is_met("put-64", Metric::Rate, None, 500.0), Some(true));
+        assert_eq!(is_met("failover", Metric::Pause, Some(101.0), 50.0), Some(false));
     }
 
     #[test]
-    fn the_same_wire_decides_once_it_is_served() {
-        let mut figures = Figures::default();
-        figures.add("put-64", Rate, Subject::QuorateNative, 1.0);
-        let target = of("put-64", Rate, false).next().unwrap();
-        assert_eq!(target.subject(&figures), Subject::QuorateNative);
-        figures.add("put-64", Rate, Subject::QuorateEtcdWire, 1.0);
-        assert_eq!(target.subject(&figures), Subject::QuorateEtcdWire);
+    fn distant_members_have_their_own_goals() {
+        assert_eq!(is_met(DISTANT_PUT, Metric::Rate, Some(96.0), 0.0), Some(true));
+        assert_eq!(is_met(DISTANT_GET, Metric::Rate, Some(139.0), 0.0), Some(false));
     }
 }

@@ -10,6 +10,7 @@ use crate::plan::PEER_QUOTA_BYTES;
 pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
     let member = &members[i];
     let (client, peer, data) = (member.client_address(), member.peer_address(), member.data.display());
+    let listen = member.peer_listen_address();
     // etcd takes URLs, and Quorate addresses.
     let scheme = if system == System::Peer { "http://" } else { "" };
     let all: Vec<_> = members.iter().map(|one| format!("{}={scheme}{}", one.name, one.peer_address())).collect();
@@ -19,7 +20,7 @@ pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
         System::Peer => arguments.extend([
             format!("--listen-client-urls=http://{client}"),
             format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
+            format!("--listen-peer-urls=http://{listen}"),
             format!("--initial-advertise-peer-urls=http://{peer}"),
             format!("--initial-cluster={all}"),
             "--initial-cluster-state=new".to_owned(),
@@ -29,7 +30,8 @@ pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
             arguments.insert(0, "serve".to_owned());
             arguments.extend([
                 format!("--listen={client}"),
-                format!("--peer-listen={peer}"),
+                format!("--peer-listen={listen}"),
+                format!("--peer-advertise={peer}"),
                 format!("--cluster={all}"),
             ]);
         }

@@ -11,10 +11,12 @@ mod secure;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use quorate::Tls;
+use quorate_chaos::{Forwarder, Route};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -45,6 +47,8 @@ pub struct Paths {
 pub struct Member {
     name: String,
     address: Ipv4Addr,
+    /// Delays the traffic from the other members, if they are distant.
+    link: Option<Forwarder>,
     data: PathBuf,
     process: Option<Process>,
 }
@@ -66,6 +70,19 @@ impl Member {
     fn peer_address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, 2380)
     }
+
+    /// Differs from the peer address if a forwarder listens there.
+    fn peer_listen_address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address, if self.link.is_some() { 2381 } else { 2380 })
+    }
+
+    async fn move_away(&mut self, round_trip: Duration) -> Result<()> {
+        let to = SocketAddrV4::new(self.address, 2381).into();
+        let route = move |_| Route { to, delay: Arc::new(move || round_trip / 2) };
+        let link = Forwarder::open(self.peer_address().into(), route).await;
+        self.link = Some(link.map_err(io("cannot listen for members"))?);
+        Ok(())
+    }
 }
 
 /// A loopback address that no other run uses, because it contains the process id.
@@ -86,16 +103,21 @@ fn must_be_a_disk(dir: &Path) -> Result<()> {
 }
 
 impl Cluster {
-    /// Starts three members with empty directories, and waits for a leader.
-    pub async fn start(system: System, paths: &Paths) -> Result<Self> {
+    /// Starts three members with empty directories, and waits for a leader. `round_trip` makes them distant.
+    pub async fn start(system: System, paths: &Paths, round_trip: Option<Duration>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir_in(&paths.data);
         let dir = dir.map_err(io(format!("cannot create a directory in {}", paths.data.display())))?;
         must_be_a_disk(dir.path())?;
         let member = |i: usize| {
             let name = format!("n{}", i + 1);
-            Member { address: loopback(), data: dir.path().join(&name), name, process: None }
+            Member { address: loopback(), link: None, data: dir.path().join(&name), name, process: None }
         };
-        let members: Vec<Member> = (0..MEMBERS).map(member).collect();
+        let mut members: Vec<Member> = (0..MEMBERS).map(member).collect();
+        if let Some(round_trip) = round_trip {
+            for member in &mut members {
+                member.move_away(round_trip).await?;
+            }
+        }
         let program = paths.peer.as_ref().filter(|_| system == System::Peer).unwrap_or(&paths.quorate).clone();
         let is_secured = system == System::Secured;
         let tls = is_secured.then(|| secure::make_certificates(&program, dir.path(), &members)).transpose()?;

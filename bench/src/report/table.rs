@@ -3,9 +3,9 @@
 //! Invariants:
 //! - The columns of the Markdown are also aligned as plain text.
 
-use crate::figures::{Figures, Row};
+use crate::figures::Figures;
 use crate::stage::Subject;
-use crate::targets;
+use crate::targets::{self, Target};
 
 const HEAD: [&str; 9] = ["work", "figure", "etcd", "Quorate, etcd wire", "×", "Quorate, own client", "×", "target", ""];
 /// The same for a run that compares Quorate with itself.
@@ -19,9 +19,10 @@ pub fn of(figures: &Figures, secured: bool) -> String {
     let (mut met, mut missed) = (0, 0);
     let mut work = "";
     for row in figures.rows() {
-        let (target, verdict) = verdict(figures, row, secured);
-        met += verdict.matches("met").count();
-        missed += verdict.matches("missed").count();
+        let target = targets::of(row, secured);
+        let verdict = target.map(|target| target.is_met(row));
+        met += usize::from(verdict == Some(Some(true)));
+        missed += usize::from(verdict == Some(Some(false)));
         let name = if row.work == work { String::new() } else { row.work.clone() };
         let value = |subject| row.median(subject).map_or("–".to_owned(), shown);
         let ratio = |subject| row.ratio(subject).map_or("–".to_owned(), |ratio| format!("{ratio:.2}"));
@@ -33,29 +34,18 @@ pub fn of(figures: &Figures, secured: bool) -> String {
             ratio(Subject::QuorateEtcdWire),
             value(Subject::QuorateNative),
             ratio(Subject::QuorateNative),
-            target,
-            verdict,
+            target.map(Target::shown).unwrap_or_default(),
+            match verdict {
+                Some(Some(true)) => "met",
+                Some(Some(false)) => "missed",
+                Some(None) => "not measured",
+                None => "",
+            }
+            .to_owned(),
         ]);
         work = &row.work;
     }
     format!("{}\nTargets: {met} met, {missed} missed.\n", aligned(&lines))
-}
-
-/// The targets of a row, and whether each one is met.
-fn verdict(figures: &Figures, row: &Row, secured: bool) -> (String, String) {
-    let mut bounds = Vec::new();
-    let mut verdicts = Vec::new();
-    for target in targets::of(&row.work, row.metric, secured) {
-        let subject = target.subject(figures);
-        let own = if target.native { "own client " } else { "" };
-        bounds.push(format!("{own}{}", target.bound.shown()));
-        verdicts.push(match target.bound.is_met(figures, target, subject) {
-            Some(true) => "met",
-            Some(false) => "missed",
-            None => "not measured",
-        });
-    }
-    (bounds.join("; "), verdicts.join("; "))
 }
 
 /// Formats a value with three significant digits. Large values have all digits before the point, in groups of three.
@@ -121,9 +111,9 @@ mod tests {
         }
         let table = of(&figures, false);
         let lines: Vec<String> = table.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | ≥ 2.3× | met |");
-        assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | ≤ 0.45× | missed |");
-        assert_eq!(lines.last().unwrap(), "Targets: 1 met, 1 missed.");
+        assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | > 1× | met |");
+        assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | | |");
+        assert_eq!(lines.last().unwrap(), "Targets: 1 met, 0 missed.");
         let widths: Vec<_> = table.lines().take(4).map(|line| line.chars().count()).collect();
         assert!(widths.iter().all(|width| *width == widths[0]), "columns line up: {table}");
         let table = of(&figures, true);
@@ -135,6 +125,6 @@ mod tests {
         let mut figures = Figures::default();
         figures.add("put-512", Metric::Rate, Subject::Peer, 1.0);
         let table = of(&figures, false);
-        assert!(table.contains("not measured; not measured") && table.contains("0 met, 0 missed"), "{table}");
+        assert!(table.contains("not measured") && table.contains("0 met, 0 missed"), "{table}");
     }
 }

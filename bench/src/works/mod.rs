@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - The rounds of a work alternate between etcd and Quorate, so that a disturbance of the machine affects both.
-//! - The works with restarts, failovers or many leases have their own clusters. All other works share one pair of clusters,
-//!   whose memory is read at the end.
+//! - The works with distant members, restarts, failovers or many leases have their own clusters. All other works share one
+//!   pair of clusters, whose memory is read at the end.
 //! - Elections during these works are counted. There should be none.
 
 mod compaction;
@@ -24,20 +24,22 @@ use crate::failure::{Result, wrong};
 use crate::figures::{Figures, Metric, float, mb};
 use crate::fill;
 use crate::load::{self, Caller, Window};
-use crate::plan::{LISTING_CALLERS, Plan};
+use crate::plan::{DISTANT_ROUND_TRIP, KEYS, LISTING_CALLERS, Plan};
 use crate::stage::{Pool, Stage, Subject};
 
 pub const WATCH: &str = "watch-1000";
 pub const WATCH_SERVICE: &str = "watch-service-1000";
 pub const WATCH_DIRECTORY: &str = "watch-directory-1000";
 pub const MEMORY: &str = "memory";
+pub const DISTANT_PUT: &str = "put-distant-8";
+pub const DISTANT_GET: &str = "get-distant-8";
 /// A row of the table, but not a work.
 pub const ELECTIONS: &str = "elections";
-pub use compaction::NAME as COMPACTION;
-pub use failover::NAME as FAILOVER;
-pub use range::LIST_PAGES;
-pub use restart::NAME as RESTART;
-pub use sessions::{EXPIRY, KEEP_ALIVES};
+use compaction::NAME as COMPACTION;
+use failover::NAME as FAILOVER;
+use range::LIST_PAGES;
+use restart::NAME as RESTART;
+use sessions::{EXPIRY, KEEP_ALIVES};
 
 /// A work with callers in a closed loop.
 struct ClosedLoop {
@@ -65,6 +67,12 @@ const CLOSED_LOOPS: [ClosedLoop; 16] = [
     ClosedLoop { name: "mixed-90-10-64", callers: 64, work: |caller| point::mixed(caller).boxed() },
 ];
 
+/// The members are [`DISTANT_ROUND_TRIP`] apart.
+const DISTANT: [ClosedLoop; 2] = [
+    ClosedLoop { name: DISTANT_PUT, callers: 8, work: |caller| point::put(caller).boxed() },
+    ClosedLoop { name: DISTANT_GET, callers: 8, work: |caller| point::get(caller).boxed() },
+];
+
 /// The names of all works, in the order in which they run.
 pub fn names() -> Vec<&'static str> {
     CLOSED_LOOPS
@@ -77,6 +85,8 @@ pub fn names() -> Vec<&'static str> {
             WATCH_SERVICE,
             COMPACTION,
             MEMORY,
+            DISTANT_PUT,
+            DISTANT_GET,
             KEEP_ALIVES,
             EXPIRY,
             FAILOVER,
@@ -117,10 +127,14 @@ impl Selection {
 
 /// Runs the selected works. If one fails, `figures` still has those of all earlier works.
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
-    let own_stage = [KEEP_ALIVES, EXPIRY, FAILOVER, RESTART];
+    let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART];
     if selection.works.iter().any(|name| !own_stage.contains(&name.as_str())) {
         let stage = selection.apply(Stage::usual(paths, plan.run_in).await?);
         on_one_stage(&stage, plan, selection, figures).await?;
+    }
+    if selection.has(DISTANT_PUT) || selection.has(DISTANT_GET) {
+        let stage = selection.apply(Stage::open(paths, KEYS, 0, Some(DISTANT_ROUND_TRIP)).await?);
+        closed_loops(&DISTANT, &stage, plan, selection, figures).await?;
     }
     if selection.has(KEEP_ALIVES) || selection.has(EXPIRY) {
         eprintln!("bench: {KEEP_ALIVES} and {EXPIRY}, {} leases", plan.leases);
@@ -139,7 +153,7 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
     if selection.has(RESTART) {
         eprintln!("bench: {RESTART}, {} keys", plan.restart_keys);
         let (mut stage, mut own) =
-            (selection.apply(Stage::open(paths, plan.restart_keys, 0).await?), Figures::default());
+            (selection.apply(Stage::open(paths, plan.restart_keys, 0, None).await?), Figures::default());
         for subject in stage.pools.iter().map(|pool| pool.subject).collect::<Vec<_>>() {
             restart::run(&mut stage, subject, plan, &mut own).await?;
         }
@@ -150,13 +164,7 @@ pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mu
 
 async fn on_one_stage(stage: &Stage, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
     let terms = stage.terms().await?;
-    for &ClosedLoop { name, callers, work } in CLOSED_LOOPS.iter().filter(|closed| selection.has(closed.name)) {
-        rounds(stage, plan, name, figures, async |pool, round| {
-            let cluster = stage.cluster(pool.subject);
-            load::run(pool, cluster, round, callers, work, plan.warm_up, plan.measured).await
-        })
-        .await?;
-    }
+    closed_loops(&CLOSED_LOOPS, stage, plan, selection, figures).await?;
     if selection.has(LIST_PAGES) {
         for subject in [Subject::Peer, Subject::QuorateNative] {
             if let Some(pool) = stage.pools.iter().find(|pool| pool.subject.cluster() == subject.cluster()) {
@@ -201,6 +209,23 @@ async fn on_one_stage(stage: &Stage, plan: &Plan, selection: &Selection, figures
             let bytes = stage.cluster(pool.subject).resident_bytes()?;
             figures.add(MEMORY, Metric::Memory, pool.subject, mb(bytes));
         }
+    }
+    Ok(())
+}
+
+async fn closed_loops(
+    works: &[ClosedLoop],
+    stage: &Stage,
+    plan: &Plan,
+    selection: &Selection,
+    figures: &mut Figures,
+) -> Result<()> {
+    for &ClosedLoop { name, callers, work } in works.iter().filter(|closed| selection.has(closed.name)) {
+        rounds(stage, plan, name, figures, async |pool, round| {
+            let cluster = stage.cluster(pool.subject);
+            load::run(pool, cluster, round, callers, work, plan.warm_up, plan.measured).await
+        })
+        .await?;
     }
     Ok(())
 }
