@@ -5,6 +5,7 @@
 //! same user share one check.
 //!
 //! Invariants:
+//! - The empty password is never right, and is never hashed. Older programs have stored hashes of it.
 //! - Hashes are computed on at most half of the processors, and the queue for them is bounded.
 //! - A client has at most as many places in the queue as it leaves free. So those who try passwords do not stop others.
 //! - Results are found by a keyed hash of the password. The memory never keeps the password itself.
@@ -104,6 +105,9 @@ impl Passwords {
 
     /// Hashes a new password.
     pub async fn hash(&self, password: String, deadline: Instant) -> Result<SecretHash, RequestError> {
+        if password.is_empty() {
+            return Ok(SecretHash::UNUSABLE);
+        }
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(RequestError::Invalid("the password is too long; it may have 1024 bytes"));
         }
@@ -119,9 +123,10 @@ impl Passwords {
         password: &str,
         deadline: Instant,
     ) -> Result<bool, ConsensusError> {
-        if password.len() > PASSWORD_BYTES_MAX {
+        if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
             return Ok(false);
         }
+        let stored = stored.filter(|stored| **stored != SecretHash::UNUSABLE);
         let stored = stored.map_or_else(|| Bytes::from_static(NO_PASSWORD.as_bytes()), |stored| stored.0.clone());
         let tag = self.tag(&[user.as_bytes(), &stored, password.as_bytes()]);
         let result = self.result(&tag);
@@ -253,7 +258,16 @@ mod tests {
         assert_eq!((known.algorithm, known.version, known.params), (made.algorithm, made.version, made.params));
         assert_eq!(known.hash.map(|hash| hash.len()), made.hash.map(|hash| hash.len()));
         let passwords = Passwords::new(Tasks::default());
-        assert!(!passwords.is_right("a", None, "", due::default()).await.unwrap());
+        assert!(!passwords.is_right("a", None, "one", due::default()).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn the_empty_password_is_wrong_also_if_its_hash_is_stored() {
+        let passwords = Passwords::new(Tasks::default());
+        let of_older_program = hash("").unwrap();
+        assert!(!passwords.is_right("a", Some(&of_older_program), "", due::default()).await.unwrap());
+        let stored = hashed(&passwords, "").await;
+        assert!(!verify(&stored.0, ""), "older members check only this");
     }
 
     #[tokio::test]

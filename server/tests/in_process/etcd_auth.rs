@@ -132,3 +132,36 @@ async fn rights_of_the_native_api_are_shown_and_revoked() {
     assert!(roles[0].name == "ops" && roles[0].grants.is_empty(), "{roles:?}");
     server.member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_password_never_logs_in() {
+    let mut server = Server::start().await;
+    let add = |name: &str, password: &str| pb::AuthUserAddRequest {
+        name: name.into(),
+        password: password.into(),
+        ..Default::default()
+    };
+    server.auth.user_add(add("added", "")).await.unwrap();
+    server.auth.user_add(add("changed", "pw")).await.unwrap();
+    let change = |password: &str| pb::AuthUserChangePasswordRequest {
+        name: "changed".into(),
+        password: password.into(),
+        ..Default::default()
+    };
+    server.auth.user_change_password(change("")).await.unwrap();
+    let users = server.native.user_list(v1::UserListRequest {}).await.unwrap().into_inner().users;
+    assert_eq!(users.iter().map(|user| user.has_password).collect::<Vec<_>>(), [false, false, true]);
+    server.auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+
+    let log_in = |name: &str, password: &str| pb::AuthenticateRequest { name: name.into(), password: password.into() };
+    let wrong = "etcdserver: authentication failed, invalid user ID or password";
+    for (name, password) in [("added", ""), ("changed", ""), ("changed", "pw")] {
+        assert_refused(server.auth.authenticate(log_in(name, password)).await, Code::InvalidArgument, wrong);
+        let native = server.native.login(v1::LoginRequest { name: name.into(), password: password.into() }).await;
+        assert_eq!(native.unwrap_err().code(), Code::Unauthenticated);
+    }
+    let root = server.auth.authenticate(log_in("root", "pw")).await.unwrap().into_inner().token;
+    server.auth.user_change_password(as_user(change("new"), &root)).await.unwrap();
+    server.auth.authenticate(log_in("changed", "new")).await.unwrap();
+    server.member.stop().await;
+}

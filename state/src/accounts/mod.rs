@@ -64,6 +64,11 @@ impl Default for AuthStatus {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretHash(pub Bytes);
 
+impl SecretHash {
+    /// Stands for the empty password. No login matches it, in any version of the program.
+    pub const UNUSABLE: Self = Self(Bytes::new());
+}
+
 impl fmt::Debug for SecretHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(hidden)")
@@ -172,6 +177,13 @@ pub enum AccountChange {
         member: MemberId,
         public_key: Option<Bytes>,
     },
+}
+
+impl User {
+    /// Whether the user can log in with a password.
+    pub fn has_password(&self) -> bool {
+        self.password.as_ref().is_some_and(|hash| *hash != SecretHash::UNUSABLE)
+    }
 }
 
 impl Access {

@@ -78,6 +78,8 @@ impl Call<'_> {
     }
 
     /// etcd fills in `hashed` itself, but accepts it from clients too. Its hashes are useless here.
+    ///
+    /// An empty password is accepted, because scripts create the users of certificates so. It never logs in.
     async fn hash(&self, password: String, hashed: &str) -> Result<SecretHash> {
         if password.is_empty() && !hashed.is_empty() {
             return Err(EtcdError::invalid("hashedPassword is not supported, send the password instead"));

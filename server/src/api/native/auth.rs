@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_proto::ApiTokenId;
 use quorate_proto::v1;
 use quorate_proto::v1::auth_server::Auth;
@@ -137,7 +136,7 @@ fn can_root_log_in(view: &StoreView<'_>) -> Result<bool, Fault> {
     let users = view.users()?;
     let administrators: Vec<&User> =
         users.iter().map(|(_, user)| user).filter(|user| user.roles.contains(ROOT)).collect();
-    if administrators.is_empty() || administrators.iter().any(|user| user.password.is_some()) {
+    if administrators.is_empty() || administrators.iter().any(|user| user.has_password()) {
         return Ok(true);
     }
     Ok(view.api_tokens()?.iter().any(|(_, token)| token.role == ROOT))
@@ -189,7 +188,7 @@ impl NewPassword {
         change: impl Fn(Option<SecretHash>) -> AccountChange,
     ) -> Result<Option<SecretHash>> {
         let Some(password) = self.0 else { return Ok(None) };
-        let (who, command) = (caller.who.clone(), Command::Accounts(change(Some(SecretHash(Bytes::new())))));
+        let (who, command) = (caller.who.clone(), Command::Accounts(change(Some(SecretHash::UNUSABLE))));
         let (checked, _) = read(member, caller, move |view| Ok(view.may_run(&who, &command)?)).await?;
         checked?;
         Ok(Some(member.authenticator.hash_password(password, caller.deadline).await.map_err(refused)?))
@@ -259,8 +258,8 @@ async fn user_list(member: &Member, caller: Caller, _: v1::UserListRequest) -> R
     let (users, header) = list(member, &caller, users).await?;
     let wire = |(name, user): (String, User)| v1::User {
         name,
+        has_password: user.has_password(),
         roles: user.roles.into_iter().collect(),
-        has_password: user.password.is_some(),
     };
     Ok(v1::UserListResponse { header, users: users.into_iter().map(wire).collect() })
 }
