@@ -14,9 +14,10 @@ use quorate_proto::Revision;
 use crate::accounts::{Accounts, AuthStatus};
 use crate::codec::{keys, records};
 use crate::command::{Batch, Envelope};
-use crate::dedup::Window;
+use crate::dedup::{Window, encode_answer};
 use crate::digest::{self, Digest, DigestMark};
 use crate::draft::Draft;
+use crate::fingerprint::Origin;
 use crate::flaw::Flaw;
 use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, Rejection, RevisionChanges};
 use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
@@ -276,9 +277,10 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     }
 
     fn command(&mut self, envelope: &Envelope, applied: &mut Applied) -> Result<Outcome, Fault> {
+        let origin = envelope.request.and_then(|_| Origin::of(envelope, &self.draft.head));
         // The first attempt was authorised. Its answer stays the same, even if the right has ended since.
         if let Some(request) = &envelope.request
-            && let Some(outcome) = self.window.check(&self.draft.head, request, &envelope.command)?
+            && let Some(outcome) = self.window.check(&self.draft.head, request, origin, &envelope.command)?
         {
             return Ok(outcome);
         }
@@ -299,7 +301,8 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         let outcome = Outcome { revision: self.draft.head.revision, replayed: false, result };
         let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());
         if let Some(request) = envelope.request.as_ref().filter(|_| !asks_for_login) {
-            let entry = self.window.remember(self.index, self.first_revision, request, &envelope.command, &outcome);
+            let answer = encode_answer(origin, &envelope.command, &outcome);
+            let entry = self.window.remember(self.index, self.first_revision, request, answer);
             self.digest.request(&entry);
             self.record.requests.push(entry);
         }

@@ -112,6 +112,16 @@ pub enum Command {
     Scrub,
     /// Change users, roles, API tokens or session keys. The revision of the store does not change.
     Accounts(AccountChange),
+    /// Stands in for a command that a member has refused for a missing right, and is always rejected. The command may be
+    /// a repetition, and only apply knows whether an earlier attempt took effect, or can stop one that is in flight.
+    Refused(Fingerprint),
+}
+
+/// Identifies a command. All attempts of a request have the same one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fingerprint {
+    pub(crate) kind: u8,
+    pub(crate) hash: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 //! A client gives each write a sequence number and a `seen_index`: a log index that it knew to be committed before it
 //! first sent the write. The `seen_index` stays the same in all attempts. So the write can only be in the log above
 //! that index. Apply decides in this order:
-//! 1. The sequence is remembered: return the remembered answer, or `RequestIdReused` for another kind of command.
+//! 1. The sequence is remembered: return the remembered answer. Another sender gets `RequestOfOther`, and another command
+//!    `RequestIdReused`. Answers from before state version 4 know only the kind of their command.
 //! 2. The client has acknowledged the sequence: `RequestExpired`.
 //! 3. `seen_index` < `forgotten_index`: the write may have been applied and forgotten, so `RequestExpired`.
 //! 4. Otherwise it was never applied: decide it, and remember the answer, also a rejection. Only a refusal that asks
@@ -34,6 +35,7 @@ use quorate_proto::{ClientId, Revision};
 use crate::codec::records::{ChangeRecord, Head, RequestEntry};
 use crate::codec::{DecodeError, Reader, Writer, keys, read_outcome};
 use crate::command::{Command, RequestId};
+use crate::fingerprint::{Origin, kind_of};
 use crate::flaw::Flaw;
 use crate::outcome::{
     AccessError, DeleteDone, Done, Fault, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult,
@@ -50,7 +52,7 @@ const WINDOW_REQUESTS: u64 = 2_000_000;
 const WINDOW_BYTES: usize = 64 << 20;
 
 /// Most encoded answers are not longer.
-const ANSWER_BYTES: usize = 32;
+const ANSWER_BYTES: usize = 48;
 
 /// The approximate memory of a remembered request without its answer.
 const REQUEST_OVERHEAD_BYTES: usize = 96;
@@ -104,16 +106,28 @@ struct WindowEntry {
 
 impl Window {
     /// The answer to a request that must not be applied. `None` if the request was not applied before.
-    pub(crate) fn check(&self, head: &Head, request: &RequestId, command: &Command) -> Result<Option<Outcome>, Fault> {
+    pub(crate) fn check(
+        &self,
+        head: &Head,
+        request: &RequestId,
+        origin: Option<Origin>,
+        command: &Command,
+    ) -> Result<Option<Outcome>, Fault> {
         let refuse = |rejection| Ok(Some(Outcome { revision: head.revision, replayed: false, result: Err(rejection) }));
         let client = self.clients.get(&request.client);
         if let Some(remembered) = client.and_then(|client| client.remembered.get(&request.sequence)) {
-            if let Some(outcome) = decode_answer(&remembered.answer, command)? {
-                cov_mark::hit!(dedup_replayed);
-                return Ok(Some(outcome));
-            }
-            cov_mark::hit!(dedup_reused);
-            return refuse(Rejection::RequestIdReused);
+            return match decode_answer(&remembered.answer, origin, command)? {
+                Ok(outcome) => {
+                    cov_mark::hit!(dedup_replayed);
+                    Ok(Some(outcome))
+                }
+                // This request may have had the id first, and be forgotten.
+                Err(_) if request.seen_index < head.forgotten_index => refuse(Rejection::RequestExpired),
+                Err(mismatch) => {
+                    cov_mark::hit!(dedup_reused);
+                    refuse(mismatch)
+                }
+            };
         }
         if client.is_some_and(|client| request.sequence < client.lowest) {
             cov_mark::hit!(dedup_acknowledged);
@@ -126,19 +140,17 @@ impl Window {
         Ok(None)
     }
 
-    /// Remembers an outcome. Returns the entry for the change record of the batch.
+    /// Remembers an encoded answer. Returns the entry for the change record of the batch.
     pub(crate) fn remember(
         &mut self,
         index: u64,
         first_revision: Revision,
         request: &RequestId,
-        command: &Command,
-        outcome: &Outcome,
+        answer: Bytes,
     ) -> RequestEntry {
         let before = self.clients.get(&request.client).map_or(0, |client| client.lowest);
         // A client that acknowledges the request it is sending would make its own retry unsafe.
         let lowest = before.max(request.lowest_unacknowledged.min(request.sequence));
-        let answer = encode_answer(command, outcome);
         let entry = RequestEntry { client: request.client, sequence: request.sequence, lowest, answer };
         self.take(index, first_revision, &entry);
         entry
@@ -264,34 +276,23 @@ fn cost(answer: &Bytes) -> usize {
     answer.len() + REQUEST_OVERHEAD_BYTES
 }
 
-fn kind_of(command: &Command) -> u8 {
-    match command {
-        Command::Put(_) => 1,
-        Command::Delete(_) => 2,
-        Command::Txn(_) => 3,
-        Command::CopyTree(_) => 4,
-        Command::LeaseGrant { .. } => 5,
-        Command::LeaseRevoke { .. } => 6,
-        Command::LeaseCheckpoint(_) => 7,
-        Command::Compact { .. } => 8,
-        Command::SetStateVersion(_) => 9,
-        Command::Scrub => 10,
-        Command::Accounts(_) => 11,
-    }
-}
-
 /// A whole outcome follows.
 const WHOLE: u8 = 0;
 /// The answer to a put follows: revision, lease, and the key if apply chose it.
 const PUT: u8 = 1;
+/// The hashes of the sender and of the command follow, and then one of the other two forms.
+const ORIGIN: u8 = 2;
 
 /// Encodes an answer with its decision, revision and counts, but without values and texts.
 ///
 /// Members must agree on these bytes, because they count for the bounds of the window and for the digest. So this
 /// format must not change, while the text of a rejection may change between versions of the program.
-fn encode_answer(command: &Command, outcome: &Outcome) -> Bytes {
+pub(crate) fn encode_answer(origin: Option<Origin>, command: &Command, outcome: &Outcome) -> Bytes {
     let mut out = Writer::with_capacity(ANSWER_BYTES);
     out.byte(kind_of(command));
+    if let Some(Origin { sender, command }) = origin {
+        out.byte(ORIGIN).fixed(sender).fixed(command);
+    }
     if let (Command::Put(put), Ok(Done::Put(done))) = (command, &outcome.result) {
         let chosen = Some(&done.key).filter(|key| **key != put.key);
         out.byte(PUT).revision(outcome.revision).lease(done.lease);
@@ -302,13 +303,30 @@ fn encode_answer(command: &Command, outcome: &Outcome) -> Bytes {
     out.finish().into()
 }
 
-/// Decodes the remembered answer to a command. `None` if it belongs to another kind of command.
-fn decode_answer(answer: &Bytes, command: &Command) -> Result<Option<Outcome>, DecodeError> {
+/// Decodes the remembered answer to a command. The rejection says that it belongs to another request.
+fn decode_answer(
+    answer: &Bytes,
+    origin: Option<Origin>,
+    command: &Command,
+) -> Result<Result<Outcome, Rejection>, DecodeError> {
     let mut reader = Reader::sharing(answer);
-    if reader.byte()? != kind_of(command) {
-        return Ok(None);
+    let (kind, mut form) = (reader.byte()?, reader.byte()?);
+    if form == ORIGIN {
+        let first = Origin { sender: reader.fixed()?, command: reader.fixed()? };
+        form = reader.byte()?;
+        match origin {
+            Some(origin) if !origin.has_sender_of(first) => return Ok(Err(Rejection::RequestOfOther)),
+            Some(origin) if origin.command != first.command => return Ok(Err(Rejection::RequestIdReused)),
+            _ => {}
+        }
     }
-    let mut outcome = match (reader.byte()?, command) {
+    if kind != kind_of(command) {
+        return Ok(Err(Rejection::RequestIdReused));
+    }
+    let mut outcome = match (form, command) {
+        (PUT, Command::Refused(_)) => {
+            return Ok(Ok(Outcome { revision: reader.revision()?, replayed: true, result: Ok(Done::Earlier) }));
+        }
         (PUT, Command::Put(put)) => {
             let (revision, lease) = (reader.revision()?, reader.lease()?);
             let key = reader.option(Reader::key)?.unwrap_or_else(|| put.key.clone());
@@ -320,6 +338,7 @@ fn decode_answer(answer: &Bytes, command: &Command) -> Result<Option<Outcome>, D
     reader.end()?;
     outcome.replayed = true;
     match &mut outcome.result {
+        Ok(done) if matches!(command, Command::Refused(_)) => *done = Done::Earlier,
         Err(Rejection::Precondition { reason, .. }) => {
             *reason = "it was not when this request was first decided".into();
         }
@@ -329,7 +348,7 @@ fn decode_answer(answer: &Bytes, command: &Command) -> Result<Option<Outcome>, D
         }
         _ => {}
     }
-    Ok(Some(outcome))
+    Ok(Ok(outcome))
 }
 
 fn without_values(outcome: &Outcome) -> Outcome {

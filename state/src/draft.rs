@@ -157,6 +157,7 @@ impl<'s, S: Read> Draft<'s, S> {
             Command::SetStateVersion(version) => self.set_state_version(*version).map(Done::StateVersion),
             Command::Scrub => Ok(Done::Scrub),
             Command::Accounts(change) => self.change_accounts(who, change).map(|()| Done::Accounts),
+            Command::Refused(_) => Err(AccessError::Denied(format!("{who} lacks a right for this request")).into()),
         }
     }
 

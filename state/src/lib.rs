@@ -18,6 +18,7 @@ mod copy;
 mod dedup;
 pub mod digest;
 mod draft;
+mod fingerprint;
 pub mod flaw;
 mod hidden;
 mod history;

@@ -42,6 +42,9 @@ pub enum Done {
     /// The member must hash the content after this entry.
     Scrub,
     Accounts,
+    /// Answers [`Command::Refused`](crate::command::Command::Refused): an earlier attempt of the command took effect. The
+    /// whole command gets its remembered answer.
+    Earlier,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,6 +148,11 @@ pub enum Rejection {
     RequestExpired,
     #[error("the request id was used before for another request; each write needs its own sequence")]
     RequestIdReused,
+    /// The sender may be the same program with new credentials. It must not learn what the other one has sent.
+    #[error(
+        "the request id was used by another user or API token, so whether this write was applied is unknown; read, then decide"
+    )]
+    RequestOfOther,
     /// Invalid input, which the API should have refused before.
     #[error("{0}")]
     Invalid(String),

@@ -11,18 +11,28 @@
 //! | 1 | everything else |
 //! | 2 | [`Command::Scrub`] |
 //! | 3 | [`Command::Accounts`], and with it [`Principal::ApiToken`](crate::command::Principal::ApiToken) |
+//! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
 
 use crate::accounts::{AccountChange, ApiToken};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 3;
+pub const STATE_VERSION: u32 = 4;
 
 /// The version of a new store.
 pub const FIRST: u32 = 1;
 
 /// The first version with users, roles and API tokens.
 pub(crate) const ACCOUNTS: u32 = 3;
+
+/// The first version in which a request id remembers its sender and its command.
+pub const ORIGINS: u32 = 4;
+
+/// The first version in which a user without a password cannot give itself one.
+pub(crate) const FIRST_PASSWORD_BY_ROOT: u32 = 4;
+
+/// The first version whose members all accept sessions that their use prolongs. Apply does not see sessions.
+pub const PROLONGED_SESSIONS: u32 = 4;
 
 /// The lowest version that has all parts of a command.
 pub fn since(command: &Command) -> u32 {
@@ -38,6 +48,7 @@ pub fn since(command: &Command) -> u32 {
         | Command::SetStateVersion(_) => FIRST,
         Command::Scrub => 2,
         Command::Accounts(change) => of_change(change),
+        Command::Refused(_) => ORIGINS,
     }
 }
 

@@ -10,7 +10,7 @@
 //! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
 //! | grant of a lease | a user |
 //! | compaction, scrub | [`Right::Cluster`] |
-//! | changes of accounts | the role `root`, but users may replace their own password |
+//! | changes of accounts | the role `root`, but users who have a password may replace it |
 //!
 //! Invariants:
 //! - A right on a range counts only if it covers the whole range.
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use bytes::Bytes;
-use quorate_proto::{LeaseId, Path};
+use quorate_proto::{Key, LeaseId, Path};
 
 use super::rights::{Reach, Rights};
 use super::{Access, AccountChange, Right};
@@ -30,12 +30,12 @@ use crate::draft::{Draft, Stop};
 use crate::flaw::Flaw;
 use crate::outcome::AccessError;
 use crate::store::{Cursor, Read};
-use crate::{history, scan};
+use crate::{history, scan, versions};
 
 /// Checks commands and reads of one principal.
 pub(crate) struct Check<'c, R> {
-    /// Has the keys of leases.
-    pub(super) store: &'c R,
+    /// Has the keys of leases. `None`: leases are not checked.
+    pub(super) store: Option<&'c R>,
     pub(super) who: &'c Principal,
     pub(super) rights: &'c Rights,
 }
@@ -46,8 +46,9 @@ impl<S: Read> Draft<'_, S> {
         if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_put_in() {
             return Ok(());
         }
-        let rights = self.accounts.rights(who, self.head.stamp_ms)?;
-        Check { store: &self.store, who, rights: &rights }.command(command)
+        let mut rights = self.accounts.rights(who, self.head.stamp_ms)?;
+        rights.own_password |= self.head.state_version < versions::FIRST_PASSWORD_BY_ROOT;
+        Check { store: Some(&self.store), who, rights: &rights }.command(command)
     }
 }
 
@@ -62,13 +63,18 @@ impl<R: Read> Check<'_, R> {
             | Command::SetStateVersion(_)
             | Command::Accounts(AccountChange::SessionKey { .. }) => self.refuse(&"do the jobs of the leader"),
             _ if self.rights.everything => Ok(()),
-            Command::Accounts(AccountChange::UserPassword { name, password: Some(_) }) if self.is_user(name) => Ok(()),
+            Command::Accounts(AccountChange::UserPassword { name, password: Some(_) }) if self.is_user(name) => {
+                if self.rights.own_password {
+                    return Ok(());
+                }
+                self.refuse(&"give itself a first password; only the role root can")
+            }
             Command::Accounts(_) => self.refuse(&"change users, roles and API tokens"),
             Command::Put(put) => self.put(put),
             Command::Delete(delete) => self.delete(delete),
             Command::Txn(txn) => self.txn(txn),
             Command::CopyTree(copy) => self.copy_tree(copy),
-            Command::LeaseGrant { .. } => Ok(()),
+            Command::LeaseGrant { .. } | Command::Refused(_) => Ok(()),
             Command::LeaseRevoke { leases, cause: LeaseEnd::Asked } => {
                 leases.iter().try_for_each(|lease| self.lease(*lease, Access::Write))
             }
@@ -85,21 +91,22 @@ impl<R: Read> Check<'_, R> {
         if self.rights.allow(access, span) {
             return Ok(());
         }
-        self.refuse(&Right::Keys { span: span.clone(), access })
+        self.lacks(&Right::Keys { span: span.clone(), access })
     }
 
     pub(super) fn right(&self, right: &Right) -> Result<(), Stop> {
         match right {
             Right::Keys { span, access } => self.keys(*access, span),
             _ if self.rights.has(right) => Ok(()),
-            _ => self.refuse(right),
+            _ => self.lacks(right),
         }
     }
 
     /// Checks access to all keys of a lease. Jumps over those that one right covers, because there may be very many.
     pub(super) fn lease(&self, lease: LeaseId, access: Access) -> Result<(), Stop> {
+        let Some(store) = self.store else { return Ok(()) };
         let prefix = keys::attached(lease, b"");
-        let mut cursor = self.store.cursor(true);
+        let mut cursor = store.cursor(true);
         cursor.seek(&prefix);
         while let Some((stored, _)) = cursor.entry().filter(|(stored, _)| stored.starts_with(&prefix)) {
             match self.rights.reach(access, &stored[prefix.len()..]) {
@@ -151,6 +158,12 @@ impl<R: Read> Check<'_, R> {
     }
 
     fn txn(&self, txn: &Txn) -> Result<(), Stop> {
+        // A lock needs one grant on its whole queue. The name of its own key is new in each attempt.
+        if let Some((queue, key)) = queue_of(txn)
+            && !(self.rights.allow(Access::Read, queue) && self.rights.allow(Access::Write, &Span::Key(key.clone())))
+        {
+            return self.lacks(&Right::Keys { span: queue.clone(), access: Access::ReadWrite });
+        }
         for compare in &txn.compares {
             self.keys(Access::Read, &compare.span)?;
         }
@@ -169,12 +182,10 @@ impl<R: Read> Check<'_, R> {
         let source = Span::Subtree(copy.from.clone());
         self.keys(if copy.remove_source { Access::ReadWrite } else { Access::Read }, &source)?;
         self.keys(Access::Write, &Span::Subtree(copy.to.clone()))?;
-        if !copy.keep_leases {
-            return Ok(());
-        }
+        let Some(store) = self.store.filter(|_| copy.keep_leases) else { return Ok(()) };
         let (mut leases, mut count) = (BTreeSet::new(), 0);
         for bounds in history::bounds_of(&source) {
-            scan::scan_current(self.store, &bounds, false, |_, meta| {
+            scan::scan_current(store, &bounds, false, |_, meta| {
                 leases.extend(meta.lease);
                 count += 1;
                 Ok(count <= copy.limit)
@@ -187,10 +198,25 @@ impl<R: Read> Check<'_, R> {
         leases.into_iter().try_for_each(|lease| self.lease(lease, Access::Write))
     }
 
+    fn lacks(&self, right: &Right) -> Result<(), Stop> {
+        match right.typed() {
+            Some(typed) => self.refuse(&format_args!("{right}; to allow it: quorate role grant ROLE {typed}")),
+            None => self.refuse(right),
+        }
+    }
+
     fn refuse(&self, what: &dyn Display) -> Result<(), Stop> {
         cov_mark::hit!(access_denied);
         Err(AccessError::Denied(format!("{} may not {what}", self.who)).into())
     }
+}
+
+/// The range that a transaction compares, and the key in it that it then puts, as a lock does.
+fn queue_of(txn: &Txn) -> Option<(&Span, &Key)> {
+    let (span, TxnOp::Put(put)) = (&txn.compares.first()?.span, txn.then.first()?) else { return None };
+    let Span::Range { start, end } = span else { return None };
+    let is_inside = !put.sequential && history::is_within(&(start.clone(), end.clone()), put.key.as_bytes());
+    is_inside.then_some((span, &put.key))
 }
 
 /// The parent of the written path. `None`: it is the root, which always exists, or the key is no path.

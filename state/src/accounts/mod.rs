@@ -42,6 +42,9 @@ pub use view::Verdict;
 /// The name of the first administrator, and of the role that may do everything. etcd has the same names.
 pub const ROOT: &str = "root";
 
+/// A refusal spells a grant only if its keys are not longer, because gRPC libraries limit the length of an error.
+const TYPED_BYTES_MAX: usize = 200;
+
 /// The smallest key. Keys are never empty.
 const FIRST_KEY: &[u8] = b"\0";
 
@@ -208,6 +211,36 @@ impl Right {
                 vec![keys(Span::Key(path.as_key().clone())), keys(Span::below(path.as_bytes()))]
             }
         }
+    }
+
+    /// The arguments of `quorate role grant` for this right. `None`: its keys are hard to type.
+    fn typed(&self) -> Option<String> {
+        let (span, access) = match self {
+            Self::Cluster => return Some("cluster".to_owned()),
+            Self::Snapshot => return Some("snapshot".to_owned()),
+            Self::Keys { span, access: Access::Read } => (span, "read"),
+            Self::Keys { span, access: Access::Write } => (span, "write"),
+            Self::Keys { span, access: Access::ReadWrite } => (span, "read-write"),
+        };
+        let plain = |bytes: &[u8]| {
+            let text = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= TYPED_BYTES_MAX)?;
+            let is_special = |letter: char| letter.is_control() || letter == '\'';
+            (!text.contains(is_special) && !text.contains("..") && !text.starts_with('-')).then(|| text.to_owned())
+        };
+        let keys = match span {
+            Span::Key(key) => {
+                let key = plain(key.as_bytes())?;
+                format!("'{key}'{}", if key.ends_with(['/', '*']) { " --exact" } else { "" })
+            }
+            Span::Subtree(path) => format!("'{}/'", plain(path.as_bytes())?),
+            Span::Range { start, end: None } if &start[..] <= FIRST_KEY => "'*'".to_owned(),
+            Span::Range { start, end } if Key::prefix_end(start) == *end => format!("'{}*'", plain(start)?),
+            Span::Range { start, .. } if start.ends_with(b".") => return None,
+            Span::Range { start, end } => {
+                format!("'{}..{}' --range", plain(start)?, plain(end.as_deref().unwrap_or_default())?)
+            }
+        };
+        Some(format!("{access} {keys}"))
     }
 
     /// The position in a role. Rights on the same keys have the same position.

@@ -26,6 +26,8 @@ const RECORDS: [&[u8]; 2] = [b"quorate.maintenance/", b"quorate.ttl/"];
 pub(crate) struct Rights {
     /// The principal has the role `root`, or is the cluster itself.
     pub(super) everything: bool,
+    /// The principal is a user who may replace its password.
+    pub(super) own_password: bool,
     pub(super) roles: Vec<Arc<KnownRole>>,
 }
 

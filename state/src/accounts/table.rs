@@ -118,7 +118,7 @@ impl Accounts {
     pub(crate) fn rights(&self, who: &Principal, now_ms: i64) -> Result<Rights, AccessError> {
         match who {
             Principal::Nobody => Err(AccessError::NoUser),
-            Principal::Cluster => Ok(Rights { everything: true, roles: Vec::new() }),
+            Principal::Cluster => Ok(Rights { everything: true, own_password: false, roles: Vec::new() }),
             Principal::User { name, auth_revision } => {
                 let Some(user) = self.user(name) else {
                     return Err(AccessError::Denied(format!("the user {name} does not exist")));
@@ -127,7 +127,7 @@ impl Accounts {
                     cov_mark::hit!(principal_is_old);
                     return Err(AccessError::OldRevision);
                 }
-                Ok(self.rights_of(user.roles.iter()))
+                Ok(Rights { own_password: user.has_password(), ..self.rights_of(user.roles.iter()) })
             }
             Principal::ApiToken(id) => {
                 let token = self.token(*id).filter(|token| token.expires_ms.is_none_or(|end| now_ms < end));
@@ -142,7 +142,11 @@ impl Accounts {
 
     fn rights_of<'n>(&self, roles: impl Iterator<Item = &'n String> + Clone) -> Rights {
         let everything = roles.clone().any(|role| role == ROOT);
-        Rights { everything, roles: roles.filter_map(|role| self.roles.get(role.as_str()).cloned()).collect() }
+        Rights {
+            everything,
+            own_password: false,
+            roles: roles.filter_map(|role| self.roles.get(role.as_str()).cloned()).collect(),
+        }
     }
 }
 

@@ -59,7 +59,7 @@ impl<R: Read> View<R> {
             Some(accounts) => accounts.known_role(name),
             None => stored_role(&self.read, name)?.map(|role| Arc::new(KnownRole::new(name, role))),
         };
-        let rights = Rights { everything: false, roles: Vec::from_iter(role) };
+        let rights = Rights { everything: false, own_password: false, roles: Vec::from_iter(role) };
         if rights.allow(Access::Read, span) {
             return Ok(Ok(()));
         }
@@ -77,6 +77,34 @@ impl<R: Read> View<R> {
         self.check(who, |check| check.lease(lease, Access::Read))
     }
 
+    /// Whether a list of leases shows this one to a principal. No right on keys protects a lease without keys, so only
+    /// its random id does.
+    pub fn lists_lease(&self, who: &Principal, lease: LeaseId) -> Result<bool, Fault> {
+        let (prefix, mut has_keys) = (keys::attached(lease, b""), false);
+        if self.head.auth.enabled {
+            visit_prefix(&self.read, &prefix, &prefix, |_, _| {
+                has_keys = true;
+                Ok(false)
+            })?;
+        }
+        let verdict = if has_keys { self.may_see_lease(who, lease)? } else { self.may_change_accounts(who)? };
+        Ok(verdict.is_ok())
+    }
+
+    /// Like [`Self::may_run`], but without the keys of leases. So it is quick enough for each write, before the log.
+    pub fn may_send(&self, who: &Principal, command: &Command) -> Verdict {
+        self.check(who, |check| Check::<R> { store: None, who, rights: check.rights }.command(command))
+    }
+
+    /// Whether a principal would have all these rights, and could send the command, if access control were enabled.
+    pub fn would_allow(&self, who: &Principal, wanted: &[Right], command: Option<&Command>) -> Verdict {
+        Stop::split(self.rights(who).and_then(|rights| {
+            let check = Check::<R> { store: None, who, rights: &rights };
+            wanted.iter().try_for_each(|right| check.right(right))?;
+            command.map_or(Ok(()), |command| check.command(command))
+        }))
+    }
+
     /// Whether apply would allow a command now. Use this for transactions that only read, because they bypass the log.
     pub fn may_run(&self, who: &Principal, command: &Command) -> Verdict {
         self.check(who, |check| check.command(command))
@@ -91,7 +119,8 @@ impl<R: Read> View<R> {
         if !self.head.auth.enabled {
             return Ok(Ok(()));
         }
-        let checked = self.rights(who).and_then(|rights| check(&Check { store: &self.read, who, rights: &rights }));
+        let checked =
+            self.rights(who).and_then(|rights| check(&Check { store: Some(&self.read), who, rights: &rights }));
         Stop::split(checked)
     }
 

@@ -14,8 +14,8 @@ use quorate_proto::{ClientId, Revision};
 use super::accounts::{read_api_token_id, read_change};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
-    Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, LeaseEnd, Owner, Principal, Put, RangeQuery, Refine,
-    Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
+    Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fingerprint, LeaseEnd, Owner, Principal, Put,
+    RangeQuery, Refine, Relation, RequestId, SortBy, Span, Target, Txn, TxnOp,
 };
 
 const FORMAT: u8 = 1;
@@ -84,7 +84,7 @@ impl Writer {
         }
     }
 
-    fn command(&mut self, command: &Command) -> &mut Self {
+    pub(crate) fn command(&mut self, command: &Command) -> &mut Self {
         match command {
             Command::Put(put) => self.byte(1).put(put),
             Command::Delete(delete) => self.byte(2).delete(delete),
@@ -109,6 +109,7 @@ impl Writer {
             Command::SetStateVersion(version) => self.byte(9).u64(u64::from(*version)),
             Command::Scrub => self.byte(11),
             Command::Accounts(change) => self.byte(12).account_change(change),
+            Command::Refused(Fingerprint { kind, hash }) => self.byte(13).byte(*kind).fixed(*hash),
         }
     }
 
@@ -248,6 +249,7 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         10 => Command::Compact { revision: read_asked(reader)?, only_forward: true },
         11 => Command::Scrub,
         12 => Command::Accounts(reader.copying(read_change)?),
+        13 => Command::Refused(Fingerprint { kind: reader.byte()?, hash: reader.fixed()? }),
         found => return Err(DecodeError::UnknownKind { what: "a command", found }),
     })
 }

@@ -46,6 +46,7 @@ impl Writer {
             Done::StateVersion(version) => self.byte(9).u64(u64::from(*version)),
             Done::Scrub => self.byte(10),
             Done::Accounts => self.byte(11),
+            Done::Earlier => self.byte(12),
         }
     }
 
@@ -99,6 +100,7 @@ impl Writer {
             Rejection::RequestIdReused => self.byte(0x8b),
             Rejection::Invalid(reason) => self.byte(0x8c).bytes(reason.as_bytes()),
             Rejection::Access(error) => self.byte(0x8d).access_error(error),
+            Rejection::RequestOfOther => self.byte(0x8e),
         }
     }
 }
@@ -125,6 +127,7 @@ fn read_done(reader: &mut Reader<'_>, kind: u8) -> Result<Done, DecodeError> {
         9 => Done::StateVersion(reader.u32()?),
         10 => Done::Scrub,
         11 => Done::Accounts,
+        12 => Done::Earlier,
         found => return Err(DecodeError::UnknownKind { what: "an outcome", found }),
     })
 }
@@ -194,6 +197,7 @@ fn read_rejection(reader: &mut Reader<'_>, kind: u8) -> Result<Rejection, Decode
         0x8b => Rejection::RequestIdReused,
         0x8c => Rejection::Invalid(reader.string()?),
         0x8d => Rejection::Access(read_access_error(reader)?),
+        0x8e => Rejection::RequestOfOther,
         found => return Err(DecodeError::UnknownKind { what: "a rejection", found }),
     })
 }

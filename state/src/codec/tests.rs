@@ -106,6 +106,7 @@ fn golden_commands() {
     golden_command(Command::Compact { revision: Revision(7), only_forward: true }, "0a0e");
     golden_command(Command::SetStateVersion(1), "0901");
     golden_command(Command::Scrub, "0b");
+    golden_command(Command::Refused(crate::command::Fingerprint { kind: 3, hash: 258 }), "0d030000000000000102");
 }
 
 #[test]
@@ -241,6 +242,7 @@ fn golden_outcomes() {
     golden_outcome(Ok(Done::Compact), "08");
     golden_outcome(Ok(Done::StateVersion(1)), "0901");
     golden_outcome(Ok(Done::Scrub), "0a");
+    golden_outcome(Ok(Done::Earlier), "0c");
     golden_outcome(Ok(Done::Accounts), "0b");
 }
 
@@ -261,6 +263,7 @@ fn golden_rejections() {
     golden_outcome(Err(Rejection::Compacted { asked, compacted: two }), "890102");
     golden_outcome(Err(Rejection::RequestExpired), "8a");
     golden_outcome(Err(Rejection::RequestIdReused), "8b");
+    golden_outcome(Err(Rejection::RequestOfOther), "8e");
     golden_outcome(Err(Rejection::Invalid("no".into())), "8c026e6f");
 }
 

@@ -226,7 +226,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => vec((lease(), option::of(0u64..9000)), 0..3).prop_map(Command::LeaseCheckpoint),
         2 => (revision(), any::<bool>())
             .prop_map(|(revision, only_forward)| Command::Compact { revision, only_forward }),
-        1 => (0u32..4).prop_map(Command::SetStateVersion),
+        1 => (0u32..5).prop_map(Command::SetStateVersion),
         1 => Just(Command::Scrub),
         6 => account_change().prop_map(Command::Accounts),
     ]
@@ -271,7 +271,7 @@ fn account_change() -> impl Strategy<Value = AccountChange> {
         1 => Just(AccountChange::Disable),
         3 => name().prop_map(move |name| AccountChange::UserAdd { name, password: Some(hash()) }),
         1 => name().prop_map(|name| AccountChange::UserDelete { name }),
-        1 => name().prop_map(|name| AccountChange::UserPassword { name, password: None }),
+        2 => (name(), option::of(Just(hash()))).prop_map(|(name, password)| AccountChange::UserPassword { name, password }),
         4 => (name(), name()).prop_map(|(name, role)| AccountChange::UserGrantRole { name, role }),
         1 => (name(), name()).prop_map(|(name, role)| AccountChange::UserRevokeRole { name, role }),
         2 => name().prop_map(|name| AccountChange::RoleAdd { name }),
@@ -335,7 +335,7 @@ pub fn guarded_histories(entries_max: usize) -> impl Strategy<Value = History> {
         AccountChange::UserGrantRole { name: root(), role: root() },
         AccountChange::Enable,
     ];
-    let commands = std::iter::once(Command::SetStateVersion(3)).chain(changes.map(Command::Accounts));
+    let commands = std::iter::once(Command::SetStateVersion(4)).chain(changes.map(Command::Accounts));
     let envelope = |command| Envelope { request: None, principal: Principal::Nobody, command };
     let first = Payload::Batch(Batch { stamp_ms: 0, commands: commands.map(envelope).collect() });
     histories(entries_max).prop_map(move |mut history| {

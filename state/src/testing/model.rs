@@ -8,7 +8,7 @@ use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
 use super::model_accounts::Accounts;
 use super::model_work::Work;
 use crate::apply::{Applied, Entry, Payload};
-use crate::command::{Command, Envelope, RequestId};
+use crate::command::{Command, Envelope, Fingerprint, Principal, RequestId};
 use crate::outcome::{Change, Changes, Done, KeyValue, Outcome, Rejection, RevisionChanges, TxnDone, TxnResult};
 use crate::view::LeaseRecord;
 
@@ -62,6 +62,9 @@ struct Remembered {
     sequence: u64,
     lowest: u64,
     command: Command,
+    /// The state version remembers the sender and the command.
+    has_origin: bool,
+    sender: Option<String>,
     outcome: Outcome,
 }
 
@@ -100,9 +103,10 @@ impl Model {
     }
 
     fn command(&mut self, index: u64, envelope: &Envelope, applied: &mut Applied) -> Outcome {
-        if let Some(answer) = envelope.request.and_then(|request| self.recall(&request, &envelope.command)) {
+        if let Some(answer) = envelope.request.and_then(|request| self.recall(&request, envelope)) {
             return answer;
         }
+        let (has_origin, sender) = (self.state.version >= 4, self.sender(&envelope.principal));
         let mut work = Work::new(&self.state, &self.past);
         let result = work.decide(&envelope.principal, &envelope.command);
         let Work { state, changes, lease_changes, .. } = work;
@@ -128,23 +132,38 @@ impl Model {
                 sequence: request.sequence,
                 lowest: before.max(request.lowest_unacknowledged.min(request.sequence)),
                 command: envelope.command.clone(),
+                has_origin,
+                sender,
                 outcome: outcome.clone(),
             });
         }
         outcome
     }
 
-    fn recall(&self, request: &RequestId, command: &Command) -> Option<Outcome> {
+    /// `None`: access control is disabled.
+    fn sender(&self, who: &Principal) -> Option<String> {
+        self.state.accounts.auth.enabled.then(|| who.to_string())
+    }
+
+    fn recall(&self, request: &RequestId, envelope: &Envelope) -> Option<Outcome> {
+        let command = &envelope.command;
         let refused =
             |rejection| Some(Outcome { revision: self.state.revision, replayed: false, result: Err(rejection) });
         let of_client: Vec<_> = self.requests.iter().filter(|known| known.client == request.client).collect();
         let lowest = of_client.iter().map(|known| known.lowest).max().unwrap_or(0);
         let known = of_client.iter().find(|known| known.sequence == request.sequence && known.sequence >= lowest);
         if let Some(known) = known {
-            if std::mem::discriminant(&known.command) != std::mem::discriminant(command) {
-                return refused(Rejection::RequestIdReused);
+            let senders = known.sender.clone().zip(self.sender(&envelope.principal));
+            let is_of_other = known.has_origin && senders.is_some_and(|(first, now)| first != now);
+            let (first, now) = (Fingerprint::of(&known.command), Fingerprint::of(command));
+            let is_same = if known.has_origin { first == now } else { first.kind == now.kind };
+            if is_same && !is_of_other {
+                return Some(replayed(&known.outcome, command, &known.command));
             }
-            return Some(replayed(&known.outcome, command, &known.command));
+            if request.seen_index >= self.forgotten_index {
+                return refused(if is_of_other { Rejection::RequestOfOther } else { Rejection::RequestIdReused });
+            }
+            return refused(Rejection::RequestExpired);
         }
         if request.sequence < lowest || request.seen_index < self.forgotten_index {
             return refused(Rejection::RequestExpired);

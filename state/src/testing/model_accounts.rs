@@ -21,6 +21,7 @@ pub struct Accounts {
     pub auth: AuthStatus,
     /// Their roles, and the auth revision of their last change.
     users: BTreeMap<String, (BTreeSet<String>, u64)>,
+    with_password: BTreeSet<String>,
     roles: BTreeMap<String, Vec<Right>>,
     /// Their roles, and when they expire.
     tokens: BTreeMap<ApiTokenId, (String, Option<i64>)>,
@@ -181,14 +182,14 @@ impl Accounts {
                 needs.keys.extend([(Access::Read, from.clone()), (Access::Write, to)]);
                 needs.keys.extend(copy.remove_source.then_some((Access::Write, from)));
             }
-            Command::LeaseGrant { .. } => {}
+            Command::LeaseGrant { .. } | Command::Refused(_) => {}
             Command::LeaseRevoke { leases, .. } => needs.leases.extend(leases),
             Command::Compact { .. } | Command::Scrub => {
                 allowed = rights.as_ref().is_none_or(|rights| rights.contains(&Right::Cluster));
             }
             Command::Accounts(AccountChange::UserPassword { name: changed, password: Some(_) }) => {
                 let is_own = matches!(who, Principal::User { name, .. } if name == changed);
-                allowed = is_own || rights.is_none();
+                allowed = is_own && (state.version < 4 || self.with_password.contains(changed)) || rights.is_none();
             }
             Command::Accounts(_) => allowed = rights.is_none(),
         }
@@ -255,8 +256,16 @@ impl Accounts {
             AccountChange::SessionKey { .. } => return Ok(()),
             _ => self.change_role_or_token(change)?,
         }
+        self.note_password(change);
         self.auth.revision = next;
         Ok(())
+    }
+
+    fn note_password(&mut self, change: &AccountChange) {
+        if let AccountChange::UserAdd { name, password } | AccountChange::UserPassword { name, password } = change {
+            self.with_password.remove(name);
+            self.with_password.extend(password.iter().map(|_| name.clone()));
+        }
     }
 
     fn change_role_or_token(&mut self, change: &AccountChange) -> Result<(), Rejection> {

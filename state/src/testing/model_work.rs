@@ -168,6 +168,8 @@ impl<'p> Work<'p> {
             }
             Command::Scrub if self.state.version < 2 => return Err(Rejection::Invalid(String::new())),
             Command::Scrub => Done::Scrub,
+            Command::Refused(_) if self.state.version < 4 => return Err(Rejection::Invalid(String::new())),
+            Command::Refused(_) => return Err(crate::outcome::AccessError::Denied(String::new()).into()),
             Command::Accounts(_) if self.state.version < 3 => return Err(Rejection::Invalid(String::new())),
             Command::Accounts(change) => {
                 self.state.accounts.change(who, self.before.stamp_ms, change)?;

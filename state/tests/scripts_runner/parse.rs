@@ -6,7 +6,7 @@
 //! txn [if COMPARE , COMPARE] then OP ; OP [else OP ; OP]      OP is range, put, delete… or ( txn … )
 //! COMPARE: version|create|mod|lease|value SPAN [or-missing] =|!=|>|< X, or exists|missing|exists> SPAN; SPAN is KEY or START..END
 //! copy FROM TO [keep] [limit=N] | move …     grant ID MS     revoke ID… | expire ID…     checkpoint ID=MS|ID=-
-//! compact N [forward]     version N     scrub
+//! compact N [forward]     version N     scrub     refused COMMAND
 //! auth enable|disable     session-key MEMBER [KEY]     token add ID ROLE [expires=MS] | token delete ID
 //! user add NAME [HASH] | user delete NAME | user password NAME [HASH] | user grant NAME ROLE | user revoke NAME ROLE
 //! role add NAME | role delete NAME | role grant NAME RIGHT | role revoke NAME RIGHT
@@ -350,6 +350,7 @@ pub fn command(words: &mut Words) -> Option<Command> {
         },
         "version" => Command::SetStateVersion(number(&words.next().unwrap())),
         "scrub" => Command::Scrub,
+        "refused" => Command::Refused(Fingerprint::of(&command(words)?)),
         "auth" | "user" | "role" | "token" | "session-key" => Command::Accounts(account_change(&name, words)),
         _ => {
             let span = span(&name, words);

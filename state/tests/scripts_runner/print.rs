@@ -75,6 +75,7 @@ fn done(done: &Done) -> String {
         Done::LeaseCheckpoint => "noted".into(),
         Done::Compact => "compacted".into(),
         Done::StateVersion(version) => format!("state version {version}"),
+        Done::Earlier => "took effect earlier".into(),
         Done::Scrub => "to be scrubbed".into(),
         Done::Accounts => "changed".into(),
     }

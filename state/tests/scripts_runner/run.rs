@@ -4,7 +4,7 @@
 //! get KEY [at=N]   range|range-tree … (options of a query)   list DIR [after=NAME] [limit=N] [at=N] [values]   stat PATH
 //! leases   lease ID   changes N [bytes=N]   stored [TABLE]   purge   reopen   stamp MS   blank N   window INDEXES BYTES
 //! read TXN (one that only reads)   hash [N]   scrubbed
-//! may WHO RIGHT   may-renew WHO LEASE   may-see WHO LEASE   can WHO RIGHT (with the reason)   shown ROLE
+//! may WHO RIGHT   may-renew WHO LEASE   may-see WHO LEASE   lists WHO LEASE   can WHO RIGHT (with the reason)   shown ROLE
 //! refresh (the remembered counts of ranges)   members TEXT   rebase STEP   fill PREFIX N (N puts in one entry, answers not shown)   wrote COMMAND
 //! ```
 
@@ -171,7 +171,7 @@ impl Session {
                 let mark = view.scrub(|_| true)?.unwrap();
                 writeln!(out, "{:016x} at index {}", mark.digest, mark.index).unwrap();
             }
-            "may" | "may-renew" | "may-see" | "can" | "shown" => out = rights(&view, name, words)?,
+            "may" | "may-renew" | "may-see" | "lists" | "can" | "shown" => out = rights(&view, name, words)?,
             "list" => return list(&view, words),
             "stat" => out = stat(&view, &bytes(&words.next().unwrap()))?,
             "leases" => {
@@ -207,6 +207,7 @@ fn rights<R: Read>(view: &View<R>, question: &str, mut words: Words) -> Result<S
         "may" => view.may(&who, &parse::right(&mut words))?,
         "may-renew" => view.may_renew(&who, parse::lease(&words.next().unwrap()))?,
         "may-see" => view.may_see_lease(&who, parse::lease(&words.next().unwrap()))?,
+        "lists" => return Ok(format!("{}\n", view.lists_lease(&who, parse::lease(&words.next().unwrap()))?)),
         _ => {
             let decision = view.explain(&who, &parse::right(&mut words))?;
             return Ok(format!("{}: {}\n", if decision.allowed { "yes" } else { "no" }, decision.reason));
