@@ -159,7 +159,7 @@ impl From<Rejection> for Refusal {
             Rejection::TooManyChanges { .. } => (Code::InvalidArgument, Kind::TooLarge),
             Rejection::FutureRevision { .. } => (Code::OutOfRange, Kind::FutureRevision),
             Rejection::Compacted { .. } => (Code::OutOfRange, Kind::Compacted),
-            Rejection::RequestExpired => (Code::Aborted, Kind::RequestExpired),
+            Rejection::RequestExpired | Rejection::RequestOfOther => (Code::Aborted, Kind::RequestExpired),
             Rejection::NotAPath { .. }
             | Rejection::DuplicateKey { .. }
             | Rejection::Overlap { .. }
@@ -168,7 +168,7 @@ impl From<Rejection> for Refusal {
             Rejection::Access(error) => for_access(error),
         };
         let happened = match rejection {
-            Rejection::RequestExpired => Happened::Unknown,
+            Rejection::RequestExpired | Rejection::RequestOfOther => Happened::Unknown,
             _ => Happened::No,
         };
         let mut refusal = Self::new(code, kind, happened, rejection.to_string());

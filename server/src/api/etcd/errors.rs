@@ -209,7 +209,7 @@ impl From<Rejection> for EtcdError {
             Rejection::FutureRevision { .. } => FUTURE_REVISION,
             Rejection::Compacted { .. } => COMPACTED,
             // These ids were created by this member. It is unknown whether an earlier attempt was applied.
-            Rejection::RequestExpired | Rejection::RequestIdReused => TIMED_OUT,
+            Rejection::RequestExpired | Rejection::RequestIdReused | Rejection::RequestOfOther => TIMED_OUT,
             Rejection::NotAPath { .. } | Rejection::Overlap { .. } | Rejection::Invalid(_) => Self::invalid(rejection),
             Rejection::Access(error) => error.into(),
         }

@@ -69,6 +69,7 @@ fn grows(command: &Command) -> bool {
         | Command::Compact { .. }
         | Command::SetStateVersion(_)
         | Command::Scrub
+        | Command::Refused(_)
         | Command::Accounts(_) => false,
     }
 }

@@ -128,6 +128,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::SetStateVersion(_) => "raise-state-version",
         Command::Scrub => "scrub",
         Command::Accounts(_) => "accounts",
+        Command::Refused(_) => "refused",
     }
 }
 
