@@ -55,6 +55,8 @@ pub struct Event {
     result: &'static str,
     reason: Option<String>,
     revision: Option<i64>,
+    /// The answer is remembered from an earlier attempt. This one has changed nothing.
+    pub replayed: bool,
 }
 
 /// Fields that have nothing to say are left out.
@@ -83,6 +85,8 @@ struct Line<'a> {
     reason: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<i64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    replayed: bool,
 }
 
 impl AuditLog {
@@ -198,6 +202,7 @@ fn line(origin: Origin<'_>, event: &Event) -> Vec<u8> {
         result: event.result,
         reason: event.reason.as_deref(),
         revision: event.revision,
+        replayed: event.replayed,
     };
     // An error is impossible: all fields are texts and numbers.
     let mut line = serde_json::to_vec(&line).unwrap_or_default();

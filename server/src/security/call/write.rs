@@ -25,6 +25,7 @@ struct Pending {
     command: Option<Command>,
     /// The leases that the command may grant.
     leases: Vec<LeaseId>,
+    replayed: bool,
 }
 
 impl PendingWrite {
@@ -37,7 +38,8 @@ impl PendingWrite {
         if granted.is_empty() && logged.is_none() {
             return Ok(Self(None));
         }
-        let mut pending = Box::new(Pending { call, who: who.clone(), command: logged, leases: Vec::new() });
+        let mut pending =
+            Box::new(Pending { call, who: who.clone(), command: logged, leases: Vec::new(), replayed: false });
         for lease in granted {
             match pending.call.client.calls.leases.begin(lease, &pending.call.sender) {
                 Ok(true) => pending.leases.push(lease),
@@ -49,6 +51,15 @@ impl PendingWrite {
             }
         }
         Ok(Self(Some(pending)))
+    }
+
+    /// Says whether the answer is remembered from an earlier attempt.
+    #[must_use]
+    pub fn replayed(mut self, replayed: bool) -> Self {
+        if let Some(pending) = &mut self.0 {
+            pending.replayed = replayed;
+        }
+        self
     }
 
     /// The revision and the result of the command, or why it has none.
@@ -90,7 +101,8 @@ impl Pending {
             }
         }
         if let Some(command) = &self.command {
-            let event = event(command);
+            let mut event = event(command);
+            event.replayed = self.replayed;
             self.call.has_written.store(true, Ordering::Relaxed);
             if event.is_refusal() {
                 self.call.is_refused.store(true, Ordering::Relaxed);
