@@ -101,7 +101,8 @@ impl Consensus {
             LeaderCall::ReadBarrier => {
                 LeaderAnswer::ReadIndex(self.parts.barrier_here.round(Target::Here, deadline).await?.read_index)
             }
-            LeaderCall::KeepAlive(lease) => {
+            LeaderCall::UncheckedKeepAlive(_) if self.applied_now().auth.enabled => LeaderAnswer::NeedsRights,
+            LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease) => {
                 LeaderAnswer::Renewed(self.lease_clock()?.keep_alive(lease, deadline).await?)
             }
             LeaderCall::TimeToLive(lease) => {
@@ -209,6 +210,15 @@ impl Consensus {
     pub async fn keep_alive(&self, lease: LeaseId, deadline: Instant) -> Result<u64, ConsensusError> {
         match self.ask_leader(LeaderCall::KeepAlive(lease), deadline).await? {
             LeaderAnswer::Renewed(ttl_ms) => Ok(ttl_ms),
+            other => Err(wrong_answer(&other)),
+        }
+    }
+
+    /// Like [`Self::keep_alive`], for a client whose rights were not checked. `None`: access control is enabled.
+    pub async fn keep_alive_unchecked(&self, lease: LeaseId, deadline: Instant) -> Result<Option<u64>, ConsensusError> {
+        match self.ask_leader(LeaderCall::UncheckedKeepAlive(lease), deadline).await? {
+            LeaderAnswer::Renewed(ttl_ms) => Ok(Some(ttl_ms)),
+            LeaderAnswer::NeedsRights => Ok(None),
             other => Err(wrong_answer(&other)),
         }
     }

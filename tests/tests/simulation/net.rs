@@ -566,7 +566,9 @@ impl Peers for SimPeers {
         let what = match &call {
             LeaderCall::Write(proposal) => message(format!("command of {} bytes", proposal.envelope.len())),
             LeaderCall::ReadBarrier => message("barrier"),
-            LeaderCall::KeepAlive(lease) => message(format!("keep-alive {lease}")),
+            LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease) => {
+                message(format!("keep-alive {lease}"))
+            }
             LeaderCall::TimeToLive(lease) => message(format!("time to live {lease}")),
             LeaderCall::ChangeMembers(change) => once(format!("{change:?}")),
         };

@@ -25,7 +25,10 @@ pub fn encode_call(call: &LeaderCall) -> Request {
     match call {
         LeaderCall::Write(command) => Request::Command(command.envelope.clone()),
         LeaderCall::ReadBarrier => Request::Barrier(peer::Barrier {}),
-        LeaderCall::KeepAlive(lease) => Request::KeepAlive(peer::KeepAlive { lease_id: lease.get() }),
+        LeaderCall::KeepAlive(lease) => Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), unchecked: false }),
+        LeaderCall::UncheckedKeepAlive(lease) => {
+            Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), unchecked: true })
+        }
         LeaderCall::TimeToLive(lease) => Request::TimeToLive(peer::TimeToLive { lease_id: lease.get() }),
         LeaderCall::ChangeMembers(change) => Request::Membership(change.clone()),
     }
@@ -37,6 +40,7 @@ pub fn decode_call(request: Option<Request>) -> Result<LeaderCall, ConsensusErro
     Ok(match request {
         Some(Request::Command(envelope)) => LeaderCall::Write(EncodedCommand::received(envelope)?),
         Some(Request::Barrier(_)) => LeaderCall::ReadBarrier,
+        Some(Request::KeepAlive(asked)) if asked.unchecked => LeaderCall::UncheckedKeepAlive(lease(asked.lease_id)?),
         Some(Request::KeepAlive(asked)) => LeaderCall::KeepAlive(lease(asked.lease_id)?),
         Some(Request::TimeToLive(asked)) => LeaderCall::TimeToLive(lease(asked.lease_id)?),
         Some(Request::Membership(change)) if is_known(&change) => LeaderCall::ChangeMembers(change),
@@ -56,6 +60,7 @@ pub fn encode_answer(tag: u64, answer: Result<LeaderAnswer, ConsensusError>) -> 
         }
         Ok(LeaderAnswer::ReadIndex(index)) => Response::Barrier(index),
         Ok(LeaderAnswer::Renewed(ttl_ms)) => Response::KeepAliveTtlMs(ttl_ms),
+        Ok(LeaderAnswer::NeedsRights) => Response::NeedsRights(true),
         Ok(LeaderAnswer::TimeToLive(granted_ms, remaining_ms)) => {
             Response::TimeToLive(TimeToLiveDone { granted_ms, remaining_ms })
         }
@@ -74,6 +79,7 @@ pub fn decode_answer(response: ForwardResponse) -> Result<LeaderAnswer, Consensu
         }
         Some(Response::Barrier(index)) => LeaderAnswer::ReadIndex(index),
         Some(Response::KeepAliveTtlMs(ttl_ms)) => LeaderAnswer::Renewed(ttl_ms),
+        Some(Response::NeedsRights(_)) => LeaderAnswer::NeedsRights,
         Some(Response::TimeToLive(done)) => LeaderAnswer::TimeToLive(done.granted_ms, done.remaining_ms),
         Some(Response::MembershipDone(index)) => LeaderAnswer::MembersChanged(index),
         Some(Response::Failure(failure)) => return Err(decode_failure(failure)),

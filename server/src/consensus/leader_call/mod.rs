@@ -26,6 +26,8 @@ pub enum LeaderCall {
     /// Asks for the log index that must be applied before a linearizable read.
     ReadBarrier,
     KeepAlive(LeaseId),
+    /// A renewal for a client whose rights were not checked. The caller may have missed that access control is enabled.
+    UncheckedKeepAlive(LeaseId),
     /// Asks for the remaining time of a lease.
     TimeToLive(LeaseId),
     /// Changes the members or the leader. The message has a known kind, and an id unless it is a transfer.
@@ -39,6 +41,8 @@ pub enum LeaderAnswer {
     ReadIndex(u64),
     /// Granted time of the lease in ms; 0 when the lease does not exist.
     Renewed(u64),
+    /// Access control is enabled, so the lease was not renewed.
+    NeedsRights,
     /// Granted and remaining time of the lease in ms; both 0 when the lease does not exist.
     TimeToLive(u64, u64),
     /// Index of the log entry with the new membership. For a transfer, the id of the new leader.
@@ -65,7 +69,7 @@ impl LeaderCall {
     pub fn is_repeatable(&self) -> bool {
         match self {
             Self::Write(command) => command.has_request_id,
-            Self::ReadBarrier | Self::KeepAlive(_) | Self::TimeToLive(_) => true,
+            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => true,
             // A second removal would be refused as unknown, a second transfer would move leadership on.
             Self::ChangeMembers(change) => {
                 matches!(change.kind(), ChangeKind::AddLearner | ChangeKind::Promote)
@@ -77,7 +81,7 @@ impl LeaderCall {
     pub fn happened_if_unanswered(&self) -> Happened {
         match self {
             Self::Write(_) | Self::ChangeMembers(_) => Happened::Unknown,
-            Self::ReadBarrier | Self::KeepAlive(_) | Self::TimeToLive(_) => Happened::No,
+            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => Happened::No,
         }
     }
 
@@ -86,7 +90,7 @@ impl LeaderCall {
         match self {
             Self::Write(_) => "the write to reach a leader",
             Self::ReadBarrier => "a read barrier",
-            Self::KeepAlive(_) => "the leader to renew the lease",
+            Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) => "the leader to renew the lease",
             Self::TimeToLive(_) => "the leader's clock of the lease",
             Self::ChangeMembers(_) => "the membership to change",
         }
