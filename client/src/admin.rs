@@ -236,7 +236,7 @@ impl Client {
     }
 
     /// Reads from one endpoint. Repeats the request only after another login.
-    async fn once<C: Call>(&self, endpoint: &Arc<Endpoint>, call: C) -> Result<C::Answer> {
+    pub(crate) async fn once<C: Call>(&self, endpoint: &Arc<Endpoint>, call: C) -> Result<C::Answer> {
         let after = self.state().config.deadline;
         let deadline = Instant::now() + after;
         let answer = async {

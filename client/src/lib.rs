@@ -88,7 +88,9 @@ mod watch;
 mod write_id;
 
 pub use admin::{Digest, Reloaded, Snapshot, Status};
-pub use auth::{Access, ApiToken, Auth, AuthStatus, Decision, Grant, KeySet, NewApiToken, Role, Session, User};
+pub use auth::{
+    Access, ApiToken, Auth, AuthStatus, Decision, Grant, KeySet, NewApiToken, RefusedCaller, Role, Session, User,
+};
 pub use bytes::Bytes;
 pub use client::Client;
 pub use cluster::{Member, Members};

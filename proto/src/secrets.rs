@@ -43,7 +43,7 @@ mod tests {
         let name = || "alice".to_owned();
         let shown = [
             format!("{:?}", v1::LoginRequest { name: name(), password: secret() }),
-            format!("{:?}", v1::LoginResponse { token: secret(), expires_ms: 7 }),
+            format!("{:?}", v1::LoginResponse { token: secret(), expires_ms: 7, early_token: secret() }),
             format!("{:?}", v1::UserAddRequest { name: name(), password: secret(), ..Default::default() }),
             format!("{:?}", v1::SetPasswordRequest { name: name(), password: secret(), ..Default::default() }),
             format!("{:?}", v1::TokenCreateResponse { token: secret(), ..Default::default() }),

@@ -162,6 +162,7 @@ calls! {
     auth.status, AuthStatusRequest => AuthStatusResponse, Read;
     auth.enable, AuthEnableRequest => AuthEnableResponse, Id, write;
     auth.disable, AuthDisableRequest => AuthDisableResponse, Id, write;
+    auth.would_refuse, WouldRefuseRequest => WouldRefuseResponse, Read;
     auth.user_add, UserAddRequest => UserAddResponse, Id, write;
     auth.user_delete, UserDeleteRequest => UserDeleteResponse, Id, write;
     auth.user_list, UserListRequest => UserListResponse, Read;
