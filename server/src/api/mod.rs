@@ -7,6 +7,7 @@
 //! - Every request has a deadline, and no new step begins after it.
 //! - Every refusal says whether the write has happened.
 
+mod account_names;
 mod compatible_errors;
 mod convert;
 mod cursor;

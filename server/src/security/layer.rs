@@ -2,7 +2,8 @@
 //! [`Principal`] into the request's extensions.
 //!
 //! Invariants:
-//! - While access control is disabled, credentials of any kind are ignored, and the layer only reads a flag.
+//! - While access control is disabled, no request is refused or delayed. Valid credentials still name the sender, so that
+//!   its open calls go on when access control is enabled.
 //! - A request with a wrong token reaches no service, except those that work without a login.
 
 use std::sync::Arc;
@@ -68,6 +69,10 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         if !self.authenticator.is_enabled() {
+            let needs_login = !NEED_NO_LOGIN.iter().any(|open| request.uri().path().starts_with(open));
+            if let Some(who) = self.authenticator.sender_while_disabled(&request, needs_login) {
+                request.extensions_mut().insert(who);
+            }
             return Either::Left(self.service.call(request));
         }
         if let Some(who) = self.recognise(&request) {
