@@ -130,7 +130,7 @@ impl Gateway {
             headers.extend(value.map(|value| (HeaderName::from_static(name), value.clone())));
         }
         if self.member.authenticator.is_enabled()
-            && let Some(login) = headers.get(AUTHORIZATION).and_then(basic_credentials)
+            && let Some(login) = headers.get(AUTHORIZATION).and_then(|header| basic_credentials(header, &self.member))
         {
             let token = AuthClient::new(self.grpc.clone()).login(login).await?.into_inner().token;
             headers.insert(AUTHORIZATION, token.try_into().map_err(|_| Status::internal("the token is not text"))?);
@@ -139,11 +139,13 @@ impl Gateway {
     }
 }
 
-fn basic_credentials(header: &HeaderValue) -> Option<LoginRequest> {
+/// The name ends at the first `:`, unless only a longer name is that of a user.
+fn basic_credentials(header: &HeaderValue, member: &crate::member::Member) -> Option<LoginRequest> {
     let (_, encoded) =
         header.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    let (name, password) = decoded.split_once(':')?;
+    let mut splits = decoded.match_indices(':').take(16).map(|(at, _)| (&decoded[..at], &decoded[at + 1..]));
+    let (name, password) = splits.find(|(name, _)| member.authenticator.has_user(name)).or(decoded.split_once(':'))?;
     Some(LoginRequest { name: name.to_owned(), password: password.to_owned() })
 }
 
