@@ -1,5 +1,5 @@
 //! Rights of clients, for everything that is no command: reads, lease renewals, changes of members, and calls that wait.
-//! Apply checks the commands.
+//! Apply checks the commands. They are checked here too, so that a client without a right cannot fill the log.
 //!
 //! Invariants:
 //! - A read and the check of its right use the same view. So a read never shows what was written after the right ended.
@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use quorate_proto::LeaseId;
 use quorate_state::accounts::{Access, Right, Verdict};
-use quorate_state::command::{Principal, Span};
+use quorate_state::command::{Command, Envelope, Fingerprint, Principal, Span};
 use quorate_state::outcome::{AccessError, Rejection};
 use quorate_state::store::Store as _;
+use quorate_state::versions;
 use quorate_state::view::{ReadError, View};
 use tokio::time::Instant;
 
-use super::{Member, StoreView, Weight, Written};
+use super::{Attempt, Member, StoreView, Weight, Written};
 use crate::error::{ConsensusError, RequestError};
 use crate::security::call;
 
@@ -47,6 +48,9 @@ impl Member {
         read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, RequestError> {
         call::reads(&span);
+        if *who != Principal::Nobody {
+            self.authenticator.rehearse(who, &[reading(span.clone())], None);
+        }
         let who = who.clone();
         self.read_if(move |view| view.may_read(&who, &span), weight, read).await
     }
@@ -70,6 +74,7 @@ impl Member {
     pub async fn check(&self, who: &Principal, rights: Vec<Right>) -> Result<(), RequestError> {
         // No view is needed for this, because the hub learns of a change before a barrier passes it.
         if !self.hub.accounts().borrow().enabled {
+            self.authenticator.rehearse(who, &rights, None);
             return Ok(());
         }
         let who = who.clone();
@@ -103,6 +108,40 @@ impl Member {
         Box::pin(checked).await
     }
 
+    /// Refuses a write of a client without the right before it takes room in the log of all members.
+    pub(super) async fn refuse_without_right(
+        &self,
+        envelope: &Envelope,
+        attempt: Attempt,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        if !self.authenticator.is_enabled() || self.may_send(envelope).await?.is_ok() {
+            return Ok(());
+        }
+        // The right may have been granted, and this member does not know it yet.
+        self.barrier(deadline).await?;
+        let Err(refused) = self.may_send(envelope).await? else { return Ok(()) };
+        if attempt == Attempt::First {
+            return Err(refused.into());
+        }
+        // An earlier attempt may have had the right. Only apply knows that, and it needs only the fingerprint.
+        if self.consensus.applied_now().state_version < versions::ORIGINS {
+            return Ok(());
+        }
+        let command = Command::Refused(Fingerprint::of(&envelope.command));
+        let stand_in = Envelope { request: envelope.request, principal: envelope.principal.clone(), command };
+        match self.send_to_leader(stand_in, deadline).await {
+            Ok(_) => Ok(()),
+            Err(RequestError::Rejected(Rejection::Access(AccessError::Denied(_)))) => Err(refused.into()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn may_send(&self, envelope: &Envelope) -> Result<Result<(), Rejection>, RequestError> {
+        let Envelope { principal, command, .. } = envelope.clone();
+        self.read(Weight::Light, move |view| Ok(view.may_send(&principal, &command)?)).await
+    }
+
     /// Completes when a client has lost one of these rights, with the refusal.
     pub async fn until_refused(&self, who: &Principal, rights: Vec<Right>) -> RequestError {
         let mut accounts = self.hub.accounts();
@@ -133,7 +172,7 @@ impl Member {
     /// The client of an open stream, for the next command of the stream: see
     /// [`View::current`](quorate_state::view::View::current).
     pub async fn current(&self, who: &Principal) -> Result<Principal, RequestError> {
-        if !matches!(who, Principal::User { .. }) {
+        if !matches!(who, Principal::User { .. }) || !self.authenticator.is_enabled() {
             return Ok(who.clone());
         }
         let who = who.clone();
@@ -143,8 +182,14 @@ impl Member {
     /// Renews a lease for a client, which needs the right to write all its keys. Returns the time to live in ms, or 0 if
     /// there is no such lease.
     pub async fn renew(&self, who: &Principal, lease: LeaseId, deadline: Instant) -> Result<u64, RequestError> {
-        // Without access control, a renewal needs only its own quorum round.
-        if self.hub.accounts().borrow().enabled && *who != Principal::Cluster {
+        if *who != Principal::Cluster {
+            // Without access control, a renewal needs only its own quorum round. The leader says whether that is so.
+            if !self.authenticator.is_enabled() {
+                let renewed = self.consensus.keep_alive_unchecked(lease, deadline).await;
+                if let Some(ttl_ms) = renewed.map_err(|error| self.explain(error))? {
+                    return Ok(ttl_ms);
+                }
+            }
             self.barrier(deadline).await?;
             let who = who.clone();
             self.read_if(move |view| view.may_renew(&who, lease), Weight::Light, |_| Ok(())).await?;

@@ -16,7 +16,6 @@ use std::time::Duration;
 use quorate_proto::v1::Header;
 use quorate_proto::{LeaseId, MemberId, Revision};
 use quorate_state::command::{Command, Envelope, Principal, RequestId, Txn};
-use quorate_state::flaw::Flaw;
 use quorate_state::outcome::{AccessError, Done, Rejection};
 use tokio::time::Instant;
 
@@ -75,6 +74,13 @@ pub struct Written {
     /// The result is remembered from an earlier attempt.
     pub replayed: bool,
     pub log_index: u64,
+}
+
+/// Whether an earlier attempt of a write may have reached a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    MayBeRepeated,
 }
 
 impl Member {
@@ -155,20 +161,17 @@ impl Member {
         command: Command,
         deadline: Instant,
     ) -> Result<Written, RequestError> {
-        if Flaw::ChecksRightsEarly.is_put_in() {
-            let (who, command) = (who.clone(), command.clone());
-            // Boxed, so that the futures of released programs do not grow.
-            Box::pin(self.read(Weight::Light, move |view| Ok(view.may_run(&who, &command)?))).await??;
-        }
         let minted = id.is_none().then(|| self.request_ids.mint(self.seen_index()));
         let request = id.or_else(|| minted.as_ref().map(|minted| minted.id));
         let pending = PendingWrite::begin(who, &command)?;
         let again = matches!(who, Principal::User { .. }).then(|| command.clone());
-        let mut written = self.submit(Envelope { request, principal: who.clone(), command }, deadline).await;
+        let attempt = if id.is_some() { Attempt::MayBeRepeated } else { Attempt::First };
+        let mut written = self.submit(Envelope { request, principal: who.clone(), command }, attempt, deadline).await;
         if let Some(command) = again.filter(|_| is_of_old_user(&written)) {
             // Boxed, so that the futures of released programs do not grow.
-            written = Box::pin(self.write_renewed(who, request, command, deadline)).await;
+            written = Box::pin(self.write_renewed(who, request, command, attempt, deadline)).await;
         }
+        let pending = pending.replayed(written.as_ref().is_ok_and(|written| written.replayed));
         pending.end(written.as_ref().map(|written| (written.header.revision, &written.done)));
         written
     }
@@ -180,20 +183,31 @@ impl Member {
         who: &Principal,
         request: Option<RequestId>,
         command: Command,
+        attempt: Attempt,
         deadline: Instant,
     ) -> Result<Written, RequestError> {
         loop {
             self.barrier(deadline).await?;
             let principal = self.current(who).await?;
-            let written = self.submit(Envelope { request, principal, command: command.clone() }, deadline).await;
+            let written =
+                self.submit(Envelope { request, principal, command: command.clone() }, attempt, deadline).await;
             if !is_of_old_user(&written) {
                 return written;
             }
         }
     }
 
-    async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Written, RequestError> {
+    async fn submit(&self, envelope: Envelope, attempt: Attempt, deadline: Instant) -> Result<Written, RequestError> {
         self.refuse_stranger(&envelope.principal, deadline).await?;
+        self.authenticator.rehearse(&envelope.principal, &[], Some(&envelope.command));
+        if matches!(envelope.principal, Principal::User { .. } | Principal::ApiToken(_)) {
+            // Boxed, so that the futures of all other writes do not grow.
+            Box::pin(self.refuse_without_right(&envelope, attempt, deadline)).await?;
+        }
+        self.send_to_leader(envelope, deadline).await
+    }
+
+    async fn send_to_leader(&self, envelope: Envelope, deadline: Instant) -> Result<Written, RequestError> {
         let (step, _pending) = (call::step("waiting for the leader"), self.tasks.metrics.pending_write());
         let submitted = self.consensus.submit(envelope, deadline).await.map_err(|error| self.explain(error));
         let submitted = submitted.inspect_err(|_| self.tasks.metrics.writes_failed.inc())?;

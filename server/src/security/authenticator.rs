@@ -4,8 +4,12 @@
 //! - The answers come from this member's store, which may lag behind. Credentials are refused only after a read barrier:
 //!   the user may have logged in at another member a moment ago.
 //! - A change of accounts makes all remembered answers void.
+//! - The use of a session prolongs it only at this member, and only until the member restarts, as in etcd.
+
+mod while_disabled;
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,12 +24,13 @@ use quorate_state::view::{ReadError, View};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
+use self::while_disabled::RefusedCallers;
 use super::api_tokens;
 use super::call;
 use super::caller::Credentials;
 use super::passwords::Passwords;
 use super::recent::Recent;
-use super::sessions::{Session, SessionKey, SignedSession};
+use super::sessions::{PROLONGED_PREFIX, Session, SessionKey, SignedSession};
 use crate::consensus::Consensus;
 use crate::consensus::store::rocks::RocksStore;
 use crate::due;
@@ -52,15 +57,21 @@ pub struct Authenticator {
     /// Set once the cluster knows the public key.
     announced: OnceCell<()>,
     tokens: Mutex<Recent<String, Arc<Remembered>>>,
+    /// Sessions that their use prolongs. They end if they are forgotten, so other tokens do not displace them.
+    prolonged: Mutex<Recent<String, Arc<Remembered>>>,
     certificates: Mutex<Recent<String, Arc<Remembered>>>,
+    would_refuse: Mutex<RefusedCallers>,
 }
 
-/// An answer that is valid at one auth revision.
+/// An answer that is valid at one state of access control.
 struct Remembered {
-    who: Principal,
-    auth_revision: u64,
+    /// `None`: a certificate without a user, while access control is disabled.
+    who: Option<Principal>,
+    auth: AuthStatus,
     /// In ms since 1970.
     ends_ms: i64,
+    /// The last use, in ms since 1970.
+    used_ms: AtomicI64,
 }
 
 /// Why a user cannot log in.
@@ -97,7 +108,9 @@ impl Authenticator {
             session_ttl: OnceLock::new(),
             announced: OnceCell::new(),
             tokens: Mutex::new(Recent::new(REMEMBERED_MAX)),
+            prolonged: Mutex::new(Recent::new(REMEMBERED_MAX)),
             certificates: Mutex::new(Recent::new(REMEMBERED_MAX)),
+            would_refuse: Mutex::default(),
         }
     }
 
@@ -131,8 +144,7 @@ impl Authenticator {
             return Err(LoginError::Refused);
         }
         self.announced.get_or_try_init(|| self.announce(deadline)).await?;
-        let session_ttl = self.session_ttl.get().copied().unwrap_or(SESSION_TTL_DEFAULT);
-        let ttl_ms = i64::try_from(session_ttl.as_millis()).unwrap_or(i64::MAX);
+        let ttl_ms = self.session_ttl_ms();
         let ends_ms = self.tasks.wall_ms().saturating_add(ttl_ms);
         Ok(self.key().sign(&Session { user: name.to_owned(), auth_revision: auth.revision, ends_ms }))
     }
@@ -142,26 +154,70 @@ impl Authenticator {
         Ok(self.passwords.hash(password, deadline).await?)
     }
 
+    /// Like [`Self::log_in`], but each use prolongs the session. etcd's clients count on that.
+    pub async fn log_in_prolonged(&self, name: &str, password: &str, deadline: Instant) -> Result<String, LoginError> {
+        let text = self.log_in(name, password, deadline).await?;
+        let is_known_to_all = self.consensus.applied_now().state_version >= versions::PROLONGED_SESSIONS;
+        let signed = SignedSession::read(&text).filter(|_| is_known_to_all);
+        Ok(signed.map_or(text, |signed| self.key().sign_prolonged(&signed.session)))
+    }
+
+    /// Whether a user has this password now. Returns the auth revision at which it has.
+    pub async fn has_password(
+        &self,
+        name: &str,
+        password: &str,
+        deadline: Instant,
+    ) -> Result<Option<u64>, RequestError> {
+        let (auth, user) = self.read(|view| Ok((view.auth(), view.user(name)?)))?;
+        let Some(stored) = user.and_then(|user| user.password) else { return Ok(None) };
+        Ok(self.passwords.is_right(name, Some(&stored), password, deadline).await?.then_some(auth.revision))
+    }
+
+    /// Whether this member knows a user of this name.
+    pub fn has_user(&self, name: &str) -> bool {
+        self.read(|view| view.user(name)).is_ok_and(|user| user.is_some())
+    }
+
+    fn session_ttl_ms(&self) -> i64 {
+        i64::try_from(self.session_ttl.get().unwrap_or(&SESSION_TTL_DEFAULT).as_millis()).unwrap_or(i64::MAX)
+    }
+
     /// The principal behind credentials. `None`: this member does not accept them, but it may lag behind.
     pub fn recognise(&self, credentials: Credentials<'_>) -> Result<Option<Principal>, ReadError> {
-        let (remembered, text) = match credentials {
-            Credentials::Token(text) => (&self.tokens, text),
-            Credentials::Certificate(name) => (&self.certificates, name),
+        let (auth, who) = self.look_up(credentials)?;
+        Ok(if auth.enabled { who } else { Some(Principal::Nobody) })
+    }
+
+    /// The state of access control, and the principal behind credentials, also while it is disabled.
+    fn look_up(&self, credentials: Credentials<'_>) -> Result<(AuthStatus, Option<Principal>), ReadError> {
+        let (remembered, text, is_prolonged) = match credentials {
+            Credentials::Token(text) if text.starts_with(PROLONGED_PREFIX) => (&self.prolonged, text, true),
+            Credentials::Token(text) => (&self.tokens, text, false),
+            Credentials::Certificate(name) => (&self.certificates, name, false),
         };
-        let (now_ms, auth_revision) = (self.tasks.wall_ms(), self.auth().revision);
+        let (now_ms, auth) = (self.tasks.wall_ms(), self.auth());
         let known = remembered.lock().get(text);
-        if let Some(known) = known.filter(|known| known.auth_revision == auth_revision && now_ms < known.ends_ms) {
-            return Ok(Some(known.who.clone()));
+        if let Some(known) = known.as_ref().filter(|known| known.auth == auth && now_ms < known.ends_ms) {
+            if is_prolonged {
+                known.used_ms.store(now_ms, Ordering::Relaxed);
+            }
+            return Ok((auth, known.who.clone()));
         }
         let (auth, found) = self.read(|view| Ok((view.auth(), self.holder(view, credentials)?)))?;
-        if !auth.enabled {
-            return Ok(Some(Principal::Nobody));
-        }
-        let Some((who, ends_ms)) = found.filter(|(_, ends_ms)| now_ms < *ends_ms) else { return Ok(None) };
+        let prolonged_until = known
+            .filter(|_| is_prolonged)
+            .map_or(i64::MIN, |known| known.used_ms.load(Ordering::Relaxed).saturating_add(self.session_ttl_ms()));
+        let (who, ends_ms) = match found.map(|(who, ends_ms)| (who, ends_ms.max(prolonged_until))) {
+            Some((who, ends_ms)) if now_ms < ends_ms => (Some(who), ends_ms),
+            // Many clusters have certificates but no users. Their requests must not read the store each time.
+            None if !auth.enabled && matches!(credentials, Credentials::Certificate(_)) => (None, i64::MAX),
+            _ => return Ok((auth, None)),
+        };
         let ends_ms = ends_ms.min(now_ms.saturating_add(REMEMBERED_MS));
-        let answer = Remembered { who: who.clone(), auth_revision: auth.revision, ends_ms };
+        let answer = Remembered { who: who.clone(), auth, ends_ms, used_ms: AtomicI64::new(now_ms) };
         remembered.lock().insert(text.to_owned(), Arc::new(answer));
-        Ok(Some(who))
+        Ok((auth, who))
     }
 
     /// Like [`Self::recognise`], but first waits until this member has all changes of accounts that were made before.

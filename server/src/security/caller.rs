@@ -38,7 +38,7 @@ fn without_scheme(token: &str) -> &str {
 }
 
 /// The sender of a request, as the [layer](super::layer) around the services has found out. It is
-/// [`Principal::Nobody`] without credentials, without the layer, and while access control is disabled.
+/// [`Principal::Nobody`] without valid credentials, and without the layer.
 pub fn caller<T>(request: &tonic::Request<T>) -> Principal {
     request.extensions().get::<Principal>().cloned().unwrap_or_default()
 }

@@ -7,13 +7,14 @@
 //! Invariants:
 //! - The empty password is never right, and is never hashed. Older programs have stored hashes of it.
 //! - Hashes are computed on at most half of the processors, and the queue for them is bounded.
-//! - A client has at most as many places in the queue as it leaves free. So those who try passwords do not stop others.
+//! - Clients take turns in the queue, and the names of one client take turns too. So wrong passwords delay only further
+//!   logins of the same client, and those of another name by only one round.
 //! - Results are found by a keyed hash of the password. The memory never keeps the password itself.
 //! - A result belongs to one stored hash. So it is void once the user gets another password.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_state::accounts::SecretHash;
 use ring::hmac;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::call;
@@ -40,6 +41,8 @@ const PASSES: u32 = 5;
 const THREADS_MAX: usize = 4;
 /// At most this many hashes wait for each thread. They take five seconds.
 const QUEUE_MAX: usize = 50;
+/// At most this many logins of one client wait for their turn. On four threads, they take six seconds.
+const CLIENT_QUEUE_MAX: usize = 256;
 /// When a refused caller should try again. Meanwhile each thread has computed ten hashes.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The number of results in memory.
@@ -54,36 +57,21 @@ pub struct Passwords {
     tasks: Tasks,
     /// One permit for each hash that is computed or waits.
     places: Arc<Semaphore>,
-    taken: Taken,
+    /// A client, and each of its names, may have one place for each thread. Its other logins wait here.
+    turns: Mutex<HashMap<Turn, Weak<Semaphore>>>,
+    thread_count: usize,
     /// One permit for each hash that is computed.
     threads: Arc<Semaphore>,
     /// The key of the keyed hashes. Each process has its own.
     key: hmac::Key,
     /// Whether a password is right. The cell is empty while the first caller finds out.
     results: Mutex<Recent<Bytes, Arc<OnceCell<bool>>>>,
+    /// The right passwords. Wrong ones do not displace them, so their users need no turn.
+    right: Mutex<Recent<Bytes, ()>>,
 }
 
-/// How many places each client has. `None`: its address is unknown.
-type Taken = Arc<Mutex<HashMap<Option<IpAddr>, usize>>>;
-
-/// A place in the queue, until its hash is computed.
-struct Place {
-    client: Option<IpAddr>,
-    taken: Taken,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut taken = self.taken.lock();
-        if let Some(count) = taken.get_mut(&self.client) {
-            *count -= 1;
-            if *count == 0 {
-                taken.remove(&self.client);
-            }
-        }
-    }
-}
+/// A client, and the tag of one of its names. The address may be unknown.
+type Turn = (Option<IpAddr>, Option<Bytes>);
 
 impl Passwords {
     pub fn new(tasks: Tasks) -> Self {
@@ -96,10 +84,12 @@ impl Passwords {
         Self {
             tasks,
             places: Arc::new(Semaphore::new(places)),
-            taken: Taken::default(),
+            turns: Mutex::default(),
+            thread_count: threads,
             threads: Arc::new(Semaphore::new(threads)),
             key: hmac::Key::new(hmac::HMAC_SHA256, &chance::secret()),
             results: Mutex::new(Recent::new(RESULTS_MAX)),
+            right: Mutex::new(Recent::new(RESULTS_MAX)),
         }
     }
 
@@ -111,7 +101,8 @@ impl Passwords {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(RequestError::Invalid("the password is too long; it may have 1024 bytes"));
         }
-        let hashed = timeout_at(deadline, self.on_thread(move || hash(&password))).await.map_err(|_| late())??;
+        let hashed =
+            timeout_at(deadline, self.on_thread(client(), "", move || hash(&password))).await.map_err(|_| late())??;
         hashed.map_err(|_| RequestError::Invalid("the password cannot be hashed; choose another one"))
     }
 
@@ -129,11 +120,19 @@ impl Passwords {
         let stored = stored.filter(|stored| **stored != SecretHash::UNUSABLE);
         let stored = stored.map_or_else(|| Bytes::from_static(NO_PASSWORD.as_bytes()), |stored| stored.0.clone());
         let tag = self.tag(&[user.as_bytes(), &stored, password.as_bytes()]);
+        if self.right.lock().get(&tag).is_some() {
+            return Ok(true);
+        }
         let result = self.result(&tag);
         let password = password.to_owned();
-        let check = result.get_or_try_init(|| self.on_thread(move || verify(&stored, &password)));
+        let check = result.get_or_try_init(|| self.on_thread(client(), user, move || verify(&stored, &password)));
         match timeout_at(deadline, check).await {
-            Ok(Ok(is_right)) => Ok(*is_right),
+            Ok(Ok(is_right)) => {
+                if *is_right {
+                    self.right.lock().insert(tag, ());
+                }
+                Ok(*is_right)
+            }
             Ok(Err(error)) => {
                 // Refused callers must not fill the memory with empty cells.
                 self.results.lock().remove(&tag);
@@ -163,36 +162,52 @@ impl Passwords {
         })
     }
 
-    /// `None`: the queue is full, or has only places for others.
-    fn place(&self, client: Option<IpAddr>) -> Option<Place> {
-        let permit = Arc::clone(&self.places).try_acquire_owned().ok()?;
-        let mut taken = self.taken.lock();
-        let own = taken.entry(client).or_default();
-        if *own > self.places.available_permits() {
-            return None;
+    fn turn(&self, turn: Turn) -> Arc<Semaphore> {
+        let mut turns = self.turns.lock();
+        if turns.len() == turns.capacity() {
+            turns.retain(|_, waiting| waiting.strong_count() > 0);
         }
-        *own += 1;
-        Some(Place { client, taken: Arc::clone(&self.taken), _permit: permit })
+        let known = turns.entry(turn).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let new = Arc::new(Semaphore::new(self.thread_count));
+            *known = Arc::downgrade(&new);
+            new
+        })
     }
 
     /// Computes a hash as soon as a thread is free.
     async fn on_thread<T: Send + 'static>(
         &self,
+        client: Option<IpAddr>,
+        name: &str,
         compute: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ConsensusError> {
         let overloaded = || ConsensusError::Overloaded { queue: "the queue of logins", retry_after: RETRY_AFTER };
         let ended = || ConsensusError::ShuttingDown { happened: Happened::No };
-        let client = call::current().and_then(|call| call.address());
-        let place = self.place(client.map(|address| network_of(address.ip()))).ok_or_else(overloaded)?;
+        let of_client = self.turn((client, None));
+        if Arc::strong_count(&of_client) > CLIENT_QUEUE_MAX {
+            return Err(overloaded());
+        }
+        let of_name = self.turn((client, Some(self.tag(&[name.as_bytes()]))));
+        let turns = (
+            of_name.acquire_owned().await.map_err(|_| ended())?,
+            of_client.acquire_owned().await.map_err(|_| ended())?,
+        );
+        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| overloaded())?;
         let thread = Arc::clone(&self.threads).acquire_owned().await.map_err(|_| ended())?;
         let compute = move || {
             let done = compute();
             // Not earlier: a caller may give up, but its hash is computed to the end.
-            drop((thread, place));
+            drop((thread, place, turns));
             done
         };
         self.tasks.blocking(Work::Password, compute).await.map_err(|_| ended())
     }
+}
+
+/// The client of the current call.
+fn client() -> Option<IpAddr> {
+    Some(network_of(call::current()?.address()?.ip()))
 }
 
 /// With IPv6, a client has not one address but a network of them.
@@ -285,18 +300,25 @@ mod tests {
         assert!(!log_in("two").await.unwrap());
     }
 
-    #[test]
-    fn a_client_that_tries_passwords_leaves_places_to_others() {
+    #[tokio::test]
+    async fn a_client_that_tries_passwords_leaves_places_to_others() {
         let passwords = Passwords::with_bounds(Tasks::default(), 1, 9);
-        let address = |text: &str| Some(network_of(text.parse().unwrap()));
-        let mut places = Vec::new();
-        for (client, count) in [("fd00::1", 5), ("fd00::2", 0), ("10.0.0.1", 2), ("10.0.0.2", 1), ("10.0.0.3", 1)] {
-            let taken: Vec<Place> = (0..9).map_while(|_| passwords.place(address(client))).collect();
-            assert_eq!(taken.len(), count, "{client}");
-            places.extend(taken);
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let log_in = |address: &str, name: &'static str| {
+            let order = Arc::clone(&order);
+            passwords.on_thread(Some(network_of(address.parse().unwrap())), name, move || order.lock().push(name))
+        };
+        let thread = Arc::clone(&passwords.threads).try_acquire_owned().unwrap();
+        let mut logins: Vec<_> = (1..=40).map(|host| log_in(&format!("fd00::{host}"), "tried")).collect();
+        logins.extend([log_in("fd00::1", "same client"), log_in("10.0.0.1", "other client")]);
+        let mut logins = std::pin::pin!(tokio::task::unconstrained(join_all(logins)));
+        while passwords.places.available_permits() > 7 {
+            assert!(futures::poll!(&mut logins).is_pending());
+            tokio::task::yield_now().await;
         }
-        places.clear();
-        assert!(passwords.taken.lock().is_empty());
+        drop(thread);
+        assert!(logins.await.iter().all(Result::is_ok), "no login is refused");
+        assert_eq!(order.lock()[..4], ["tried", "other client", "same client", "tried"]);
         assert_eq!(passwords.places.available_permits(), 9);
     }
 

@@ -5,6 +5,9 @@
 //! qs_<in Base64: beginning of the public key, auth revision at the login, end, name of the user, signature>
 //! ```
 //!
+//! A session of etcd's API begins with `qe_`, and its use prolongs it. Its signature also covers this prefix, so that no
+//! other session can pass for one.
+//!
 //! Invariants:
 //! - The private key is only in the data directory of its member, and only the owner of the file may read it. The state
 //!   of the cluster has the public key.
@@ -30,6 +33,7 @@ use crate::chance;
 use crate::consensus::store::state_dir::{read_if_exists, remove_if_exists, write_with_mode};
 
 const PREFIX: &str = "qs_";
+pub const PROLONGED_PREFIX: &str = "qe_";
 /// The private key in the data directory. The public key follows it, which shows damage.
 const KEY_FILE: &str = "session-key";
 /// Only the owner may read the file.
@@ -101,20 +105,34 @@ impl SessionKey {
     }
 
     pub fn sign(&self, session: &Session) -> String {
+        format!("{PREFIX}{}", self.encode("", session))
+    }
+
+    /// Signs a session that each use prolongs.
+    pub fn sign_prolonged(&self, session: &Session) -> String {
+        format!("{PROLONGED_PREFIX}{}", self.encode(PROLONGED_PREFIX, session))
+    }
+
+    /// The signature covers `signed_prefix` too.
+    fn encode(&self, signed_prefix: &str, session: &Session) -> String {
         let mut said = self.public_key()[..KEY_ID_BYTES].to_vec();
         said.extend_from_slice(&session.auth_revision.to_be_bytes());
         said.extend_from_slice(&session.ends_ms.to_be_bytes());
         said.extend_from_slice(session.user.as_bytes());
-        let signature = self.0.sign(&said);
+        let signature = self.0.sign(&[signed_prefix.as_bytes(), &said].concat());
         said.extend_from_slice(signature.as_ref());
-        format!("{PREFIX}{}", BASE64.encode(said))
+        BASE64.encode(said)
     }
 }
 
 impl SignedSession {
     /// `None`: the text is no session.
     pub fn read(text: &str) -> Option<Self> {
-        let mut said = BASE64.decode(text.strip_prefix(PREFIX)?).ok()?;
+        let (signed_prefix, encoded) = match text.strip_prefix(PROLONGED_PREFIX) {
+            Some(encoded) => (PROLONGED_PREFIX, encoded),
+            None => ("", text.strip_prefix(PREFIX)?),
+        };
+        let mut said = BASE64.decode(encoded).ok()?;
         let signature = said.split_off(said.len().checked_sub(SIGNATURE_BYTES)?);
         let (key_id, rest) = said.split_first_chunk::<KEY_ID_BYTES>()?;
         let (auth_revision, rest) = rest.split_first_chunk::<8>()?;
@@ -124,7 +142,7 @@ impl SignedSession {
             auth_revision: u64::from_be_bytes(*auth_revision),
             ends_ms: i64::from_be_bytes(*ends_ms),
         };
-        Some(Self { session, key_id: *key_id, said, signature })
+        Some(Self { session, key_id: *key_id, said: [signed_prefix.as_bytes(), &said].concat(), signature })
     }
 
     /// The user, if the session is valid in this view. The caller compares its end with the clock. `is_member` says

@@ -80,7 +80,7 @@ async fn sender_of(server: &TestServer, request: request::Builder) -> Result<Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_count_only_while_access_control_is_enabled() {
+async fn credentials_are_refused_only_while_access_control_is_enabled() {
     let server = TestServer::single().await;
     let nobody = Principal::Nobody.to_string();
     assert_eq!(sender(&server, NATIVE, "wrong").await.unwrap(), nobody);
@@ -97,7 +97,8 @@ async fn credentials_count_only_while_access_control_is_enabled() {
         assert_eq!(sender(&server, open, "wrong").await.unwrap(), nobody, "{open}");
     }
     change(&server, AccountChange::Disable).await;
-    assert_eq!(sender(&server, NATIVE, &session).await.unwrap(), nobody);
+    assert_eq!(sender(&server, NATIVE, "wrong").await.unwrap(), nobody);
+    assert_eq!(sender(&server, NATIVE, &session).await.unwrap(), ROOT, "its open calls will go on");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -193,5 +194,24 @@ async fn a_certificate_counts_at_each_member_once_its_user_exists() {
         change(one, AccountChange::UserAdd { name: name.clone(), password: None }).await;
         assert_eq!(sender_of(other, request()).await.unwrap(), name);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_has_missed_the_enabling_renews_no_lease_for_a_stranger() {
+    let cluster = TestCluster::start().await;
+    let id = cluster.leader().await;
+    let (leader, behind) = (&cluster.members[&id], cluster.others(id)[0]);
+    let lease = quorate_proto::LeaseId::new(7).unwrap();
+    run(leader, Command::LeaseGrant { lease, ttl_ms: 600_000 }).await;
+    let follower = &cluster.members[&behind].member;
+    assert_eq!(follower.renew(&Principal::Nobody, lease, soon()).await.unwrap(), 600_000);
+    cluster.net.drop_entries_to(behind);
+    secure(leader).await;
+    assert!(!follower.authenticator.is_enabled());
+    follower.renew(&Principal::Nobody, lease, crate::support::within(1_000)).await.unwrap_err();
+    cluster.net.heal();
+    let refused = follower.renew(&Principal::Nobody, lease, soon()).await.unwrap_err();
+    assert!(matches!(refused, RequestError::Rejected(Rejection::Access(AccessError::NoUser))), "{refused}");
     cluster.stop().await;
 }

@@ -248,9 +248,8 @@ async fn a_write_without_a_user_does_not_reach_the_log() {
     let before = log_end();
     let refused = KvClient::new(secured.routes.clone()).put(put("/app/a")).await.unwrap_err();
     assert_eq!((refused.code(), log_end()), (Code::Unauthenticated, before));
-    // With a user, a refusal has a place in the log, because only apply decides about rights.
-    KvClient::new(secured.services(BOB)).put(put("/app/a")).await.unwrap_err();
-    assert!(log_end() > before);
+    let refused = KvClient::new(secured.services(BOB)).put(put("/app/a")).await.unwrap_err();
+    assert_eq!((refused.code(), log_end()), (Code::PermissionDenied, before), "nor does one without the right");
     secured.server.stop().await;
 }
 

@@ -8,6 +8,7 @@
 
 mod consul;
 mod etcd;
+mod guards;
 mod secured;
 mod table;
 mod things;

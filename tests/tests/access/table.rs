@@ -139,6 +139,7 @@ const AUTH: &[Rpc] = &[
     rpc("Status", Nothing, ""),
     rpc("Enable", Root, ""),
     rpc("Disable", Root, ""),
+    rpc("WouldRefuse", Root, ""),
     rpc("UserAdd", Root, "name: 'new-user-{n}' no_password: true"),
     rpc("UserDelete", Root, "name: 'user-{n}'"),
     rpc("UserList", Login, ""),

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::errors::{self, EtcdError, Result};
 use super::{etcd_header, header, unary_for};
+use crate::api::account_names::new_name;
 use crate::api::errors::unexpected_outcome;
 use crate::member::{Member, StoreView, Weight};
 use crate::security::LoginError;
@@ -104,6 +105,8 @@ impl Subject {
 }
 
 async fn auth_enable(call: Call<'_>, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
+    // Until then, everybody may enable it, whatever its credentials.
+    let call = if call.status().await?.0.enabled { call } else { Call { who: Principal::Nobody, ..call } };
     Ok(pb::AuthEnableResponse { header: call.change(AccountChange::Enable).await? })
 }
 
@@ -121,7 +124,12 @@ async fn auth_status(call: Call<'_>, _: pb::AuthStatusRequest) -> Result<pb::Aut
 }
 
 async fn authenticate(call: Call<'_>, request: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse> {
-    let logged_in = call.member.authenticator.log_in(&request.name, &request.password, call.deadline).await;
+    let authenticator = &call.member.authenticator;
+    let logged_in = authenticator.log_in_prolonged(&request.name, &request.password, call.deadline).await;
+    if matches!(logged_in, Err(LoginError::Disabled)) {
+        // etcd's API has no place for the session. But the client is then known to have a password.
+        authenticator.log_in_while_disabled(&request.name, &request.password, call.deadline).await;
+    }
     if matches!(logged_in, Err(LoginError::Refused)) {
         // `log_in` has waited until this member has all users.
         let user = call.member.read(Weight::Light, move |view| Ok(view.user(&request.name)?)).await?;
@@ -136,12 +144,13 @@ async fn user_add(call: Call<'_>, request: pb::AuthUserAddRequest) -> Result<pb:
     if request.name.is_empty() {
         return Err(errors::USER_EMPTY);
     }
+    let name = new_name(request.name)?;
     let password = if request.options.is_some_and(|options| options.no_password) {
         None
     } else {
         Some(call.hash(request.password, &request.hashed_password).await?)
     };
-    let header = call.change(AccountChange::UserAdd { name: request.name, password }).await?;
+    let header = call.change(AccountChange::UserAdd { name, password }).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
@@ -199,7 +208,7 @@ async fn role_add(call: Call<'_>, request: pb::AuthRoleAddRequest) -> Result<pb:
         call.require_administrator().await?;
         return Err(errors::ROLE_EMPTY);
     }
-    Ok(pb::AuthRoleAddResponse { header: call.change(AccountChange::RoleAdd { name: request.name }).await? })
+    Ok(pb::AuthRoleAddResponse { header: call.change(AccountChange::RoleAdd { name: new_name(request.name)? }).await? })
 }
 
 async fn role_get(call: Call<'_>, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse> {

@@ -6,7 +6,8 @@
 //!   result.
 //! - The native API can grant a lease of less than two seconds. Here it is reported as one second, so that a client
 //!   renews it in time.
-//! - The list of leases is refused if the caller may not read all their keys, as in etcd.
+//! - The list of leases is refused if the caller may not read all their keys, as in etcd. Only the role `root` sees
+//!   leases without keys.
 
 use std::sync::Arc;
 
@@ -117,6 +118,7 @@ async fn leases(
     deadline: Instant,
 ) -> Result<pb::LeaseLeasesResponse> {
     member.barrier(deadline).await?;
+    let asker = who.clone();
     let may = move |view: &StoreView<'_>| -> Verdict {
         let mut checked = view.may_ask(&who)?;
         if checked.is_ok() && view.auth().enabled {
@@ -129,9 +131,16 @@ async fn leases(
         }
         Ok(checked)
     };
-    let read = member.read_if(may, Weight::Heavy, |view| Ok((view.leases(None, usize::MAX)?, view.revision())));
+    let read = member.read_if(may, Weight::Heavy, move |view| {
+        let mut listed = Vec::new();
+        for (lease, _) in view.leases(None, usize::MAX)? {
+            if view.lists_lease(&asker, lease)? {
+                listed.push(pb::LeaseStatus { id: lease.get() });
+            }
+        }
+        Ok((listed, view.revision()))
+    });
     let (leases, revision) = read.await?;
-    let leases = leases.into_iter().map(|(lease, _)| pb::LeaseStatus { id: lease.get() }).collect();
     Ok(pb::LeaseLeasesResponse { header: Some(header(member, revision)), leases })
 }
 

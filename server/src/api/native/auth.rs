@@ -18,8 +18,9 @@ use quorate_state::view::ReadError;
 use tonic::Request;
 
 use super::{Caller, grants, unary_for};
+use crate::api::account_names::new_name;
 use crate::api::errors::{Refusal, Result, unexpected_outcome};
-use crate::api::limits::{ACCOUNT_NAME_BYTES_MAX, API_TOKEN_NOTE_BYTES_MAX};
+use crate::api::limits::API_TOKEN_NOTE_BYTES_MAX;
 use crate::api::{Reply, validate};
 use crate::member::{Member, StoreView, Weight};
 use crate::security::{LoginError, api_tokens, sessions};
@@ -28,8 +29,15 @@ pub struct AuthService(pub Arc<Member>);
 
 async fn login(member: &Member, caller: Caller, request: v1::LoginRequest) -> Result<v1::LoginResponse> {
     match member.authenticator.log_in(&request.name, &request.password, caller.deadline).await {
-        Ok(token) => Ok(v1::LoginResponse { expires_ms: sessions::end_of(&token).unwrap_or(0), token }),
-        Err(LoginError::Disabled) => Ok(v1::LoginResponse::default()),
+        Ok(token) => Ok(v1::LoginResponse {
+            expires_ms: sessions::end_of(&token).unwrap_or(0),
+            token,
+            early_token: String::new(),
+        }),
+        Err(LoginError::Disabled) => {
+            let session = member.authenticator.log_in_while_disabled(&request.name, &request.password, caller.deadline);
+            Ok(v1::LoginResponse { early_token: session.await.unwrap_or_default(), ..v1::LoginResponse::default() })
+        }
         Err(error) => Err(refused(error)),
     }
 }
@@ -44,9 +52,9 @@ fn refused(error: LoginError) -> Refusal {
 async fn status(member: &Member, caller: Caller, _: v1::AuthStatusRequest) -> Result<v1::AuthStatusResponse> {
     let (auth, header) = read(member, &caller, |view| Ok(view.auth())).await?;
     let (user, token) = match caller.who {
-        Principal::User { name, .. } => (name, 0),
-        Principal::ApiToken(id) => (String::new(), id.get()),
-        Principal::Nobody | Principal::Cluster => (String::new(), 0),
+        Principal::User { name, .. } if auth.enabled => (name, 0),
+        Principal::ApiToken(id) if auth.enabled => (String::new(), id.get()),
+        _ => (String::new(), 0),
     };
     let (enabled, revision) = (auth.enabled, auth.revision);
     Ok(v1::AuthStatusResponse { header, enabled, revision, caller: user, caller_token_id: token })
@@ -103,15 +111,6 @@ changes! {
         AccountChange::TokenDelete { id: api_token_id(token_id)? };
 }
 
-/// Checks the name of a new user or role. It appears in logs and on terminals.
-fn new_name(name: String) -> Result<String> {
-    if name.is_empty() || name.len() > ACCOUNT_NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        let rule = format!("a name has 1 to {ACCOUNT_NAME_BYTES_MAX} bytes, and no control characters");
-        return Err(Refusal::invalid(rule));
-    }
-    Ok(name)
-}
-
 fn api_token_id(id: u64) -> Result<ApiTokenId> {
     ApiTokenId::new(id).ok_or_else(|| Refusal::invalid("token_id is 0, which names no API token"))
 }
@@ -119,15 +118,27 @@ fn api_token_id(id: u64) -> Result<ApiTokenId> {
 async fn enable(member: &Member, caller: Caller, request: v1::AuthEnableRequest) -> Result<v1::AuthEnableResponse> {
     let has_tls = member.tls.clients.is_on();
     // If it is enabled already, apply says whether the caller may ask for that.
-    let checked = read(member, &caller, move |view| Ok(has_tls || view.auth().enabled || can_root_log_in(view)?));
-    let (can_log_in, _) = checked.await?;
-    if !can_log_in {
+    let checked = read(member, &caller, move |view| Ok((view.auth().enabled, has_tls || can_root_log_in(view)?)));
+    let ((is_enabled, can_log_in), _) = checked.await?;
+    if !is_enabled && !can_log_in {
         let text = "no user with the role root has a password, and this member has no TLS for certificates, so nobody \
                     could disable access control again; give the user root a password";
         return Err(Refusal::precondition(text));
     }
+    // Until then, everybody may enable it, whatever its credentials.
+    let caller = if is_enabled { caller } else { Caller { who: Principal::Nobody, ..caller } };
     let (header, log_index) = change(member, &caller, request.id, AccountChange::Enable).await?;
     Ok(v1::AuthEnableResponse { header, log_index })
+}
+
+async fn would_refuse(member: &Member, caller: Caller, _: v1::WouldRefuseRequest) -> Result<v1::WouldRefuseResponse> {
+    let who = caller.who.clone();
+    let checked = read(member, &caller, move |view| Ok(view.may_change_accounts(&who)?.map(|()| view.auth().enabled)));
+    let (is_enabled, header) = checked.await?;
+    let callers = if is_enabled? { Vec::new() } else { member.authenticator.would_refuse() };
+    let others = member.consensus.status().members.into_iter().filter(|other| other.id != member.identity.member_id);
+    let other_members = others.map(|other| other.client_address).filter(|address| !address.is_empty()).collect();
+    Ok(v1::WouldRefuseResponse { header, callers, other_members })
 }
 
 /// Whether an administrator can log in without a certificate. Also true without any administrator: then apply says what
@@ -147,8 +158,7 @@ async fn user_add(member: &Member, caller: Caller, request: v1::UserAddRequest) 
     let name = new_name(name)?;
     let password = NewPassword::new(password, no_password)?;
     let add = |password| AccountChange::UserAdd { name: name.clone(), password };
-    let password = password.hash(member, &caller, add).await?;
-    let (header, log_index) = change(member, &caller, id, add(password)).await?;
+    let (header, log_index) = password.store(member, &caller, id, &name, add).await?;
     Ok(v1::UserAddResponse { header, log_index })
 }
 
@@ -160,8 +170,7 @@ async fn set_password(
     let v1::SetPasswordRequest { id, name, password, no_password } = request;
     let password = NewPassword::new(password, no_password)?;
     let set = |password| AccountChange::UserPassword { name: name.clone(), password };
-    let password = password.hash(member, &caller, set).await?;
-    let (header, log_index) = change(member, &caller, id, set(password)).await?;
+    let (header, log_index) = password.store(member, &caller, id, &name, set).await?;
     Ok(v1::SetPasswordResponse { header, log_index })
 }
 
@@ -180,19 +189,36 @@ impl NewPassword {
         }
     }
 
-    /// Hashes the password, if the caller may make the change that it is for.
-    async fn hash(
+    /// Hashes the password, if the caller may make the change that it is for, and sends the change to the log.
+    async fn store(
         self,
         member: &Member,
         caller: &Caller,
-        change: impl Fn(Option<SecretHash>) -> AccountChange,
-    ) -> Result<Option<SecretHash>> {
-        let Some(password) = self.0 else { return Ok(None) };
-        let (who, command) = (caller.who.clone(), Command::Accounts(change(Some(SecretHash::UNUSABLE))));
+        id: Option<v1::WriteId>,
+        name: &str,
+        with: impl Fn(Option<SecretHash>) -> AccountChange,
+    ) -> Result<(Option<v1::Header>, u64)> {
+        let Some(password) = self.0 else { return change(member, caller, id, with(None)).await };
+        let (who, command) = (caller.who.clone(), Command::Accounts(with(Some(SecretHash::UNUSABLE))));
         let (checked, _) = read(member, caller, move |view| Ok(view.may_run(&who, &command)?)).await?;
         checked?;
-        Ok(Some(member.authenticator.hash_password(password, caller.deadline).await.map_err(refused)?))
+        let hash = member.authenticator.hash_password(password.clone(), caller.deadline).await.map_err(refused)?;
+        let (id, command) = (validate::request_id(id.as_ref())?, Command::Accounts(with(Some(hash))));
+        let written = member.write(&caller.who, id, command, caller.deadline).await?;
+        // Each attempt has its own salt, so apply cannot see whether the first one had this password.
+        if written.replayed && id.is_some() && !is_stored(member, caller, name, &password).await {
+            let message = "an earlier request with this id has set a password, but perhaps another one; \
+                           set the password again with a new id";
+            return Err(Refusal { message: message.to_owned(), ..Rejection::RequestExpired.into() });
+        }
+        Ok((Some(written.header), written.log_index))
     }
+}
+
+/// Whether a user certainly has this password now.
+async fn is_stored(member: &Member, caller: &Caller, name: &str, password: &str) -> bool {
+    member.barrier(caller.deadline).await.is_ok()
+        && matches!(member.authenticator.has_password(name, password, caller.deadline).await, Ok(Some(_)))
 }
 
 /// Whether a caller sees all accounts. A rejection says that it must log in.
@@ -334,6 +360,7 @@ service! {
     status: AuthStatusRequest => AuthStatusResponse;
     enable: AuthEnableRequest => AuthEnableResponse;
     disable: AuthDisableRequest => AuthDisableResponse;
+    would_refuse: WouldRefuseRequest => WouldRefuseResponse;
     user_add: UserAddRequest => UserAddResponse;
     user_delete: UserDeleteRequest => UserDeleteResponse;
     user_list: UserListRequest => UserListResponse;

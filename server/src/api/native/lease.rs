@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Each page of a listing comes from one view of the store. A cursor names its listing, and is refused elsewhere.
 //! - The leader's clock decides on a keep-alive, after a quorum round that began after the keep-alive arrived.
-//! - A lease is listed only for callers who may read all its keys. A cursor never names another one.
+//! - A lease is listed only for callers who may read all its keys, and one without keys only for the role `root`. A
+//!   cursor never names another one.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use quorate_proto::v1;
 use quorate_proto::v1::lease_server::Lease;
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::{Command, LeaseEnd, Principal};
-use quorate_state::outcome::Done;
+use quorate_state::outcome::{Done, Rejection};
 use quorate_state::view::ReadError;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -39,6 +40,10 @@ async fn grant(member: &Member, caller: Caller, request: v1::GrantRequest) -> Re
     let id = validate::request_id(request.id.as_ref())?;
     let written = member.write(&caller.who, id, granting(&request)?, caller.deadline).await?;
     let Done::LeaseGrant { lease, ttl_ms } = written.done else { return Err(unexpected_outcome(&written.done)) };
+    if request.lease_id != 0 && request.lease_id != lease.get() {
+        // Apply does not compare the ids of two attempts, because members usually choose them.
+        return Err(Rejection::RequestIdReused.into());
+    }
     let (header, lease_id) = (Some(written.header), lease.get());
     Ok(v1::GrantResponse { header, lease_id, ttl_ms, log_index: written.log_index })
 }
@@ -117,7 +122,7 @@ fn visible(
     loop {
         let page = view.leases(after, limit)?;
         for (lease, _) in &page {
-            if found.len() < limit && view.may_see_lease(who, *lease)?.is_ok() {
+            if found.len() < limit && view.lists_lease(who, *lease)? {
                 found.push(*lease);
             }
         }

@@ -113,3 +113,12 @@ fn the_key_of_a_member_recovers_the_user_root() {
     let session = recover_root(dir.path(), 7).unwrap();
     assert_eq!((holder(&state, &session).as_deref(), end_of(&session)), (Some(ROOT), Some(7)));
 }
+
+#[test]
+fn a_session_cannot_pass_for_one_that_its_use_prolongs() {
+    let (mut state, key) = (TestState::new(), SessionKey::temporary());
+    announce(&mut state, 1, &key);
+    let session = Session { user: ROOT.to_owned(), auth_revision: u64::MAX, ends_ms: 7 };
+    assert_eq!(holder(&state, &key.sign_prolonged(&session)).as_deref(), Some(ROOT));
+    assert_eq!(holder(&state, &key.sign(&session).replacen(PREFIX, PROLONGED_PREFIX, 1)), None);
+}
