@@ -36,7 +36,7 @@ const DEADLINE_MIN: Duration = Duration::from_millis(1);
 pub struct ClientBuilder {
     endpoints: Vec<String>,
     tls: Option<Tls>,
-    credentials: Credentials,
+    pub(crate) credentials: Credentials,
     config: Config,
 }
 

@@ -18,7 +18,7 @@ use super::{Claim, Session};
 use crate::call::{ATTEMPT_PART, TIMED_OUT, backoff};
 use crate::client::Client;
 use crate::endpoints::Endpoint;
-use crate::error::{Error, Happened, Result};
+use crate::error::{Error, Happened, Reason, Result};
 use crate::lease::BootInstant;
 
 /// The longest pause between attempts.
@@ -52,7 +52,8 @@ pub(crate) async fn wait(
     limit: WaitLimit,
 ) -> Result<Held> {
     let (since, asked) = (Instant::now(), BootInstant::now());
-    let mut waiting = Waiting { client, claim, session, limit, since, asked, may_exist: false, failures: 0 };
+    let mut waiting =
+        Waiting { client, claim, session, limit, since, asked, may_exist: false, failures: 0, refused_at: None };
     loop {
         let endpoint = client.state().endpoints.pick();
         match waiting.attempt(&endpoint, request.clone()).await {
@@ -79,6 +80,8 @@ struct Waiting<'a> {
     /// An attempt may have created the claim at the cluster.
     may_exist: bool,
     failures: u32,
+    /// When a member last refused the credentials.
+    refused_at: Option<Instant>,
 }
 
 impl Waiting<'_> {
@@ -129,7 +132,13 @@ impl Waiting<'_> {
 
     /// Pauses before the next attempt, or returns the final error.
     async fn failed(&mut self, error: Error) -> Result<()> {
-        if !error.is_temporary() {
+        // The member has checked the credentials when the wait began. They may count only now, or have been replaced.
+        let is_first_refusal = error.reason() == Some(Reason::Unauthenticated)
+            && self
+                .refused_at
+                .replace(Instant::now())
+                .is_none_or(|at| at.elapsed() > self.client.state().config.deadline);
+        if !error.is_temporary() && !is_first_refusal {
             return Err(error);
         }
         tracing::debug!(claim = %self.claim.label(), %error, "the wait continues at another member");

@@ -25,6 +25,10 @@ pub enum Lost {
     /// The key of the lock was deleted, but apparently not by the end of its lease. An operator released the lock by
     /// force, another client deleted the key, or the key was gone before the client first looked.
     Taken,
+    /// The cluster refused the credentials of the keep-alives, so the lease may have expired.
+    Unauthenticated,
+    /// The cluster refused the keep-alives for a missing right, so the lease may have expired.
+    PermissionDenied,
 }
 
 impl fmt::Display for Lost {
@@ -34,6 +38,12 @@ impl fmt::Display for Lost {
             Self::NotConfirmed => "no keep-alive was confirmed in time",
             Self::Released => "it was released",
             Self::Taken => "its key was deleted, for example by a forced release",
+            Self::Unauthenticated => {
+                "keep-alives were refused, because the password or token is missing or no longer valid"
+            }
+            Self::PermissionDenied => {
+                "keep-alives were refused, because the right to write the keys of a lease is missing"
+            }
         })
     }
 }
