@@ -15,7 +15,9 @@ use crate::types::milliseconds;
 
 mod types;
 
-pub use types::{Access, ApiToken, AuthStatus, Decision, Grant, KeySet, NewApiToken, Role, Session, User};
+pub use types::{
+    Access, ApiToken, AuthStatus, Decision, Grant, KeySet, NewApiToken, RefusedCaller, Role, Session, User,
+};
 
 /// Calls for access control; made by [`Client::auth`]. Most of them need the role `root` while access control is
 /// enabled. For errors, see [`ErrorKind`](crate::ErrorKind).
@@ -91,6 +93,28 @@ impl Auth {
     /// ```
     pub async fn enable(&self) -> Result<()> {
         self.run(v1::AuthEnableRequest { id: None }).await.map(drop)
+    }
+
+    /// Asks all members which callers access control would refuse: those of the last ten minutes, and older ones that
+    /// are still connected. Fails if a member does not answer. The list is empty while access control is enabled.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// for caller in client.auth().would_refuse().await? { println!("{}: {}", caller.address, caller.reason); }
+    /// # Ok(()) }
+    /// ```
+    pub async fn would_refuse(&self) -> Result<Vec<RefusedCaller>> {
+        let first = self.run(v1::WouldRefuseRequest {}).await?;
+        let mut callers = first.callers;
+        for address in &first.other_members {
+            let endpoint = self.client.endpoint(address)?;
+            callers.extend(self.client.once(&endpoint, v1::WouldRefuseRequest {}).await?.callers);
+        }
+        // Several members may know a caller. Its newest call stays.
+        callers
+            .sort_by_cached_key(|each| (each.address.clone(), each.reason.clone(), each.call.clone(), !each.last_ms));
+        callers.dedup_by(|a, b| (&a.address, &a.reason, &a.call) == (&b.address, &b.reason, &b.call));
+        Ok(callers.into_iter().map(Into::into).collect())
     }
 
     /// Disables access control. Users, roles and API tokens stay.

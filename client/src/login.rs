@@ -6,7 +6,10 @@
 //! Invariants:
 //! - Concurrent requests to a member share one login.
 //! - A request is sent only after its login. So a failed login leaves no write in doubt.
+//! - A secret from a source is read again before each login, and after each refusal of a token.
 //! - Neither `Debug` nor an error shows a password or a token.
+
+mod sources;
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,12 +29,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::{BoxError, Service};
 
+use self::sources::Source;
 use crate::error::{Error, Happened, Reason, Result};
 
 /// The longest wait for a session. A member checks the passwords of many clients one after another.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 /// After a refused login, the client waits this long before the next one. A check costs the member 100 ms.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// A password changes in the cluster and in its source at different moments. Calls wait this long for the source.
+const SOURCE_LAG_MAX: Duration = Duration::from_mins(1);
 /// A refusal ends only a session that is older than this. Late refusals of the previous session arrive earlier.
 const SESSION_AGE_MIN: Duration = Duration::from_millis(100);
 /// Requests that need no credentials. A login needs a quorum, but the status of a member does not.
@@ -48,14 +54,19 @@ pub(crate) enum Credentials {
         password: String,
     },
     Token(String),
+    /// The password of this user, or without a user a token.
+    Read {
+        user: Option<String>,
+        source: Source,
+    },
 }
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::None => f.write_str("None"),
-            Self::User { name, .. } => write!(f, "User({name:?})"),
-            Self::Token(_) => f.write_str("Token"),
+            Self::User { name, .. } | Self::Read { user: Some(name), .. } => write!(f, "User({name:?})"),
+            Self::Token(_) | Self::Read { user: None, .. } => f.write_str("Token"),
         }
     }
 }
@@ -90,6 +101,7 @@ impl Session {
 pub(crate) struct Login {
     /// `None`: the client never logs in.
     user: Option<String>,
+    source: Option<Source>,
     state: Mutex<LoginState>,
 }
 
@@ -101,6 +113,10 @@ struct LoginState {
     since: Option<Instant>,
     /// The refusal of the last login.
     refused: Option<(Instant, Status)>,
+    /// The first refusal of a login since the session began.
+    refused_since: Option<Instant>,
+    /// The last secret that the source gave.
+    last_read: String,
 }
 
 impl Login {
@@ -110,9 +126,36 @@ impl Login {
             Credentials::None => (None, String::new(), Session::NotNeeded),
             Credentials::Token(token) => (None, String::new(), Session::of(&token).ok_or_else(unreadable)?),
             Credentials::User { name, password } => (Some(name), password, Session::Missing),
+            Credentials::Read { user, source } => return Self::with_source(user, source),
         };
-        let state = LoginState { password, session, since: None, refused: None };
-        Ok(Self { user, state: Mutex::new(state) })
+        let state = LoginState { password, session, ..LoginState::default() };
+        Ok(Self { user, source: None, state: Mutex::new(state) })
+    }
+
+    fn with_source(user: Option<String>, source: Source) -> Result<Self> {
+        let secret = source().map_err(|error| Error::invalid(format!("cannot read the credentials: {error}")))?;
+        let mut login = Self::new(match user {
+            Some(name) => Credentials::User { name, password: secret.clone() },
+            None => Credentials::Token(secret.clone()),
+        })?;
+        (login.source, login.state.get_mut().last_read) = (Some(source), secret);
+        Ok(login)
+    }
+
+    /// Takes the secret of the source, if it has changed. The old one stays while the source fails or is empty, because
+    /// its file may be half written.
+    fn read_again(&self) {
+        let Some(Ok(secret)) = self.source.as_ref().map(|source| source()) else { return };
+        let mut state = self.state.lock();
+        if secret.is_empty() || secret == state.last_read {
+            return;
+        }
+        if self.user.is_some() {
+            (state.password, state.refused) = (secret.clone(), None);
+        } else if let Some(session) = Session::of(&secret) {
+            (state.session, state.since) = (session, Some(Instant::now()));
+        }
+        state.last_read = secret;
     }
 
     /// This client has changed a password. If it was its own, the old session is void.
@@ -129,12 +172,19 @@ impl Login {
         if error.reason() != Some(Reason::Unauthenticated) {
             return error;
         }
+        if self.user.is_none() {
+            self.read_again();
+        }
         let mut state = self.state.lock();
         let logs_in = self.user.is_some() && state.refused.is_none();
         if logs_in && state.since.is_none_or(|since| since.elapsed() >= SESSION_AGE_MIN) {
             state.session = Session::Missing;
         }
-        if logs_in || were_accepted { error.with_newer_credentials() } else { error }
+        // Concurrent requests had the old token too.
+        let has_new_token = self.user.is_none() && state.since.is_some_and(|since| since.elapsed() < REFUSED_PAUSE);
+        let had_session = self.source.is_some() && state.since.is_some();
+        let awaits_source = had_session && state.refused_since.is_some_and(|since| since.elapsed() < SOURCE_LAG_MAX);
+        if logs_in || were_accepted || has_new_token || awaits_source { error.with_newer_credentials() } else { error }
     }
 
     fn session(&self) -> Session {
@@ -143,6 +193,7 @@ impl Login {
 
     /// The request for a session. The error is the refusal of the last login, if that was a moment ago.
     fn request(&self) -> Result<v1::LoginRequest, Status> {
+        self.read_again();
         let state = self.state.lock();
         match &state.refused {
             Some((at, refusal)) if at.elapsed() < REFUSED_PAUSE => Err(refusal.clone()),
@@ -151,20 +202,25 @@ impl Login {
     }
 
     fn answered(&self, answer: Result<v1::LoginResponse, Status>) -> Result<Session, Status> {
-        let session = match answer {
-            Ok(answer) if answer.token.is_empty() => Session::NotNeeded,
-            Ok(answer) => Session::of(&answer.token).ok_or_else(|| Status::internal("the session is unreadable"))?,
+        // With an early session, open calls go on when access control is enabled.
+        let token = answer.map(|answer| if answer.token.is_empty() { answer.early_token } else { answer.token });
+        let session = match token {
+            Ok(token) if token.is_empty() => Session::NotNeeded,
+            Ok(token) => Session::of(&token).ok_or_else(|| Status::internal("the session is unreadable"))?,
             // An older member has no users.
             Err(status) if status.code() == Code::Unimplemented => Session::NotNeeded,
             Err(status) => {
                 if status.code() == Code::Unauthenticated {
-                    self.state.lock().refused = Some((Instant::now(), status.clone()));
+                    let mut state = self.state.lock();
+                    state.refused = Some((Instant::now(), status.clone()));
+                    state.refused_since.get_or_insert_with(Instant::now);
                 }
                 return Err(unsent(status));
             }
         };
         let mut state = self.state.lock();
         (state.session, state.since, state.refused) = (session.clone(), Some(Instant::now()), None);
+        state.refused_since = None;
         Ok(session)
     }
 }

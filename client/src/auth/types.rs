@@ -247,6 +247,27 @@ impl fmt::Debug for NewApiToken {
     }
 }
 
+/// A caller that access control would refuse; from [`Auth::would_refuse`](crate::Auth::would_refuse).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RefusedCaller {
+    /// The IP address of the caller.
+    pub address: String,
+    /// The path of the gRPC method.
+    pub call: String,
+    /// The credentials or the right that the caller lacks.
+    pub reason: String,
+    /// When its last such call began, in ms since the Unix epoch.
+    pub last_unix_ms: i64,
+}
+
+impl From<v1::RefusedCaller> for RefusedCaller {
+    fn from(caller: v1::RefusedCaller) -> Self {
+        let v1::RefusedCaller { address, call, reason, last_ms } = caller;
+        Self { address, call, reason, last_unix_ms: last_ms }
+    }
+}
+
 /// Whether a user may do something; from [`Auth::can`](crate::Auth::can).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

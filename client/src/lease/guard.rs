@@ -21,6 +21,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct LeaseState {
     pub(crate) id: LeaseId,
     until: Mutex<(Duration, BootInstant)>,
+    /// The reason of a loss by the clock: why no keep-alive was confirmed.
+    pub(super) unconfirmed: Mutex<Lost>,
     /// The first reason counts.
     pub(super) lost: SetOnce<Lost>,
 }
@@ -36,6 +38,7 @@ impl LeaseState {
 
     /// A keep-alive that was sent at `sent` is confirmed.
     pub(super) fn confirm(&self, sent: BootInstant, ttl: Duration) {
+        *self.unconfirmed.lock() = Lost::NotConfirmed;
         let mut until = self.until.lock();
         *until = (ttl, until.1.max(alive_until(sent, ttl)));
     }
@@ -43,7 +46,7 @@ impl LeaseState {
     /// The reason if the lease is lost, according to the cluster or to the clock.
     pub(crate) fn lost(&self) -> Option<Lost> {
         if self.until().left() == Duration::ZERO {
-            let _ = self.lost.set(Lost::NotConfirmed);
+            let _ = self.lost.set(*self.unconfirmed.lock());
         }
         self.lost.get().copied()
     }
@@ -98,7 +101,8 @@ impl LeaseGuard {
     /// Creates the guard of a lease that was granted or renewed by a request sent at `sent`.
     pub(crate) fn new(client: &Client, id: LeaseId, ttl: Duration, sent: BootInstant) -> Self {
         let until = Mutex::new((ttl, alive_until(sent, ttl)));
-        let state = Arc::new(LeaseState { id, until, lost: SetOnce::new() });
+        let state =
+            Arc::new(LeaseState { id, until, unconfirmed: Mutex::new(Lost::NotConfirmed), lost: SetOnce::new() });
         client.state().keeper.keep(client.state(), &state, sent);
         Self { state, client: client.clone(), released: false }
     }

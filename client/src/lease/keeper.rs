@@ -207,9 +207,17 @@ impl KeeperTask {
         let at = Instant::now() + self.stream.failed(&shared.endpoints, error);
         let unanswered: Vec<LeaseId> =
             self.entries.iter().filter(|(_, entry)| entry.unanswered.is_some()).map(|(id, _)| *id).collect();
+        let refusal = match error.reason() {
+            Some(Reason::Unauthenticated) => Some(Lost::Unauthenticated),
+            Some(Reason::PermissionDenied) => Some(Lost::PermissionDenied),
+            _ => None,
+        };
         for id in unanswered {
             if let Some(entry) = self.entries.get_mut(&id) {
                 entry.unanswered = None;
+                if let Some(refusal) = refusal {
+                    entry.states().for_each(|state| *state.unconfirmed.lock() = refusal);
+                }
             }
             self.schedule_check(id, at);
         }

@@ -89,7 +89,7 @@ impl Auth for Guard {
             return Err(refused("the name or the password is wrong"));
         }
         accounts.session = format!("session-{}", accounts.logins);
-        Ok(Response::new(v1::LoginResponse { token: accounts.session.clone(), expires_ms: 1 }))
+        Ok(Response::new(v1::LoginResponse { token: accounts.session.clone(), expires_ms: 1, ..Default::default() }))
     }
 
     async fn set_password(
@@ -106,6 +106,7 @@ impl Auth for Guard {
         status, AuthStatusRequest => AuthStatusResponse;
         enable, AuthEnableRequest => AuthEnableResponse;
         disable, AuthDisableRequest => AuthDisableResponse;
+        would_refuse, WouldRefuseRequest => WouldRefuseResponse;
         user_add, UserAddRequest => UserAddResponse;
         user_delete, UserDeleteRequest => UserDeleteResponse;
         user_list, UserListRequest => UserListResponse;
@@ -262,4 +263,32 @@ async fn a_refused_token_is_final_and_leaves_an_earlier_attempt_in_doubt() {
         assert_eq!(error.kind(), expected);
     }
     assert!(Client::builder().endpoints(["a:1"]).token("a\nb").build().is_err());
+}
+
+#[tokio::test]
+async fn a_call_waits_until_the_source_has_the_new_password() {
+    let guard = Guard::new("old");
+    let server = guard.start(&Script::default());
+    // The source changes only after the cluster has refused the old password.
+    let accounts = guard.clone();
+    let read = move || Ok(if accounts.0.lock().logins < 2 { "old" } else { "new" }.to_owned());
+    let client = builder(&server).user_with("alice", read).batching(false).build().unwrap();
+    client.put("/a", "1").await.unwrap();
+    "new".clone_into(&mut guard.0.lock().password);
+    guard.end_session();
+    client.put("/a", "2").await.unwrap();
+    assert_eq!(guard.0.lock().logins, 3);
+}
+
+#[tokio::test]
+async fn a_refused_token_is_read_again() {
+    let guard = Guard::with(Accounts { session: "old".to_owned(), ..Accounts::default() });
+    let server = guard.start(&Script::default());
+    let accounts = guard.clone();
+    let read = move || Ok(accounts.0.lock().session.clone());
+    let client = builder(&server).token_with(read).batching(false).build().unwrap();
+    client.put("/a", "1").await.unwrap();
+    "new".clone_into(&mut guard.0.lock().session);
+    client.put("/a", "2").await.unwrap();
+    assert_eq!(guard.0.lock().refused, 1);
 }
