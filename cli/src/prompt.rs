@@ -1,7 +1,7 @@
 //! Asks for confirmations, and reads passwords: from a terminal without showing them, from stdin, or from a file.
 //!
 //! Invariants:
-//! - A password keeps every byte but the end of its line.
+//! - A password keeps every byte but the end of its line, and the byte order mark that some editors put before it.
 //! - At most one line of stdin is taken for each password. The rest belongs to others, such as the value of `put`.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Stdin};
@@ -11,6 +11,8 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use crate::failure::Failure;
 use crate::stderr;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Asks for a password in a terminal. Without a terminal, the password is the next line of stdin.
 pub fn password(prompt: &str) -> Result<String, Failure> {
@@ -54,7 +56,7 @@ pub fn confirm(question: &str, no_terminal: &str, is_yes: impl FnOnce(&str) -> b
 pub fn from_file(path: &Path) -> Result<String, Failure> {
     let cannot = |error: &io::Error| Failure::io(&format!("cannot read {}", path.display()), error);
     let text = std::fs::read_to_string(path).map_err(|error| cannot(&error))?;
-    match text.lines().next().filter(|line| !line.is_empty()) {
+    match text.trim_start_matches(BYTE_ORDER_MARK).lines().next().filter(|line| !line.is_empty()) {
         Some(password) => Ok(password.to_owned()),
         None => Err(Failure::Usage(format!("{} has no password in its first line", path.display()))),
     }
@@ -63,9 +65,7 @@ pub fn from_file(path: &Path) -> Result<String, Failure> {
 fn read_line(stdin: &Stdin) -> io::Result<String> {
     let mut line = String::new();
     stdin.lock().read_line(&mut line)?;
-    let end = line.trim_end_matches(['\r', '\n']).len();
-    line.truncate(end);
-    Ok(line)
+    Ok(line.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// While this exists, the terminal does not show what is typed.

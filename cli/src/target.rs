@@ -63,7 +63,7 @@ impl TargetOption {
     }
 }
 
-pub static OPTIONS: [TargetOption; 10] = [
+pub static OPTIONS: [TargetOption; 11] = [
     TargetOption::new(
         "endpoints",
         "QUORATE_ENDPOINTS",
@@ -94,6 +94,12 @@ pub static OPTIONS: [TargetOption; 10] = [
     ),
     TargetOption::new("password-file", "QUORATE_PASSWORD_FILE", "FILE", "File with the password of --user"),
     TargetOption::new("token", "QUORATE_TOKEN", "TOKEN", "Use this API token instead of a user"),
+    TargetOption::new(
+        "token-file",
+        "QUORATE_TOKEN_FILE",
+        "FILE",
+        "Use the API token in FILE, also after it was replaced",
+    ),
 ];
 
 /// Values by the name of their option. Several endpoints are separated by commas.
@@ -122,7 +128,7 @@ impl TargetArgs {
             clusters::check_secret(&clusters.file)?;
         }
         let values = with_files(merge(cluster, &self.flags));
-        for file in ["key", "password-file"].iter().filter_map(|name| values.get(name)) {
+        for file in ["key", "password-file", "token-file"].iter().filter_map(|name| values.get(name)) {
             clusters::check_secret(Path::new(file))?;
         }
         Ok(values)
@@ -138,12 +144,13 @@ impl fmt::Debug for TargetArgs {
 }
 
 /// Flags, and the other options that they replace: those that belong to the old value.
-const REPLACED: [(&str, &[&str]); 5] = [
+const REPLACED: [(&str, &[&str]); 6] = [
     ("tls-dir", &["ca", "cert", "key"]),
     ("cert", &["key"]),
-    ("user", &["password-file", "token"]),
+    ("user", &["password-file", "token", "token-file"]),
     ("password-file", &["password"]),
-    ("token", &["user", "password-file", "password"]),
+    ("token", &["user", "password-file", "password", "token-file"]),
+    ("token-file", &["user", "password-file", "password", "token"]),
 ];
 
 /// Replaces values by those of the flags.
