@@ -2,11 +2,13 @@
 //!
 //! Invariants:
 //! - "Unavailable" means that a write certainly did not happen. If it may have happened, the outcome is "unknown".
+//! - A password or token from a file is read again when the cluster has refused it.
 //! - `Debug` shows no secrets.
 
 use std::ffi::OsString;
 use std::fmt;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::{Client, Error, Happened, Reason, Tls, TlsFault};
@@ -40,13 +42,47 @@ enum Credentials {
 impl Connection {
     /// Asks for the password of the user if no option has it.
     pub fn new(target: &TargetArgs, timeout: Duration) -> Result<Self, Failure> {
-        if target.flags.get("user").is_some_and(|user| user.contains(':')) {
-            note("other users of this machine can see the password in --user; use --password-file or QUORATE_PASSWORD");
-        }
         if target.flags.contains_key("token") {
             note("other users of this machine can see the token in --token; use QUORATE_TOKEN");
         }
-        Self::with(target, timeout, |user| prompt::password(&format!("Password of {user}: ")))
+        let mut connection = Self::with(target, timeout, |user| prompt::password(&format!("Password of {user}: ")))?;
+        if let Some(whole) = connection.other_reading()
+            && connection.is_refused_for(&whole)
+        {
+            connection.credentials = whole;
+        }
+        if target.flags.get("user").is_some_and(|typed| connection.user() != Some(typed)) {
+            note(
+                "other users of this machine can see the password in --user; use --password-file or QUORATE_PASSWORD, \
+                 also for a name with ':'",
+            );
+        }
+        Ok(connection)
+    }
+
+    /// With `QUORATE_PASSWORD`, `--user a:b` may be the user `a:b` too, and not only the user `a` with the password `b`.
+    fn other_reading(&self) -> Option<Credentials> {
+        let name = self.values.get("user").filter(|typed| self.user() != Some(typed))?.clone();
+        Some(Credentials::User { name, password: password_variable(&self.values)?.to_owned() })
+    }
+
+    /// Asks the cluster whether the name and the password are wrong, so that the other reading of them counts.
+    fn is_refused_for(&self, other: &Credentials) -> bool {
+        let (Some((name, password)), Credentials::User { name: whole, .. }) = (self.login(), other) else {
+            return false;
+        };
+        let ask = async {
+            let auth = Self { credentials: Credentials::None, ..self.clone() }.client()?.auth();
+            Ok(match auth.log_in(name, password).await {
+                Ok(Some(_)) => false,
+                // Access control is disabled.
+                Ok(None) => auth.users().await?.iter().any(|user| user.name == *whole),
+                Err(error) => error.reason() == Some(Reason::Unauthenticated),
+            })
+        };
+        // The caller may be within a runtime. The command itself reports a cluster that does not answer.
+        let asked = std::thread::scope(|scope| scope.spawn(|| crate::commands::block_on(ask)).join());
+        matches!(asked, Ok(Ok(true)))
     }
 
     /// Fails if a password is missing, for callers that cannot ask.
@@ -103,10 +139,18 @@ impl Connection {
     /// Makes a client, which connects at its first request.
     pub fn client(&self) -> Result<Client, Failure> {
         let builder = Client::builder().endpoints(&self.endpoints).deadline(self.timeout);
-        let builder = match &self.credentials {
-            Credentials::None => builder,
-            Credentials::User { name, password } => builder.user(name, password),
-            Credentials::Token(token) => builder.token(token),
+        // A pipe gives its secret only once.
+        let file = |option: &str| self.values.get(option).map(PathBuf::from).filter(|file| file.is_file());
+        let builder = match (&self.credentials, file("password-file"), file("token-file")) {
+            (Credentials::None, ..) => builder,
+            (Credentials::User { name, .. }, Some(file), _) => builder.user_with(name, move || {
+                prompt::from_file(&file).map_err(|failure| io::Error::other(failure.to_string()))
+            }),
+            (Credentials::User { name, password }, None, _) => builder.user(name, password),
+            (Credentials::Token(_), _, Some(file)) => {
+                builder.token_with(move || token_of(&file).map_err(|failure| io::Error::other(failure.to_string())))
+            }
+            (Credentials::Token(token), _, None) => builder.token(token),
         };
         Ok(match &self.tls {
             Some(tls) => builder.tls(tls.clone()).build()?,
@@ -154,22 +198,40 @@ impl fmt::Debug for Connection {
 /// `ask` gets the name of the user whose password is missing.
 fn credentials(values: &Values, ask: impl FnOnce(&str) -> Result<String, Failure>) -> Result<Credentials, Failure> {
     let value = |name: &str| values.get(name).map(String::as_str);
-    let user = match (value("user"), value("token")) {
+    let token = match value("token-file") {
+        Some(file) => Some(token_of(Path::new(file))?),
+        None => value("token").map(|token| token.trim().to_owned()),
+    };
+    let user = match (value("user"), token) {
         (Some(_), Some(_)) => {
             return Err(Failure::Usage("there are a user and a token; leave out --user or --token".to_owned()));
         }
-        (None, Some(token)) => return Ok(Credentials::Token(token.trim().to_owned())),
+        (None, Some(token)) => return Ok(Credentials::Token(token)),
         (None, None) => return Ok(Credentials::None),
         (Some(user), None) => user,
     };
-    // etcdctl has the same form.
-    let (name, given) = user.split_once(':').map_or((user, None), |(name, password)| (name, Some(password)));
-    let password = match (given, value("password-file"), value("password")) {
-        (Some(password), _, _) | (None, None, Some(password)) => password.to_owned(),
-        (None, Some(file), _) => prompt::from_file(Path::new(file))?,
-        (None, None, None) => ask(name)?,
+    if let Some(file) = value("password-file") {
+        return Ok(Credentials::User { name: user.to_owned(), password: prompt::from_file(Path::new(file))? });
+    }
+    let (name, password) = match (user.split_once(':'), password_variable(values)) {
+        // etcdctl has the same form.
+        (Some((name, password)), _) => (name, password.to_owned()),
+        (None, Some(password)) => (user, password.to_owned()),
+        (None, None) => (user, ask(user)?),
     };
     Ok(Credentials::User { name: name.to_owned(), password })
+}
+
+/// A variable that was filled from a file often has the end of its line.
+fn password_variable(values: &Values) -> Option<&str> {
+    values.get("password").map(|password| password.trim_end_matches(['\r', '\n']))
+}
+
+fn token_of(file: &Path) -> Result<String, Failure> {
+    match prompt::from_file(file) {
+        Err(Failure::Usage(_)) => Err(Failure::Usage(format!("{} has no token in its first line", file.display()))),
+        read => Ok(read?.trim().to_owned()),
+    }
 }
 
 fn tls(values: &Values) -> Result<Option<Tls>, Failure> {
@@ -284,7 +346,7 @@ mod tests {
     #[test]
     fn a_user_needs_a_password_from_somewhere() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "from file\r\n").unwrap();
+        std::fs::write(file.path(), "\u{feff}from file\r\n").unwrap();
         let path = file.path().display().to_string();
         let file = path.as_str();
         let found = |options: &[(&'static str, &str)]| {
@@ -301,6 +363,9 @@ mod tests {
         gives(&[("user", "a"), ("password", "p")], "a p");
         gives(&[("user", "a:b:c"), ("password", "p")], "a b:c");
         gives(&[("user", "a"), ("password-file", file), ("password", "p")], "a from file");
+        gives(&[("user", "a"), ("password", "p \r\n")], "a p ");
+        gives(&[("user", "a:b"), ("password-file", file)], "a:b from file");
+        gives(&[("token-file", file), ("token", "t")], "token from file");
         gives(&[("user", "a")], "a asked a");
         gives(&[("token", "t\n")], "token t");
         gives(&[("password-file", file)], "nothing");

@@ -4,13 +4,13 @@
 //! - `enable` refuses to lock out its caller, and says what is missing.
 
 use clap::{Args, Subcommand};
-use quorate::Client;
+use quorate::{Client, RefusedCaller};
 use serde_json::json;
 
 use super::grants::{self, GrantArgs};
-use crate::candidates;
 use crate::failure::{DENIED, Failure};
-use crate::output::Output;
+use crate::output::{Output, printable};
+use crate::{candidates, render};
 
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
@@ -24,6 +24,7 @@ user. A running cluster is secured in these steps:
   quorate role grant config read-write /config/
   quorate user add alice
   quorate user grant alice config
+  quorate auth enable --dry-run                names the callers that would be refused
   quorate auth enable
   quorate --user alice get /config/db
 
@@ -35,8 +36,12 @@ Examples:
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
     /// Require credentials for each request; needs the user root
-    #[command(after_help = "Examples:\n  quorate auth enable")]
-    Enable,
+    #[command(after_help = "Examples:\n  quorate auth enable --dry-run\n  quorate auth enable")]
+    Enable {
+        /// Change nothing, and list the callers of the last ten minutes that would be refused
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Allow all requests again; users, roles and tokens stay
     #[command(after_help = "Examples:\n  quorate --user root auth disable")]
     Disable,
@@ -68,7 +73,7 @@ pub struct CanArgs {
 /// `caller` is the user who logs in.
 pub async fn run(command: AuthCommand, caller: Option<String>, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
-        AuthCommand::Enable => enable(caller, client, output).await,
+        AuthCommand::Enable { dry_run } => enable(caller, dry_run, client, output).await,
         AuthCommand::Disable => {
             client.auth().disable().await?;
             output.either(|| "access control is disabled".to_owned(), || json!({"enabled": false}))
@@ -78,9 +83,10 @@ pub async fn run(command: AuthCommand, caller: Option<String>, client: &Client, 
     }
 }
 
-async fn enable(caller: Option<String>, client: &Client, output: Output) -> Result<(), Failure> {
+async fn enable(caller: Option<String>, dry_run: bool, client: &Client, output: Output) -> Result<(), Failure> {
     let auth = client.auth();
-    if !auth.status().await?.enabled {
+    let is_enabled = auth.status().await?.enabled;
+    if !is_enabled {
         let users = auth.users().await?;
         let is_root =
             |name: &str| users.iter().any(|user| user.name == name && user.roles.iter().any(|role| role == ROOT));
@@ -97,11 +103,37 @@ async fn enable(caller: Option<String>, client: &Client, output: Output) -> Resu
             return Err(missing(&text));
         }
     }
+    if dry_run && is_enabled {
+        return Err(missing("access control is enabled already; the audit log has the callers that it refuses"));
+    }
+    if dry_run {
+        return print_refused(&auth.would_refuse().await?, output);
+    }
     auth.enable().await?;
     output.either(
         || "access control is enabled; requests now need --user, --token or --cert".to_owned(),
         || json!({"enabled": true}),
     )
+}
+
+fn print_refused(callers: &[RefusedCaller], output: Output) -> Result<(), Failure> {
+    if output.is_json() {
+        let each = |caller: &RefusedCaller| {
+            let RefusedCaller { address, call, reason, last_unix_ms, .. } = caller;
+            json!({"address": address, "call": call, "reason": reason, "last_unix_ms": last_unix_ms})
+        };
+        return output.json(&json!({"enabled": false, "refused": callers.iter().map(each).collect::<Vec<_>>()}));
+    }
+    if callers.is_empty() {
+        return output.line("no caller of the last ten minutes would be refused; nothing was changed");
+    }
+    let row = |caller: &RefusedCaller| {
+        let [address, call, reason] =
+            [&caller.address, &caller.call, &caller.reason].map(|text| printable(text.as_bytes()));
+        vec![address, call, render::time(caller.last_unix_ms), reason]
+    };
+    output.table(&["FROM", "CALL", "LAST", "REFUSED FOR"], &callers.iter().map(row).collect::<Vec<_>>())?;
+    output.line("these callers would be refused; nothing was changed")
 }
 
 fn missing(text: &str) -> Failure {

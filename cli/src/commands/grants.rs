@@ -6,6 +6,7 @@
 //! | `/a/b/` | a path and everything below it |
 //! | `/a/b*` | all keys that start with `/a/b` |
 //! | `/a../b` | the keys from `/a` to before `/b` |
+//! | `a/` | all keys that start with `a/`, such as those of the lock `a` |
 //!
 //! Invariants:
 //! - A grant is printed as it can be typed.
@@ -25,7 +26,8 @@ use crate::render;
 
 pub const HELP: &str = "\
 KEYS are one key (/a/b), a path with everything below it (/a/b/), all keys with a prefix (/a/b*), or a \
-range (/a../b, without /b). Locks, elections and services are keys too: services are below /services/.";
+range (/a../b, without /b). Locks, elections and services are keys too: the lock backup needs backup/, and \
+services are below /services/.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Right {
@@ -50,11 +52,34 @@ pub struct GrantArgs {
     #[arg(add = candidates::keys())]
     pub keys: Option<OsString>,
     /// KEYS is one key, whatever it ends with
-    #[arg(long, requires = "keys")]
+    #[arg(long, requires = "keys", group = "form")]
     pub exact: bool,
+    /// KEYS is a range, also if only one of its ends begins with /
+    #[arg(long, requires = "keys", group = "form")]
+    pub range: bool,
+    /// The two dots in KEYS are a part of a name
+    #[arg(long, requires = "keys", group = "form")]
+    pub no_range: bool,
 }
 
 impl GrantArgs {
+    /// Like [`Self::grant`], but refuses a range that is probably a name with two dots, and covers far too many keys.
+    pub fn new_grant(self) -> Result<Grant, Failure> {
+        let is_meant = self.range;
+        let grant = self.grant()?;
+        let Grant::Keys(_, KeySet::Range { start, end }) = &grant else { return Ok(grant) };
+        if is_meant || !is_doubtful(start, end) {
+            return Ok(grant);
+        }
+        let (start, end) = (printable(start), printable(end));
+        let directory = start.rfind('/').map_or("", |last| &start[..=last]);
+        Err(Failure::Usage(format!(
+            "{start}..{end} would be all keys from {start} to before {end}, which is no path; for the name with two \
+             dots, write '{start}..{end}' --no-range; for a range of paths, write '{start}..{directory}{end}'; if you \
+             mean it as it is, add --range"
+        )))
+    }
+
     pub fn grant(self) -> Result<Grant, Failure> {
         let access = match self.right {
             Right::Cluster | Right::Snapshot if self.keys.is_some() => {
@@ -69,7 +94,11 @@ impl GrantArgs {
         let keys = self.keys.map(OsString::into_vec).filter(|keys| !keys.is_empty());
         let missing = || Failure::Usage("name the KEYS, such as /config/ for everything below /config".to_owned());
         let keys = keys.ok_or_else(missing)?;
-        let keys = if self.exact { KeySet::key(keys) } else { key_set(&keys)? };
+        let keys = match (self.exact, self.no_range) {
+            (true, _) => KeySet::key(keys),
+            (false, true) => without_range(&keys)?,
+            (false, false) => key_set(&keys)?,
+        };
         Ok(Grant::keys(access, keys))
     }
 }
@@ -78,13 +107,26 @@ fn key_set(typed: &[u8]) -> Result<KeySet, Failure> {
     if let Some(dots) = typed.windows(2).position(|pair| pair == b"..") {
         return Ok(KeySet::range(&typed[..dots], &typed[dots + 2..]));
     }
+    without_range(typed)
+}
+
+/// Whether a range leads from a path to a key that is none. It then includes all later paths.
+fn is_doubtful(start: &[u8], end: &[u8]) -> bool {
+    start.starts_with(b"/") && !end.is_empty() && !end.starts_with(b"/")
+}
+
+fn without_range(typed: &[u8]) -> Result<KeySet, Failure> {
     match typed {
-        b"/" => Ok(KeySet::prefix("/")),
         [prefix @ .., b'*'] => Ok(KeySet::prefix(prefix)),
-        [path @ .., b'/'] => {
-            let path = Path::new(Bytes::copy_from_slice(path)).map_err(|error| Failure::Usage(error.to_string()))?;
-            Ok(KeySet::subtree(String::from_utf8_lossy(path.as_bytes())))
-        }
+        // Only paths have a subtree. Other names have the keys that begin with them and a `/`.
+        [path @ .., b'/'] => Ok(match Path::new(Bytes::copy_from_slice(path)) {
+            Ok(path) => KeySet::subtree(String::from_utf8_lossy(path.as_bytes())),
+            Err(error) if path.starts_with(b"/") => {
+                let advice = format!("for all keys that start so, write '{}*'", printable(typed));
+                return Err(Failure::Usage(format!("{error}; {advice}")));
+            }
+            Err(_) => KeySet::prefix(typed),
+        }),
         key => Ok(KeySet::key(key)),
     }
 }
@@ -107,14 +149,26 @@ fn access_text(access: Access) -> &'static str {
     }
 }
 
+/// Says in words which keys a range has, because it may be a mistake.
+pub fn range_in_words(grant: &Grant) -> Option<String> {
+    let Grant::Keys(_, KeySet::Range { start, end }) = grant else { return None };
+    let start = if start.is_empty() { "the first one".to_owned() } else { printable(start) };
+    let end = if end.is_empty() { "the last one".to_owned() } else { format!("before {}", printable(end)) };
+    Some(format!("all keys from {start} to {end}"))
+}
+
 fn keys_text(keys: &KeySet) -> String {
+    let flag = |name: &[u8]| if name.windows(2).any(|pair| pair == b"..") { " --no-range" } else { "" };
     match keys {
         KeySet::Key(key) => {
             let is_plain = key_set(key).is_ok_and(|read| read == *keys);
             if is_plain { printable(key) } else { format!("{} --exact", printable(key)) }
         }
-        KeySet::Subtree(path) => format!("{}/", printable(path.as_bytes())),
-        KeySet::Prefix(prefix) => format!("{}*", printable(prefix)),
+        KeySet::Subtree(path) => format!("{}/{}", printable(path.as_bytes()), flag(path.as_bytes())),
+        KeySet::Prefix(prefix) => format!("{}*{}", printable(prefix), flag(prefix)),
+        KeySet::Range { start, end } if is_doubtful(start, end) => {
+            format!("{}..{} --range", printable(start), printable(end))
+        }
         KeySet::Range { start, end } => format!("{}..{}", printable(start), printable(end)),
         _ => "unknown".to_owned(),
     }
@@ -139,7 +193,7 @@ mod tests {
     use super::*;
 
     fn grant(right: Right, keys: Option<&str>, exact: bool) -> Result<Grant, Failure> {
-        GrantArgs { right, keys: keys.map(OsString::from), exact }.grant()
+        GrantArgs { right, keys: keys.map(OsString::from), exact, range: false, no_range: false }.grant()
     }
 
     #[test]
@@ -168,7 +222,7 @@ mod tests {
         assert_eq!(grant(Right::Cluster, None, false).unwrap(), Grant::Cluster);
         assert_eq!(grant(Right::Snapshot, None, false).unwrap(), Grant::Snapshot);
         for (right, keys) in
-            [(Right::Cluster, Some("/a")), (Right::Read, None), (Right::Read, Some("")), (Right::Read, Some("a/"))]
+            [(Right::Cluster, Some("/a")), (Right::Read, None), (Right::Read, Some("")), (Right::Read, Some("/a//"))]
         {
             assert_eq!(grant(right, keys, false).unwrap_err().exit_code(), 2, "{right:?} {keys:?}");
         }

@@ -79,9 +79,10 @@ pub async fn run(command: RoleCommand, client: &Client, output: Output) -> Resul
             changed(&role, "is deleted", output)
         }
         RoleCommand::Grant(RoleGrantArgs { name: OneRole { role }, grant }) => {
-            let grant = grant.grant()?;
+            let grant = grant.new_grant()?;
             auth.grant(&role, grant.clone()).await?;
-            changed(&role, &format!("allows {}", text(&grant)), output)
+            let words = grants::range_in_words(&grant).map(|words| format!(": {words}")).unwrap_or_default();
+            changed(&role, &format!("allows {}{words}", text(&grant)), output)
         }
         RoleCommand::Revoke(RoleGrantArgs { name: OneRole { role }, grant }) => {
             let grant = grant.grant()?;
@@ -120,7 +121,7 @@ fn check_access(role: &str, grant: &Grant, granted: &[Grant]) -> Result<(), Fail
 }
 
 fn changed(role: &str, what: &str, output: Output) -> Result<(), Failure> {
-    output.either(|| format!("the role {role} {what}"), || json!({"role": role}))
+    output.either(|| printable(format!("the role {role} {what}").as_bytes()), || json!({"role": role}))
 }
 
 fn list(roles: &[Role], output: Output) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use super::auth::ROOT;
 use crate::candidates;
 use crate::failure::Failure;
-use crate::output::{Output, printable};
+use crate::output::{Output, note, printable};
 use crate::prompt;
 
 pub const EXAMPLES: &str = "\
@@ -72,11 +72,7 @@ pub struct RoleArgs {
     pub role: String,
 }
 
-/// Parses the name of a user. etcdctl also accepts `NAME:PASSWORD`.
 fn name(text: &str) -> Result<String, String> {
-    if text.contains(':') {
-        return Err("a name has no ':'; quorate asks for the password, or reads it from stdin".to_owned());
-    }
     if text.is_empty() { Err("the name is empty".to_owned()) } else { Ok(text.to_owned()) }
 }
 
@@ -85,6 +81,10 @@ impl UserCommand {
     pub fn ask(&self) -> Result<Option<String>, Failure> {
         match self {
             Self::Add(args) | Self::Password(args) if !args.no_password => {
+                // etcdctl reads `NAME:PASSWORD` here.
+                if matches!(self, Self::Add(_)) && args.name.user.contains(':') {
+                    note("the ':' is a part of the name; quorate asks for the password, or reads it from stdin");
+                }
                 prompt::new_password(&args.name.user).map(Some)
             }
             _ => Ok(None),
@@ -141,7 +141,7 @@ async fn add(user: &str, password: Option<String>, client: &Client, output: Outp
 }
 
 fn changed(user: &str, what: &str, output: Output) -> Result<(), Failure> {
-    output.either(|| format!("the user {user} {what}"), || json!({"user": user}))
+    output.either(|| printable(format!("the user {user} {what}").as_bytes()), || json!({"user": user}))
 }
 
 fn list(users: &[User], output: Output) -> Result<(), Failure> {

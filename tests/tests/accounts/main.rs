@@ -2,17 +2,21 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod running;
+
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::until;
+use quorate_tests::web::Web;
 use serde_json::Value as Json;
 
 const ROOT_PASSWORD: &str = "correct horse 17";
 const ALICE_PASSWORD: &str = "battery staple 4";
 /// The exit codes of `quorate --help`.
+const USAGE: i32 = 2;
 const PRECONDITION: i32 = 4;
 const DENIED: i32 = 10;
 
@@ -50,11 +54,15 @@ impl Shell {
         self.run_with(typed, "")
     }
 
-    fn run_with(&self, typed: &str, stdin: &str) -> Ended {
+    fn command(&self, typed: &str) -> Command {
         let mut command = without_settings(Command::new(binary()));
         command.args(typed.split(' ')).envs(self.variables.iter().map(|(name, value)| (*name, value)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
+        command
+    }
+
+    fn run_with(&self, typed: &str, stdin: &str) -> Ended {
+        let mut child = self.command(typed).spawn().unwrap();
         // A command that needs no input may have ended already.
         let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
         let output = child.wait_with_output().unwrap();
@@ -157,4 +165,52 @@ async fn users_change_their_own_password_and_a_held_command_keeps_the_credential
     let (login, quorate) = (format!("--user alice --password-file {}", file.display()), binary());
     anybody.ok(&format!("{login} lock /config/lock -- {} put /config/a locked", quorate.display()));
     assert_eq!(anybody.ok(&format!("{login} get /config/a")), "locked");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_means_what_was_typed_and_a_refusal_spells_the_missing_one() {
+    let cluster = Cluster::start(1).await;
+    let anybody = Shell::new(&cluster);
+    set_up(&anybody).await;
+    let grant = |keys: &str| format!("role grant config read-write {keys}");
+    for spelling in ["'/backup/v1..v2/' --no-range", "'/backup/v1../backup/v2/'"] {
+        anybody.fails(&grant("/backup/v1..v2/"), USAGE, spelling);
+    }
+    assert!(anybody.ok(&grant("/a../b")).ends_with("all keys from /a to before /b"));
+    anybody.ok(&grant("/backup/v1..v2/ --no-range"));
+    assert_eq!(anybody.json("role list")["roles"][0]["grants"][1]["subtree"], "/backup/v1..v2");
+    anybody.ok(&grant("/x..y --range"));
+    anybody.ok("role revoke config read-write /x..y");
+
+    anybody.ok("auth enable");
+    let (root, alice) = (anybody.user("root", ROOT_PASSWORD), anybody.user("alice", ALICE_PASSWORD));
+    alice.fails("lock backup -- true", DENIED, "quorate role grant ROLE read-write 'backup/*'");
+    root.ok(&grant("backup/"));
+    alice.ok("lock backup -- true");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_with_a_colon_is_managed_and_logs_in() {
+    let cluster = Cluster::start(1).await;
+    let anybody = Shell::new(&cluster);
+    set_up(&anybody).await;
+    anybody.ok("user add system:master --no-password");
+    anybody.ok("user grant system:master config");
+    // Some editors begin a file with a byte order mark.
+    let content = "\u{feff}pw\r\n";
+    assert_eq!(anybody.run_with("user password system:master", content).code, 0);
+    anybody.ok("auth enable");
+
+    let file = cluster.dir().join("password");
+    std::fs::write(&file, content).unwrap();
+    let (with_file, with_variable) =
+        (format!("--user system:master --password-file {}", file.display()), anybody.with("QUORATE_PASSWORD", "pw\n"));
+    assert_eq!(anybody.json(&format!("{with_file} auth status"))["user"], "system:master");
+    assert_eq!(with_variable.json("--user system:master auth status")["user"], "system:master");
+    let as_in_etcdctl = with_variable.with("QUORATE_USER", &format!("alice:{ALICE_PASSWORD}"));
+    assert_eq!(as_in_etcdctl.json("auth status")["user"], "alice");
+    // `system:master:pw`, as `curl -u` sends it.
+    let web = Web::new(&cluster.places[0].client).with_header("authorization", "Basic c3lzdGVtOm1hc3Rlcjpwdw==");
+    assert_eq!(web.ok("POST /v1/auth/status", "{}").await["caller"], "system:master");
+    anybody.user("root", ROOT_PASSWORD).ok("user delete system:master");
 }
