@@ -232,15 +232,18 @@ async fn force_release(args: &LockArgs, token: Option<Token>, client: &Client, o
 
 fn describe(holder: &Contender) -> String {
     let token = holder.token.map_or_else(String::new, |token| format!(", token {token}"));
-    let owner = if holder.owner.is_empty() { "a holder without a name" } else { &holder.owner };
-    format!("{}{token}", printable(owner.as_bytes()))
+    if holder.owner.is_empty() {
+        return format!("a holder without a name, key {}{token}", printable(&holder.key));
+    }
+    format!("{}{token}", printable(holder.owner.as_bytes()))
 }
 
 fn confirm(args: &LockArgs, holder: &Contender) -> Result<(), Failure> {
     let question = format!(
-        "The lock {} is held by {}.\nThe holder may still be working, and the next one starts at once. Release the lock? [y/N] ",
+        "The lock {} is held by {}.\nThe release deletes the key {}.\nThe holder may still be working, and the next one starts at once. Release the lock? [y/N] ",
         args.name,
-        describe(holder)
+        describe(holder),
+        printable(&holder.key)
     );
     let no_terminal = "a forced release asks for confirmation; without a terminal, add --yes";
     prompt::confirm(&question, no_terminal, |answer| matches!(answer, "y" | "Y" | "yes"))

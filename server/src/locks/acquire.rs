@@ -140,10 +140,17 @@ impl Acquiring<'_> {
             then: vec![TxnOp::Put(rewrite.clone())],
             otherwise: vec![TxnOp::Put(rewrite)],
         };
+        // Data that happens to have this key stays as it is. The queue's follower then refuses the call.
+        let lease = Compare::equal(key.clone(), Target::Lease(self.handle.name.lease_in(key)));
+        let unless_data = Txn {
+            compares: vec![Compare { relation: Relation::NotEqual, ..lease }],
+            then: Vec::new(),
+            otherwise: vec![TxnOp::Txn(take_over)],
+        };
         let queue = Txn {
             compares: vec![Compare::equal(key.clone(), Target::Exists(false))],
             then: self.puts(),
-            otherwise: vec![TxnOp::Txn(take_over)],
+            otherwise: vec![TxnOp::Txn(unless_data)],
         };
         let txn = Txn { compares: vec![self.queue_is_empty()], then: self.puts(), otherwise: vec![TxnOp::Txn(queue)] };
         self.write(key, txn, self.deletion()).await
@@ -181,7 +188,7 @@ impl Acquiring<'_> {
             return Ok(Held { key: key.clone(), token: created, delay_lease: None, revision });
         }
         // With another create_revision the key was deleted, and another call has put it again.
-        match kv.filter(|kv| kv.meta.create_revision == created) {
+        match kv.filter(|kv| kv.meta.create_revision == created && self.handle.name.has_contender(key, &kv.meta)) {
             Some(kv) => Ok(self.held(&kv, revision)),
             None => Err(WaitError::Withdraw(LockError::lost_position(&self.handle.name))),
         }

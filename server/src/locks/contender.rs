@@ -1,6 +1,7 @@
 //! The keys and values of contenders. docs/formats.md describes every byte.
 //!
 //! Invariants:
+//! - A key is a contender only if it belongs to the lease that its name says. Every other key below the name is data.
 //! - A value that this version does not understand means an exclusive contender, which keeps others out.
 //! - A companion has the same `create_revision` as its contender, because one transaction puts both.
 //!
@@ -135,10 +136,19 @@ impl Name {
         std::str::from_utf8(key.as_bytes().strip_prefix(&self.prefix[..])?).ok()
     }
 
+    /// The lease that a contender with this key has. `None`: no contender has such a key.
+    pub fn lease_in(&self, key: &Key) -> Option<LeaseId> {
+        self.segment_of(key).filter(|segment| is_contender(segment)).and_then(lease_of)
+    }
+
+    /// Tells a contender from data such as `orders/7`, which only looks like one.
+    pub fn has_contender(&self, key: &Key, meta: &Meta) -> bool {
+        meta.lease.is_some() && meta.lease == self.lease_in(key)
+    }
+
     /// Parses a key below the name. `None`: it is not a contender.
     pub fn contender(&self, kind: Kind, key: &Key, meta: &Meta, value: &[u8]) -> Option<ContenderKey> {
-        let segment = self.segment_of(key)?;
-        is_contender(segment).then(|| {
+        self.has_contender(key, meta).then(|| {
             let document = LockDocument::of(kind, value);
             let stands_for = document.as_ref().and_then(|document| document.stands_for.as_deref());
             ContenderKey {
@@ -313,7 +323,7 @@ mod tests {
             create_revision: Revision(2),
             mod_revision: Revision(2),
             version: 1,
-            lease: None,
+            lease: Some(lease(1)),
             created_ms: 0,
             modified_ms: 0,
         };

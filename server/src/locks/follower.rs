@@ -4,7 +4,8 @@
 //! - The watch begins before the queue is read. Changes up to the revision of that read are skipped, so each change
 //!   counts once.
 //! - Each waiting call gets one answer.
-//! - A change wakes only the calls whose contender it touches, and those whose contender comes to hold.
+//! - A change wakes only the calls whose contender it touches, and those whose contender comes to hold. Only a
+//!   contender that turns into data wakes all calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -107,9 +108,13 @@ impl Follower {
             self.handle.queues.cost.lock().events += matched.changes.len() as u64;
             let mut touched = Vec::with_capacity(matched.changes.len());
             for change in matched.matching() {
+                let was_contender = self.queue.get(&change.key).is_some();
                 match &change.kind {
                     ChangeKind::Put { meta, value } => self.handle.enter(&mut self.queue, &change.key, meta, value),
                     ChangeKind::Delete { .. } => self.queue.remove(&change.key),
+                }
+                if was_contender && self.queue.is_foreign(&change.key) {
+                    touched.extend(self.waiters.keys().cloned());
                 }
                 touched.push(change.key.clone());
             }
@@ -153,6 +158,10 @@ impl Follower {
     /// The result of a wait, if it is over.
     fn result(&self, waiter: &mut Waiter) -> Option<Result<Revision, WaitError>> {
         let name = &self.handle.name;
+        let foreign = || self.handle.foreign_conflict(&self.queue, &waiter.key).map(WaitError::Withdraw).map(Err);
+        if self.queue.is_foreign(&waiter.key) {
+            return foreign();
+        }
         let Some(contender) = self.queue.get(&waiter.key) else {
             // The companion may still exist, so the call has something to withdraw.
             return (self.seen >= waiter.written).then(|| Err(WaitError::Withdraw(LockError::lost_position(name))));
@@ -163,7 +172,10 @@ impl Follower {
         if contender.mode != waiter.mode {
             return Some(Err(WaitError::Keep(LockError::other_mode(name, contender.mode))));
         }
-        // The contender of an earlier attempt was checked for that attempt.
+        if let Some(refusal) = foreign() {
+            return Some(refusal);
+        }
+        // The permits of an earlier attempt were checked for that attempt.
         let is_new = contender.created == waiter.written;
         if !std::mem::replace(&mut waiter.is_checked, true)
             && is_new

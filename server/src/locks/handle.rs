@@ -133,17 +133,24 @@ impl LockHandle {
     pub(super) fn enter(&self, queue: &mut ContenderQueue, key: &Key, meta: &Meta, value: &[u8]) {
         match self.name.contender(self.kind, key, meta, value) {
             Some(contender) => queue.put(contender),
-            None => queue.put_foreign(key.clone()),
+            None => queue.put_foreign(key.clone(), meta.create_revision),
         }
+    }
+
+    /// The refusal of a contender that cannot hold, because a key that is not a contender is ahead of it.
+    pub(super) fn foreign_conflict(&self, queue: &ContenderQueue, key: &Key) -> Option<LockError> {
+        let (name, foreign) = (&self.name, queue.foreign_key_ahead(key)?);
+        Some(LockError::Conflict(format!(
+            "the key {foreign} is not a contender of {name}: it is data, or belongs to another lock. Locks and \
+             elections do not nest, and need all keys below their name; choose another name, such as {name}.lock"
+        )))
     }
 
     /// Why a new contender does not fit into the queue.
     pub(super) fn conflict(&self, queue: &ContenderQueue, key: &Key, mode: LockMode) -> Option<LockError> {
         let name = &self.name;
-        if let Some(foreign) = queue.foreign_key() {
-            return Some(LockError::Conflict(format!(
-                "the key {foreign} is not a contender of {name}: locks and elections do not nest; choose another name"
-            )));
+        if let Some(error) = self.foreign_conflict(queue, key) {
+            return Some(error);
         }
         queue.other_permits(key, mode).map(|permits| {
             LockError::Conflict(format!(

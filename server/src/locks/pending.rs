@@ -161,7 +161,7 @@ impl Undo {
     }
 }
 
-/// Writes `txn` if `key` was last written at `revision`.
+/// Writes `txn` if `key` is a contender that was last written at `revision`.
 async fn unless_rewritten(
     handle: &LockHandle,
     key: &Key,
@@ -170,7 +170,8 @@ async fn unless_rewritten(
 ) -> Result<(), RequestError> {
     handle.member.consensus.wait_revision(revision, Instant::now() + OUTCOME_PATIENCE).await?;
     let (Some(kv), _) = handle.get(key).await? else { return Ok(()) };
-    if kv.meta.mod_revision != revision && !Flaw::LateCleanUp.is_put_in() {
+    let is_rewritten = kv.meta.mod_revision != revision && !Flaw::LateCleanUp.is_put_in();
+    if is_rewritten || !handle.name.has_contender(key, &kv.meta) {
         return Ok(());
     }
     let mut txn = txn(&kv);

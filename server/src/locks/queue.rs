@@ -10,6 +10,8 @@
 //! So the holders are always the first of the queue, and no contender overtakes another.
 //!
 //! Invariants:
+//! - No contender holds behind a foreign key, which is any other key below the name. Fenced writes and etcd's clients
+//!   count each older key as a holder, and it may be a holder whose lease was taken from its key.
 //! - A contender and its companion share one entry. The entry stays as long as either key exists.
 //!
 //! Example: in the queue `shared 5, shared 7, exclusive 8, shared 9` the first two hold. When both have gone, 8 holds.
@@ -30,9 +32,10 @@ type Position = (Revision, Key);
 #[derive(Debug, Default)]
 pub struct ContenderQueue {
     entries: BTreeMap<Position, QueueEntry>,
+    /// The positions of all keys, also of foreign ones.
     positions: HashMap<Key, Position>,
     /// Keys below the name that are not contenders.
-    foreign_keys: BTreeSet<Key>,
+    foreign_keys: BTreeSet<Position>,
     last_holder: Option<Position>,
 }
 
@@ -58,7 +61,7 @@ impl ContenderQueue {
     /// Adds a contender or a companion, or changes it.
     pub fn put(&mut self, contender: ContenderKey) {
         let position = (contender.created, contender.stands_for.as_ref().unwrap_or(&contender.key).clone());
-        if self.positions.get(&contender.key).is_some_and(|old| *old != position) {
+        if self.positions.get(&contender.key).is_some_and(|old| *old != position || self.foreign_keys.contains(old)) {
             self.remove(&contender.key);
         }
         self.positions.insert(contender.key.clone(), position.clone());
@@ -70,14 +73,18 @@ impl ContenderQueue {
         }
     }
 
-    /// Adds a key that is not a contender.
-    pub fn put_foreign(&mut self, key: Key) {
-        self.foreign_keys.insert(key);
+    /// Adds a key that is not a contender, or not any longer.
+    pub fn put_foreign(&mut self, key: Key, created: Revision) {
+        self.remove(&key);
+        self.positions.insert(key.clone(), (created, key.clone()));
+        self.foreign_keys.insert((created, key));
     }
 
     pub fn remove(&mut self, key: &Key) {
-        self.foreign_keys.remove(key);
         let Some(position) = self.positions.remove(key) else { return };
+        if position.1 == *key && self.foreign_keys.remove(&position) {
+            return;
+        }
         let Some(entry) = self.entries.get_mut(&position) else { return };
         for contender in [&mut entry.contender, &mut entry.companion] {
             contender.take_if(|contender| contender.key == *key);
@@ -94,6 +101,7 @@ impl ContenderQueue {
         let (mut last_holder, mut holds) = (None, true);
         for (ahead, (position, entry)) in self.entries.iter_mut().enumerate() {
             holds &= holds_next(first, ahead, entry.mode());
+            holds &= self.foreign_keys.first().is_none_or(|foreign| position < foreign);
             if holds {
                 last_holder = Some(position);
             } else if self.last_holder.as_ref().is_none_or(|last| position > last) {
@@ -119,8 +127,15 @@ impl ContenderQueue {
         self.positions.get(key).and_then(|position| self.entries.get(position)).is_some_and(|entry| entry.holds)
     }
 
-    pub fn foreign_key(&self) -> Option<&Key> {
-        self.foreign_keys.first()
+    /// Whether this key exists, but is not a contender.
+    pub fn is_foreign(&self, key: &Key) -> bool {
+        self.positions.contains_key(key) && self.get(key).is_none()
+    }
+
+    /// The oldest foreign key, unless it is behind `key`. A key that is not in the queue is behind all others.
+    pub fn foreign_key_ahead(&self, key: &Key) -> Option<&Key> {
+        let oldest = self.foreign_keys.first()?;
+        self.positions.get(key).is_none_or(|own| oldest <= own).then_some(&oldest.1)
     }
 
     /// If `mode` is one of N permits: another number of permits that a contender ahead of `key` asks for. A key that is
@@ -145,9 +160,9 @@ impl ContenderQueue {
         self.entries.values()
     }
 
-    /// The first contender, which leads an election.
+    /// The first contender, which leads an election. `None` also if a foreign key is ahead of it.
     pub fn first(&self) -> Option<&ContenderKey> {
-        self.entries.first_key_value()?.1.first()
+        self.entries.first_key_value()?.1.first().filter(|first| self.foreign_key_ahead(&first.key).is_none())
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A change is written only if the key is still as it was when the change was decided.
-//! - A contender and its companion are deleted together. No other key is.
+//! - A contender and its companion are deleted together. No other key is, even if it has the name of a contender.
 
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Revision};
@@ -152,7 +152,7 @@ fn is_of(handle: &LockHandle, kv: &KeyValue, own: &Key, acquire: u64, token: Rev
         Some(document) => document.stands_for.is_none() && document.has(acquire),
         None => kv.key == *own,
     };
-    has && (token == Revision::ZERO || token == kv.meta.create_revision)
+    has && handle.name.has_contender(&kv.key, &kv.meta) && (token == Revision::ZERO || token == kv.meta.create_revision)
 }
 
 /// Takes an acquire out of a hold. The last one deletes the contender.

@@ -10,7 +10,7 @@ fn contenders() {
         create_revision: Revision(2),
         mod_revision: Revision(2),
         version: 1,
-        lease: None,
+        lease: LeaseId::new(1),
         created_ms: 0,
         modified_ms: 0,
     };
