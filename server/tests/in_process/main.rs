@@ -32,6 +32,7 @@ mod interrupted;
 mod leader_end;
 mod leases;
 mod locks;
+mod locks_and_data;
 mod locks_cluster;
 mod moved;
 mod native_api;
