@@ -8,6 +8,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+#[path = "conformance/lock_examples.rs"]
+mod lock_examples;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
