@@ -12,7 +12,7 @@ use super::{ConfigError, Settings, Source, table};
 
 /// Reads all values of the file.
 pub fn read(settings: &mut Settings, path: &Path) -> Result<(), ConfigError> {
-    let bytes = std::fs::read(path).map_err(|error| refused(path, error.to_string()))?;
+    let bytes = std::fs::read(super::with_home(path)).map_err(|error| refused(path, error.to_string()))?;
     read_bytes(settings, &bytes, path)
 }
 

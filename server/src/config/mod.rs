@@ -8,6 +8,7 @@
 //! - A value that nobody should need to change is a constant where it is used.
 
 mod file;
+mod home;
 mod log_filter;
 mod operations;
 mod parse;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
+pub use home::with_home;
 pub use operations::{Backups, HttpAccess, LogFormat, Traces};
 pub use table::{RELOADABLE, SETTINGS, Setting};
 
@@ -72,6 +74,8 @@ pub struct Config {
     pub client_tls: Option<PortTls>,
     /// TLS on the peer port. `None`: plain text.
     pub peer_tls: Option<PortTls>,
+    /// The certificate of a member must have one of these names. Empty: any name.
+    pub allowed_members: Vec<String>,
     /// After this time, a user who has logged in with a password must do so again.
     pub session_ttl: Duration,
     /// What one connection of a client may use.

@@ -48,6 +48,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         dns_listen: settings.optional_address("dns-listen")?,
         dns_domain: dns_domain(settings)?,
         check_networks: check_networks(settings)?,
+        allowed_members: allowed_members(settings, peer_tls.is_some())?,
         client_tls,
         peer_tls,
         session_ttl: Duration::from_secs(settings.number("session-ttl")?),
@@ -124,6 +125,17 @@ fn tls(settings: &Settings) -> Result<[Option<PortTls>; 2], ConfigError> {
         )));
     }
     Ok(ports)
+}
+
+fn allowed_members(settings: &Settings, has_peer_tls: bool) -> Result<Vec<String>, ConfigError> {
+    let text = settings.text("allowed-members");
+    let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
+    let names: Vec<String> = names.map(str::to_owned).collect();
+    if !text.is_empty() && (names.is_empty() || !has_peer_tls) {
+        let reason = "write the names in the certificates of the members, and name their folder with tls-dir";
+        return Err(settings.refuse("allowed-members", reason));
+    }
+    Ok(names)
 }
 
 fn data_dir(settings: &Settings) -> Result<std::path::PathBuf, ConfigError> {
@@ -293,7 +305,9 @@ impl Settings {
 
     pub(super) fn text(&self, name: &str) -> String {
         let (setting, value) = self.entry(name);
-        value.map_or_else(|| setting.default.to_owned(), |(_, text)| text.trim().to_owned())
+        let text = value.map_or(setting.default, |(_, text)| text.trim());
+        let is_path = ["DIR", "FILE"].contains(&setting.value) && text.starts_with('~');
+        if is_path { super::with_home(text.as_ref()).display().to_string() } else { text.to_owned() }
     }
 
     fn origin(&self, name: &str) -> String {

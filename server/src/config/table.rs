@@ -217,6 +217,12 @@ pub const SETTINGS: &[Setting] = &[
     text("client-tls-dir", "DIR", "", "Like tls-dir, for the client port only."),
     text("peer-tls-dir", "DIR", "", "Like tls-dir, for the peer port only."),
     text(
+        "allowed-members",
+        "NAME,…",
+        "",
+        "Only a certificate with one of these common names or hosts is that of a member; *.example.com stands for the hosts directly below. Set it if the CA also signs certificates of other servers.",
+    ),
+    text(
         "client-auth",
         "MODE",
         "optional",

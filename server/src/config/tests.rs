@@ -223,6 +223,15 @@ fn a_file_that_cannot_be_read_is_refused_with_what_to_write() {
 }
 
 #[test]
+fn allowed_members_need_tls_on_the_peer_port() {
+    let mut settings = Settings::default();
+    settings.set("allowed-members", "n1, *.members.example", Source::Flag).unwrap();
+    assert!(settings.resolve().unwrap_err().to_string().contains("tls-dir"));
+    settings.set("peer-tls-dir", "certs", Source::Flag).unwrap();
+    assert_eq!(settings.resolve().unwrap().allowed_members, ["n1", "*.members.example"]);
+}
+
+#[test]
 fn variables_are_read_as_shells_and_containers_hand_them_over() {
     let mut settings = Settings::default();
     let variables = [
