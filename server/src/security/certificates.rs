@@ -5,16 +5,37 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
+use std::sync::Arc;
 
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose};
+use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose, OtherError};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
+use x509_parser::x509::AttributeTypeAndValue;
 
 const DAY_S: i64 = 86_400;
 /// A warning appears this many days before the end, and changes at each step.
 const WARNING_DAYS: [(i64, &str); 3] = [(1, "one day"), (7, "7 days"), (30, "30 days")];
+/// No warning appears before the last quarter of a certificate's life. Tools such as cert-manager renew it earlier.
+const WARNING_SHARE: i64 = 4;
+/// The kinds of keys and signatures of the TLS library.
+pub const SUPPORTED: &str =
+    "use ECDSA P-256 or P-384 with SHA-256 or SHA-384, Ed25519, or RSA of 2048 bits or more with SHA-2";
+
+/// The life of a certificate that a member needs. Times are in seconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lifetime {
+    /// Names the certificate for operators.
+    pub of: String,
+    pub begins: i64,
+    pub ends: i64,
+}
+
+/// A reason for which this member, and not the TLS library, refuses a certificate. See [`fault`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Distrusted(String);
 
 /// The readable parts of a certificate. Times are in seconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,12 +79,13 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// The user that a certificate names: its common name, or else its first host name or e-mail address.
+/// The user that a certificate names: its last common name, as in etcd, or else its first host name or e-mail address.
+/// A common name that cannot be read names no user.
 pub fn user_name(certificate: &[u8]) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-    let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-    if let Some(name) = common_name.filter(|name| !name.is_empty()) {
-        return Some(name.to_owned());
+    let common_name = parsed.subject().iter_common_name().last().map_or(Ok(""), AttributeTypeAndValue::as_str).ok()?;
+    if !common_name.is_empty() {
+        return Some(common_name.to_owned());
     }
     let names = parsed.subject_alternative_name().ok()??;
     names.value.general_names.iter().find_map(|name| match name {
@@ -84,15 +106,46 @@ pub fn day(time: i64) -> String {
         .map_or_else(|_| "an unknown day".to_owned(), |time| time.to_datetime().date().to_string())
 }
 
-/// The warning for operators if the certificates of a file expire soon, or have expired.
-pub fn expiry_warning(file: &Path, ends: i64, now: i64) -> Option<String> {
-    let (file, day) = (file.display(), day(ends));
-    let advice = "replace it; a member loads changed certificates without a restart";
-    if ends <= now {
-        return Some(format!("{file} expired on {day}: {advice}"));
+/// A time in seconds since 1970.
+pub fn seconds(time: UnixTime) -> i64 {
+    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
+}
+
+/// A name at which clients reach this host of a certificate. `None`: the TLS library never matches the host.
+pub fn name_for(host: &str) -> Option<ServerName<'static>> {
+    match host.strip_prefix("*.") {
+        // As in browsers, a wildcard needs two labels after it.
+        Some(domain) => ServerName::try_from(format!("x.{domain}")).ok().filter(|_| domain.contains('.')),
+        None => ServerName::try_from(host.to_owned()).ok(),
     }
-    let (_, left) = WARNING_DAYS.into_iter().find(|(days, _)| ends - now <= days * DAY_S)?;
-    Some(format!("{file} expires on {day}, within {left}: {advice}"))
+}
+
+impl Lifetime {
+    /// The warning for operators if the certificate expires soon, or has expired.
+    pub fn warning(&self, now: i64) -> Option<String> {
+        let (of, day, left) = (&self.of, day(self.ends), self.ends - now);
+        let advice = "replace it; a member loads changed certificates without a restart";
+        if left <= 0 {
+            return Some(format!("{of} expired on {day}: {advice}"));
+        }
+        let is_late = left <= (self.ends - self.begins) / WARNING_SHARE;
+        let (_, within) = WARNING_DAYS.into_iter().find(|(days, _)| is_late && left <= days * DAY_S)?;
+        Some(format!("{of} expires on {day}, within {within}: {advice}"))
+    }
+}
+
+/// The refusal of a certificate. `reason` continues a sentence that begins with the certificate.
+pub fn distrusted(reason: String) -> Error {
+    CertificateError::Other(OtherError(Arc::new(Distrusted(reason)))).into()
+}
+
+/// Whether the TLS library cannot check the signature of a certificate.
+pub fn is_unsupported(error: &CertificateError) -> bool {
+    matches!(
+        error,
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+    )
 }
 
 /// Why a certificate is refused. Continues a sentence that begins with the certificate.
@@ -127,13 +180,23 @@ pub fn fault(error: &CertificateError) -> String {
         CertificateError::InvalidPurposeContext { .. } => {
             "is only for servers (extendedKeyUsage lacks clientAuth); `quorate cert` makes one for both ends".to_owned()
         }
+        CertificateError::Revoked => "is revoked by a list in ca.crt; make a new one with `quorate cert`".to_owned(),
+        error if is_unsupported(error) => format!(
+            "has a signature that is not supported, such as one with SHA-1, ECDSA with SHA-512, or one by a P-521 key; \
+             {SUPPORTED}"
+        ),
+        CertificateError::Other(other) if other.0.is::<Distrusted>() => other.0.to_string(),
         CertificateError::Other(other) => match other.0.downcast_ref::<webpki::Error>() {
             Some(webpki::Error::CaUsedAsEndEntity) => {
                 "is that of a CA, which only signs others; make one for this purpose with `quorate cert`".to_owned()
             }
+            Some(webpki::Error::NameConstraintViolation) => {
+                "has a name that its CA may not sign (nameConstraints); leave the name out, or use another CA"
+                    .to_owned()
+            }
             Some(webpki::Error::UnsupportedCertVersion) => {
-                "has an old version without extensions, and so names no host; make one with `quorate cert`, or give \
-                 openssl a file of extensions"
+                "has X.509 version 1, which is not supported; make one with `quorate cert`, or give openssl a file of \
+                 extensions"
                     .to_owned()
             }
             _ => format!("is refused: {error}"),
@@ -176,6 +239,15 @@ pub fn explained(error: io::Error) -> io::Error {
             AlertDescription::UnsupportedCertificate => {
                 "the other side refuses the certificate of this one, because it is not for this purpose".to_owned()
             }
+            AlertDescription::CertificateRevoked => {
+                "the other side refuses the certificate of this one, because it is revoked".to_owned()
+            }
+            AlertDescription::CertificateUnknown => {
+                "the other side refuses the certificate of this one, perhaps because allowed-members lacks it, or its CA has expired; its log has the reason".to_owned()
+            }
+            AlertDescription::HandshakeFailure => {
+                format!("the other side ended the TLS handshake, perhaps because it has a P-521 key; {SUPPORTED}")
+            }
             AlertDescription::CertificateRequired => "the other side wants a certificate".to_owned(),
             alert => format!("the other side ended the TLS handshake ({alert:?}); its log has the reason"),
         },
@@ -187,8 +259,6 @@ pub fn explained(error: io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
-
-    use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 
     use super::*;
 
@@ -236,9 +306,20 @@ mod tests {
         assert_eq!(user_name(b"something else"), None);
     }
 
+    fn lifetime(days: i64) -> Lifetime {
+        Lifetime { of: "a.crt".to_owned(), begins: END - days * DAY_S, ends: END }
+    }
+
+    #[test]
+    fn a_short_lived_certificate_warns_only_in_its_last_quarter() {
+        assert_eq!(lifetime(1).warning(END - DAY_S / 4 - 1), None);
+        assert!(lifetime(1).warning(END - DAY_S / 4).unwrap().contains("within one day"));
+        assert_eq!(lifetime(90).warning(END - 30 * DAY_S), None, "cert-manager renews it now");
+    }
+
     #[test]
     fn a_warning_changes_30_7_and_1_days_before_the_end() {
-        let warning = |before: i64| expiry_warning(Path::new("a.crt"), END, END - before);
+        let warning = |before: i64| lifetime(365).warning(END - before);
         assert_eq!(warning(30 * DAY_S + 1), None);
         for (before, what) in [
             (30 * DAY_S, "a.crt expires on 2027-01-31, within 30 days: replace it"),

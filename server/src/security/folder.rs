@@ -1,25 +1,26 @@
-//! The folder with the certificates of a member: `ca.crt`, `member.crt` and `member.key`.
+//! The folder with the certificates of a member: `ca.crt`, `member.crt` and `member.key`. The last two may have
+//! the names of cert-manager, `tls.crt` and `tls.key`.
 //!
 //! Invariants:
 //! - Certificates that pass the checks are valid now, belong to the key and name a host.
-//! - Those for the peer port are also signed by a CA in `ca.crt`, and name both ends of a connection as their purpose.
+//! - Those for the peer port are also signed by a valid CA in `ca.crt`, and name both ends of a connection as their purpose.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{CertificateError, Error, ExtendedKeyPurpose, RootCertStore};
+use tokio_rustls::rustls::{CertificateError, Error};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::certificates::{Facts, fault, names_servers};
+use super::certificates::{Facts, Lifetime, SUPPORTED, fault, name_for};
 use super::pem::{PemFile, Unusable};
+use super::revocation::Revoked;
+use super::trust::{Trust, provider};
 
 /// The port for which certificates are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,15 +50,24 @@ pub struct Certificates {
     /// The certificate of this member with those of intermediate CAs, and its key.
     pub own: Arc<CertifiedKey>,
     /// The CAs in `ca.crt`. Empty if a client port has no such file.
-    pub authorities: Arc<RootCertStore>,
-    /// When each file expires, in seconds since 1970.
-    pub ends: Vec<(PathBuf, i64)>,
+    pub authorities: Trust,
+    /// The lives of this member's certificate, and of the CA that it depends on.
+    pub lifetimes: Vec<Lifetime>,
 }
 
 impl Folder {
     pub fn read(dir: &Path) -> Self {
         let file = |name| PemFile::read(dir.join(name));
-        Self { authorities: file("ca.crt"), certificate: file("member.crt"), key: file("member.key") }
+        let (certificate, other) = (file("member.crt"), file("tls.crt"));
+        if certificate.is_missing() && !other.is_missing() {
+            return Self { authorities: file("ca.crt"), certificate: other, key: file("tls.key") };
+        }
+        Self { authorities: file("ca.crt"), certificate, key: file("member.key") }
+    }
+
+    /// The file with the certificate of this member.
+    pub fn certificate(&self) -> &PemFile {
+        &self.certificate
     }
 
     /// A hash of everything that was read.
@@ -75,8 +85,8 @@ impl Folder {
         let mut chain = self.certificate.certificates()?;
         let mut facts = read_facts(&self.certificate, &chain)?;
         let key = provider().key_provider.load_private_key(self.key.private_key()?);
-        let key =
-            key.map_err(|_| self.key.unusable("is of an unknown kind; use ECDSA P-256 or P-384, Ed25519 or RSA"))?;
+        let unknown = format!("is of an unknown kind, or of one that is not supported, such as P-521; {SUPPORTED}");
+        let key = key.map_err(|_| self.key.unusable(unknown))?;
         let public = key.public_key().map(|key| key.to_vec());
         let belongs = |facts: &Facts| public.as_ref().is_none_or(|key| facts.public_key == *key);
         let Some(own) = facts.iter().position(belongs) else {
@@ -92,20 +102,33 @@ impl Folder {
             Port::Clients if self.authorities.is_missing() => Vec::new(),
             _ => self.authorities.certificates()?,
         };
-        let mut authorities = RootCertStore::empty();
-        authorities.add_parsable_certificates(trusted.iter().cloned());
-        let authorities = Arc::new(authorities);
         let trusted_facts = read_facts(&self.authorities, &trusted)?;
+        let mut authorities = Trust::new(&trusted);
         if port == Port::Peers {
-            let verified = verify_both_ends(&chain, &authorities, now);
+            let verified = authorities.verify_member(&chain, now);
             verified.map_err(|error| self.certificate.unusable(self.refusal(&error, &facts, &trusted_facts)))?;
         }
-        let first = facts.iter().map(|facts| facts.ends).min();
-        // An old CA may stay in the file while members change to the certificates of a new one.
-        let last = trusted_facts.iter().map(|facts| facts.ends).max();
-        let ends = [(&self.certificate, first), (&self.authorities, last)];
-        let ends = ends.into_iter().filter_map(|(file, ends)| Some((file.path().to_owned(), ends?)));
-        Ok(Certificates { own: Arc::new(CertifiedKey::new(chain, key)), authorities, ends: ends.collect() })
+        // The lists come after that check: a member must use them even if they revoke its own certificate.
+        if !trusted.is_empty() {
+            authorities.revoked = Revoked::read(&self.authorities)?;
+        }
+        let lifetimes = self.lifetimes(&facts, authorities.signer_of(&chain, now), &trusted_facts);
+        Ok(Certificates { own: Arc::new(CertifiedKey::new(chain, key)), authorities, lifetimes })
+    }
+
+    /// An old CA may stay in `ca.crt` while members change to a new one. It matters only if it is the `signer` of this
+    /// member's certificate. On the client port, the signer may be missing from the file.
+    fn lifetimes(&self, chain: &[Facts], signer: Option<&Facts>, trusted: &[Facts]) -> Vec<Lifetime> {
+        let (certificate, authorities) = (self.certificate.path().display(), self.authorities.path().display());
+        let lifetime = |of: String, facts: &Facts| Lifetime { of, begins: facts.begins, ends: facts.ends };
+        let own = chain.iter().min_by_key(|facts| facts.ends).map(|facts| lifetime(certificate.to_string(), facts));
+        let authority = match (signer, trusted.iter().max_by_key(|facts| facts.ends)) {
+            (Some(signer), Some(newest)) if signer.ends < newest.ends => {
+                Some(lifetime(format!("{certificate} is from the CA {:?}, which", signer.subject), signer))
+            }
+            (_, newest) => newest.map(|facts| lifetime(authorities.to_string(), facts)),
+        };
+        own.into_iter().chain(authority).collect()
     }
 
     /// Checks the dates and the names of this member's certificate.
@@ -121,8 +144,8 @@ impl Folder {
         }
         if own.hosts.is_empty() {
             return Err(self.certificate.unusable(
-                "names no host: subjectAltName is missing, and the common name does not count; make one with `quorate \
-                 cert member NAME --host HOST`",
+                "names no host: subjectAltName is missing, as in all certificates of X.509 version 1, and the common \
+                 name does not count; make one with `quorate cert member NAME --host HOST`",
             ));
         }
         Ok(())
@@ -162,49 +185,25 @@ impl Folder {
     }
 }
 
-/// The cryptography of all connections.
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
 fn read_facts(file: &PemFile, certificates: &[CertificateDer<'_>]) -> Result<Vec<Facts>, Unusable> {
     let facts = certificates.iter().map(|certificate| Facts::of(certificate));
     facts.collect::<Option<_>>().ok_or_else(|| file.unusable("has a certificate that cannot be read; copy it again"))
 }
 
-/// Checks that these certificates are those of a member, and not of a client: clients have certificates of the same CA.
-///
-/// The TLS library accepts a certificate that names no purpose for all of them. `openssl` makes such ones by default, so
-/// clients have them too.
-pub fn verify_member(chain: &[CertificateDer<'_>], authorities: &RootCertStore, now: UnixTime) -> Result<(), Error> {
-    let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-    let algorithms = provider().signature_verification_algorithms.all;
-    let parsed = ParsedCertificate::try_from(own)?;
-    verify_server_cert_signed_by_trust_anchor(&parsed, authorities, others, now, algorithms)?;
-    if names_servers(own) {
-        return Ok(());
-    }
-    let (required, presented) = (ExtendedKeyPurpose::ServerAuth, Vec::new());
-    Err(CertificateError::InvalidPurposeContext { required, presented }.into())
-}
-
-fn verify_both_ends(
-    chain: &[CertificateDer<'_>],
-    authorities: &Arc<RootCertStore>,
-    now: UnixTime,
-) -> Result<(), Error> {
-    verify_member(chain, authorities, now)?;
-    client_verifier(authorities, true)?.verify_client_cert(&chain[0], &chain[1..], now).map(drop)
-}
-
-/// Checks the certificates of those who connect.
-pub fn client_verifier(
-    authorities: &Arc<RootCertStore>,
-    must_authenticate: bool,
-) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), provider());
-    let verifier = if must_authenticate { verifier } else { verifier.allow_unauthenticated() };
-    verifier.build().map_err(|error| Error::General(error.to_string()))
+/// Checks a new certificate as a member would: that of a member for these hosts, or without hosts that of a client.
+/// `Err` continues a sentence that begins with the certificate.
+pub fn verify_new(certificate: &[u8], hosts: &[String], authority: &[u8]) -> Result<(), String> {
+    let trust = Trust::new(&[authority.to_vec().into()]);
+    let (chain, now) = ([CertificateDer::from(certificate)], UnixTime::now());
+    let reason = |error| match error {
+        Error::InvalidCertificate(error) => fault(&error),
+        error => format!("is refused: {error}"),
+    };
+    if hosts.is_empty() { trust.verify_client(&chain, now) } else { trust.verify_member(&chain, now) }
+        .map_err(reason)?;
+    let parsed = ParsedCertificate::try_from(&chain[0]).map_err(reason)?;
+    let is_wrong = |host: &&String| name_for(host).is_none_or(|name| verify_server_name(&parsed, &name).is_err());
+    hosts.iter().find(is_wrong).map_or(Ok(()), |host| Err(format!("does not work for the host {host}")))
 }
 
 #[cfg(test)]

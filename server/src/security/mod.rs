@@ -3,6 +3,7 @@
 //! | files | job |
 //! |---|---|
 //! | `certificates`, `folder`, `pem`, `plain`, `socket`, `tls` | TLS on the ports of a member, and the certificates for it |
+//! | `trust`, `revocation`, `dial` | decide which certificates count, and connect to other members |
 //! | `layer`, `authenticator`, `caller` | find out who sends each request at the client port |
 //! | `passwords`, `sessions`, `api_tokens`, `recent` | check credentials, and remember the results |
 //! | `admission`, `call`, `limits`, `lease_counts` | count what each connection and each user uses, and refuse more |
@@ -18,6 +19,7 @@ pub mod authenticator;
 pub mod call;
 pub mod caller;
 pub mod certificates;
+mod dial;
 pub mod folder;
 pub mod layer;
 pub mod lease_counts;
@@ -26,11 +28,13 @@ pub mod passwords;
 pub mod pem;
 pub mod plain;
 mod recent;
+pub mod revocation;
 pub mod sessions;
 pub mod socket;
 #[cfg(test)]
 mod test_state;
 pub mod tls;
+pub mod trust;
 
 pub use authenticator::{Authenticator, LoginError};
 pub use caller::caller;

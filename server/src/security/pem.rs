@@ -1,4 +1,5 @@
-//! Reads certificates and keys from files in PEM format. Text between the blocks and Windows line ends are accepted.
+//! Reads certificates and keys from files in PEM format. Text between the blocks, Windows line ends, byte order marks
+//! and indented blocks are accepted.
 //!
 //! Invariants:
 //! - Each error names the file, the cause and the next step. It never contains a part of a key.
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject as _};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 const DAMAGED: &str = "is damaged; copy it again";
 
@@ -62,7 +63,7 @@ impl PemFile {
 
     /// All certificates of the file, at least one.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Unusable> {
-        let found: Result<Vec<_>, Error> = CertificateDer::pem_slice_iter(self.bytes()?).collect();
+        let found: Result<Vec<_>, Error> = CertificateDer::pem_slice_iter(&self.lines()?).collect();
         let found = found.map_err(|_| self.unusable(DAMAGED))?;
         if found.is_empty() {
             return Err(self.unusable(
@@ -71,6 +72,19 @@ impl PemFile {
             ));
         }
         Ok(found)
+    }
+
+    /// All revocation lists of the file.
+    pub fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, Unusable> {
+        let found: Result<Vec<_>, Error> = CertificateRevocationListDer::pem_slice_iter(&self.lines()?).collect();
+        found.map_err(|_| self.unusable(DAMAGED))
+    }
+
+    /// The content with each marker at the beginning of a line, because the library skips other blocks without a word.
+    /// `cat` leaves byte order marks inside a file, and joins two markers if the first file lacks its last line end.
+    fn lines(&self) -> Result<Vec<u8>, Unusable> {
+        let text = String::from_utf8_lossy(self.bytes()?).replace("----------BEGIN", "-----\n-----BEGIN");
+        Ok(text.split(['\r', '\n', '\u{feff}']).map(str::trim).collect::<Vec<_>>().join("\n").into_bytes())
     }
 
     /// The first private key of the file.
@@ -83,7 +97,7 @@ impl PemFile {
                  the key without one",
             ));
         }
-        PrivateKeyDer::from_pem_slice(bytes).map_err(|error| match error {
+        PrivateKeyDer::from_pem_slice(&self.lines()?).map_err(|error| match error {
             Error::NoItemsFound => self.unusable("has no private key in PEM format; is it another file?"),
             // The error itself could quote the key.
             _ => self.unusable(DAMAGED),
@@ -129,6 +143,24 @@ mod tests {
             assert_eq!(found.iter().map(|found| found.to_vec()).collect::<Vec<_>>(), [[1, 2], [3, 4]]);
         }
         let key = format!("{}{}", block("EC PARAMETERS", "AQI="), block("EC PRIVATE KEY", "AwQ="));
+        assert_eq!(file(&key).private_key().unwrap().secret_der(), [3, 4]);
+    }
+
+    #[test]
+    fn no_block_is_lost_when_files_are_joined() {
+        let (one, two) = (block("CERTIFICATE", "AQI="), block("CERTIFICATE", "AwQ="));
+        for text in [
+            format!("\u{feff}{one}\u{feff}{two}"),
+            format!("{}{two}", one.trim_end()),
+            format!("{}\u{feff}{two}", one.trim_end()),
+            format!("{one}  {}", two.replace('\n', "\n  ")),
+        ] {
+            let found = file(&text).certificates().unwrap();
+            assert_eq!(found.iter().map(|found| found.to_vec()).collect::<Vec<_>>(), [[1, 2], [3, 4]], "{text:?}");
+        }
+        let disabled = format!("{one}# {}", two.replace('\n', "\n# "));
+        assert_eq!(file(&disabled).certificates().unwrap().len(), 1);
+        let key = format!("\u{feff}{}", block("PRIVATE KEY", "AwQ="));
         assert_eq!(file(&key).private_key().unwrap().secret_der(), [3, 4]);
     }
 

@@ -13,19 +13,37 @@ use tonic::transport::server::Connected;
 
 use super::certificates::explained;
 use super::plain::Counted;
+use super::revocation::RevocationCheck;
 
 pub enum Socket {
     /// The second part is only there if the port has TLS too.
     Plain(TcpStream, Option<Counted>),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsSocket>),
+}
+
+pub struct TlsSocket {
+    stream: TlsStream<TcpStream>,
+    revocation: RevocationCheck,
+}
+
+impl TlsSocket {
+    /// The stream, unless the certificate of the other side has been revoked since the handshake.
+    fn checked(&mut self) -> io::Result<Pin<&mut TlsStream<TcpStream>>> {
+        self.revocation.check(self.stream.get_ref().1.peer_certificates().unwrap_or_default()).map_err(explained)?;
+        Ok(Pin::new(&mut self.stream))
+    }
 }
 
 impl Socket {
+    pub fn tls(stream: impl Into<TlsStream<TcpStream>>, revocation: RevocationCheck) -> Self {
+        Self::Tls(Box::new(TlsSocket { stream: stream.into(), revocation }))
+    }
+
     /// The certificate of the other side. It was checked when the connection was made.
     pub fn certificate(&self) -> Option<CertificateDer<'static>> {
         match self {
             Self::Plain(..) => None,
-            Self::Tls(stream) => stream.get_ref().1.peer_certificates()?.first().cloned(),
+            Self::Tls(tls) => tls.stream.get_ref().1.peer_certificates()?.first().cloned(),
         }
     }
 
@@ -33,7 +51,7 @@ impl Socket {
     pub fn peer_address(&self) -> Option<SocketAddr> {
         let stream = match self {
             Self::Plain(stream, _) => stream,
-            Self::Tls(stream) => stream.get_ref().0,
+            Self::Tls(tls) => tls.stream.get_ref().0,
         };
         stream.peer_addr().ok()
     }
@@ -50,7 +68,7 @@ impl AsyncRead for Socket {
         match self.get_mut() {
             Self::Plain(stream, _) => Pin::new(stream).poll_read(cx, buffer),
             // With TLS 1.3, the other side refuses a certificate only after the handshake has ended here.
-            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buffer).map_err(explained),
+            Self::Tls(tls) => tls.checked()?.poll_read(cx, buffer).map_err(explained),
         }
     }
 }
@@ -59,21 +77,21 @@ impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream, _) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Tls(tls) => tls.checked()?.poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream, _) => Pin::new(stream).poll_flush(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream, _) => Pin::new(stream).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_shutdown(cx),
         }
     }
 
@@ -84,14 +102,14 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream, _) => Pin::new(stream).poll_write_vectored(cx, parts),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+            Self::Tls(tls) => tls.checked()?.poll_write_vectored(cx, parts),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(stream, _) => stream.is_write_vectored(),
-            Self::Tls(stream) => stream.is_write_vectored(),
+            Self::Tls(tls) => tls.stream.is_write_vectored(),
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A client that does not complete its handshake in time is disconnected, so that it takes no place.
-//! - Changed certificates are used for new connections. Open connections stay.
+//! - Changed certificates are used for new connections. Open connections stay, unless their certificate is revoked.
 //! - If changed files are wrong, the member keeps its certificates, and says so in the log and in `quorate status`.
 //! - No connection resumes an earlier session, because that would skip the check of certificates.
 
@@ -25,17 +25,20 @@ use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::client::{Resumption, verify_server_name};
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
-use tokio_rustls::rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tonic::transport::{Channel, Endpoint};
 
-use super::certificates::{expiry_warning, explained, fault, tls_error};
-use super::folder::{Certificates, Folder, Port, client_verifier, provider, verify_member};
+use super::certificates::{explained, fault, seconds, tls_error};
+use super::dial::{connect, dial, late};
+use super::folder::{Certificates, Folder, Port};
 use super::pem::Unusable;
 use super::plain::{PlainConnections, exposure, is_reachable};
+use super::revocation::{NewestRevoked, RevocationCheck};
 use super::socket::Socket;
+use super::trust::{AllowedMembers, Verifier, provider};
 use crate::config::{Config, PortTls};
 use crate::goodbye::say_goodbye;
 
@@ -70,7 +73,9 @@ pub struct MemberTls {
 struct SecurePort {
     port: Port,
     settings: PortTls,
+    members: AllowedMembers,
     loaded: RwLock<Arc<Loaded>>,
+    revoked: Arc<NewestRevoked>,
     newest: Mutex<Newest>,
     plain: Arc<PlainConnections>,
 }
@@ -80,6 +85,8 @@ struct Loaded {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     certificates: Certificates,
+    /// The alarm if this member's own certificate is revoked.
+    own_revocation: Option<String>,
     fingerprint: u64,
 }
 
@@ -94,7 +101,11 @@ impl MemberTls {
     pub fn open(config: &Config) -> Result<Self, Unusable> {
         Ok(Self {
             clients: Tls::open(Port::Clients, config.client_tls.as_ref())?,
-            peers: Tls::open(Port::Peers, config.peer_tls.as_ref())?,
+            peers: Tls::open_for(
+                Port::Peers,
+                config.peer_tls.as_ref(),
+                AllowedMembers(config.allowed_members.clone()),
+            )?,
             ..Self::default()
         })
     }
@@ -143,12 +154,12 @@ impl MemberTls {
 
     /// When the first of this member's certificates expires, in seconds since 1970.
     pub fn first_expiry(&self) -> Option<i64> {
-        let first = |port: &Arc<SecurePort>| port.loaded.read().certificates.ends.iter().map(|(_, ends)| *ends).min();
+        let first = |port: &Arc<SecurePort>| port.loaded.read().certificates.lifetimes.iter().map(|it| it.ends).min();
         self.ports().filter_map(first).min()
     }
 
     fn certificate_alarms(&self) -> BTreeSet<String> {
-        let now = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
+        let now = seconds(UnixTime::now());
         self.ports().flat_map(|port| port.alarms(now)).collect()
     }
 
@@ -171,13 +182,18 @@ impl MemberTls {
 
 impl Tls {
     pub fn open(port: Port, settings: Option<&PortTls>) -> Result<Self, Unusable> {
+        Self::open_for(port, settings, AllowedMembers::default())
+    }
+
+    /// `members` matter only for the peer port.
+    fn open_for(port: Port, settings: Option<&PortTls>, members: AllowedMembers) -> Result<Self, Unusable> {
         let Some(settings) = settings else { return Ok(Self::default()) };
-        let loaded = Loaded::new(&Folder::read(&settings.dir), port, settings)?;
+        let loaded = Loaded::new(&Folder::read(&settings.dir), port, settings, &members)?;
         tracing::info!(%port, folder = %settings.dir.display(), optional = settings.optional, "TLS is on");
         let newest = Mutex::new(Newest { fingerprint: loaded.fingerprint, problem: None });
         let loaded = RwLock::new(Arc::new(loaded));
-        let plain = Arc::default();
-        Ok(Self(Some(Arc::new(SecurePort { port, settings: settings.clone(), loaded, newest, plain }))))
+        let (settings, plain, revoked) = (settings.clone(), Arc::default(), Arc::default());
+        Ok(Self(Some(Arc::new(SecurePort { port, settings, members, loaded, revoked, newest, plain }))))
     }
 
     /// Whether clients can connect with TLS, and so with a certificate.
@@ -209,7 +225,8 @@ impl Tls {
         }
     }
 
-    /// A channel that connects when it is first used. A TCP connection is made within `patience`.
+    /// A channel that connects when it is first used. A TCP connection is made within `patience`, after the lookup of
+    /// the name.
     pub fn channel(&self, endpoint: Endpoint, patience: Duration) -> Channel {
         let Some(port) = self.0.clone() else { return endpoint.connect_timeout(patience).connect_lazy() };
         endpoint.connect_with_connector_lazy(tower::service_fn(move |address: Uri| {
@@ -220,16 +237,22 @@ impl Tls {
 }
 
 impl Loaded {
-    fn new(folder: &Folder, port: Port, settings: &PortTls) -> Result<Self, Unusable> {
+    fn new(folder: &Folder, port: Port, settings: &PortTls, members: &AllowedMembers) -> Result<Self, Unusable> {
         let certificates = folder.check(port, UnixTime::now())?;
         if settings.must_authenticate && certificates.authorities.is_empty() {
             let reason = "has no ca.crt, but client-auth = required needs the CA of the clients".to_owned();
             return Err(Unusable { path: settings.dir.clone(), reason });
         }
-        let configured = configure(&certificates, settings.must_authenticate);
+        let (file, chain) = (folder.certificate(), &certificates.own.cert);
+        // Members of a cluster have the same list. The others would refuse this one.
+        chain.first().map_or(Ok(()), |own| members.check(own)).map_err(|reason| file.unusable(reason))?;
+        let is_revoked = certificates.authorities.revoked.has_any(chain);
+        let own_revocation = is_revoked.then(|| file.unusable(fault(&CertificateError::Revoked)).to_string());
+        let members = (port == Port::Peers).then(|| members.clone());
+        let configured = configure(&certificates, members, settings.must_authenticate);
         let (server, client) = configured.map_err(|error| unusable(&settings.dir, &error))?;
         let fingerprint = folder.fingerprint();
-        Ok(Self { server: Arc::new(server), client: Arc::new(client), certificates, fingerprint })
+        Ok(Self { server: Arc::new(server), client: Arc::new(client), certificates, own_revocation, fingerprint })
     }
 }
 
@@ -238,24 +261,31 @@ fn unusable(dir: &Path, error: &Error) -> Unusable {
 }
 
 /// The settings of the TLS library for both ends of a connection.
-fn configure(certificates: &Certificates, must_authenticate: bool) -> Result<(ServerConfig, ClientConfig), Error> {
+fn configure(
+    certificates: &Certificates,
+    members: Option<AllowedMembers>,
+    must_authenticate: bool,
+) -> Result<(ServerConfig, ClientConfig), Error> {
     let Certificates { own, authorities, .. } = certificates;
-    let (verifier, trusted) = if authorities.is_empty() {
+    let server = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    let client = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    let (server, client) = if authorities.is_empty() {
         // The certificates of the client port may come from a public CA.
         let mut public = RootCertStore::empty();
         public.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        (WebPkiClientVerifier::no_client_auth(), Arc::new(public))
+        (server.with_no_client_auth(), client.with_root_certificates(public))
     } else {
-        (client_verifier(authorities, must_authenticate)?, Arc::clone(authorities))
+        let must_authenticate = must_authenticate || members.is_some();
+        let verifier = Arc::new(Verifier::new(authorities.clone(), members, must_authenticate));
+        let server = server.with_client_cert_verifier(verifier.clone());
+        (server, client.dangerous().with_custom_certificate_verifier(verifier))
     };
     let own = Arc::new(SingleCertAndKey::from(Arc::clone(own)));
-    let server = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
+    let mut server = server.with_cert_resolver(own.clone());
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    let client = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let mut client = client.with_root_certificates(trusted).with_client_cert_resolver(own);
+    let mut client = client.with_client_cert_resolver(own);
     client.alpn_protocols = vec![b"h2".to_vec()];
     client.resumption = Resumption::disabled();
     Ok((server, client))
@@ -279,8 +309,8 @@ impl SecurePort {
 
     fn alarms(&self, now: i64) -> Vec<String> {
         let loaded = self.loaded.read().clone();
-        let ends = loaded.certificates.ends.iter().filter_map(|(file, ends)| expiry_warning(file, *ends, now));
-        ends.chain(self.newest.lock().problem.clone()).collect()
+        let ends = loaded.certificates.lifetimes.iter().filter_map(|lifetime| lifetime.warning(now));
+        ends.chain(loaded.own_revocation.clone()).chain(self.newest.lock().problem.clone()).collect()
     }
 
     /// Reads the files, and uses them if they have changed. A change counts once two reads in a row agree, because
@@ -294,8 +324,10 @@ impl SecurePort {
         if is_in_use {
             newest.problem = None;
         } else if is_complete {
-            match Loaded::new(&folder, self.port, &self.settings).and_then(|loaded| self.keeps_authorities(loaded)) {
+            let loaded = Loaded::new(&folder, self.port, &self.settings, &self.members);
+            match loaded.and_then(|loaded| self.keeps_authorities(loaded)) {
                 Ok(loaded) => {
+                    self.revoked.replace(loaded.certificates.authorities.revoked.clone());
                     *self.loaded.write() = Arc::new(loaded);
                     newest.problem = None;
                     tracing::info!(port = %self.port, "changed certificates are in use");
@@ -333,21 +365,21 @@ impl SecurePort {
         }
         let loaded = self.loaded.read().clone();
         let stream = TlsAcceptor::from(Arc::clone(&loaded.server)).accept(stream).await?;
-        if self.port == Port::Peers {
-            let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let verified = verify_member(presented, &loaded.certificates.authorities, UnixTime::now());
-            verified.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        }
-        Ok(Socket::Tls(Box::new(stream.into())))
+        Ok(Socket::tls(stream, RevocationCheck::new(&self.revoked)))
     }
 
     /// Connects to the same port of another member.
     async fn connect(&self, address: &Uri, patience: Duration) -> io::Result<Socket> {
         let host = host_of(address.host().unwrap_or_default());
         let port = address.port_u16().unwrap_or_default();
-        let stream = connect(host, port, patience).await?;
+        let stream = dial(host, port, patience).await?;
+        let reached = stream.peer_addr()?;
+        let silent = || {
+            let late = late(MEMBER_HANDSHAKE_TIMEOUT);
+            io::Error::new(late.kind(), format!("the TLS handshake with {reached} failed: {late}"))
+        };
         let secured = timeout(MEMBER_HANDSHAKE_TIMEOUT, self.secure(host, stream)).await;
-        match secured.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        match secured.unwrap_or_else(|_| Err(silent())) {
             Err(error) if self.settings.optional => {
                 let speaks_tls =
                     matches!(tls_error(&error), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)));
@@ -355,7 +387,7 @@ impl SecurePort {
                     let error = explained(error);
                     tracing::warn!(%address, %error, "TLS fails, so this member connects without it (tls = optional)");
                 }
-                connect(host, port, patience).await.map(|stream| Socket::Plain(stream, None))
+                connect(reached, patience).await.map(|stream| Socket::Plain(stream, None))
             }
             secured => secured.map_err(explained),
         }
@@ -370,19 +402,13 @@ impl SecurePort {
         if self.port == Port::Peers && stream.fill_buf().await?.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(Socket::Tls(Box::new(stream.into())))
+        Ok(Socket::tls(stream, RevocationCheck::new(&self.revoked)))
     }
 }
 
 /// An IPv6 address has brackets in an address with a port, but not in a certificate.
 fn host_of(host: &str) -> &str {
     host.trim_matches(['[', ']'])
-}
-
-async fn connect(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
-    let stream = timeout(patience, TcpStream::connect((host, port))).await??;
-    stream.set_nodelay(true)?;
-    Ok(stream)
 }
 
 #[cfg(test)]

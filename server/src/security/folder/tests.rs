@@ -148,8 +148,20 @@ fn the_end_of_each_file_is_known() {
     let mut short = wanted("n1", &["n1.example"]);
     short.not_after = date_time_ymd(2027, 1, 31);
     test.write(&test.authority.sign(&short), &test.authority.certificate());
-    let ends = test.check(Port::Peers).unwrap().ends;
-    let ends: Vec<_> = ends.iter().map(|(file, ends)| (file.file_name().unwrap().to_str().unwrap(), *ends)).collect();
-    assert_eq!(ends[0], ("member.crt", 1_801_353_600));
-    assert_eq!((ends.len(), ends[1].0), (2, "ca.crt"));
+    let lifetimes = test.check(Port::Peers).unwrap().lifetimes;
+    let [own, authority] = &lifetimes[..] else { panic!("{lifetimes:?}") };
+    assert!(own.of.ends_with("/member.crt") && authority.of.ends_with("/ca.crt"), "{lifetimes:?}");
+    assert_eq!(own.ends, 1_801_353_600);
+}
+
+#[test]
+fn the_names_of_cert_manager_are_found() {
+    let test = Test::new();
+    for ending in ["crt", "key"] {
+        let file = |name: &str| test.dir.path().join(format!("{name}.{ending}"));
+        std::fs::rename(file("member"), file("tls")).unwrap();
+    }
+    assert!(test.check(Port::Peers).unwrap().lifetimes[0].of.ends_with("/tls.crt"));
+    std::fs::remove_file(test.dir.path().join("tls.key")).unwrap();
+    test.refused("tls.key does not exist");
 }

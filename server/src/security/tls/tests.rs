@@ -42,7 +42,7 @@ impl Member {
 }
 
 /// Greets each accepted connection, and answers its second byte with the same.
-async fn greet(tls: &Tls) -> SocketAddr {
+pub async fn greet(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, tls) = (listener.local_addr().unwrap(), tls.clone());
     tokio::spawn(async move {
@@ -160,7 +160,7 @@ fn a_port_is_open_unless_clients_need_a_certificate() {
 }
 
 /// Connects from one member to the port of another.
-async fn connect_to(tls: &Tls, address: SocketAddr) -> io::Result<Socket> {
+pub async fn connect_to(tls: &Tls, address: SocketAddr) -> io::Result<Socket> {
     let address = format!("http://{address}").parse().unwrap();
     tls.0.as_ref().unwrap().connect(&address, PATIENCE).await
 }
