@@ -1,7 +1,8 @@
 //! The TLS settings of a client, and the configuration of the TLS library that follows from them.
 //!
 //! Invariants:
-//! - The client always checks the certificate of a server: its issuer, its dates and its name.
+//! - The client always checks the certificate of a server: its issuer, its dates and its name. A certificate that the
+//!   settings name needs no issuer.
 //! - Keys appear neither in `Debug` nor in errors.
 
 use std::fmt;
@@ -17,9 +18,11 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use crate::error::{Error, Result};
 
 mod fault;
+mod verifier;
 
 pub use fault::TlsFault;
 pub(crate) use fault::explain;
+use verifier::Verifier;
 
 /// The TLS handshake agrees on HTTP/2 by this name.
 const HTTP_2: &[u8] = b"h2";
@@ -67,7 +70,8 @@ impl Tls {
         Self::default()
     }
 
-    /// Trusts the certificate authorities in this file, and no others.
+    /// Trusts the certificate authorities in this file until they expire, and no others. The file may also have the
+    /// certificate of the server itself, such as a self-signed one.
     #[must_use]
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.ca = Some(Pem::File(path.into()));
@@ -129,9 +133,10 @@ impl Tls {
 
     fn config(&self, texts: &Texts) -> Result<Arc<ClientConfig>> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = Arc::new(self.verifier(texts, &provider)?);
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| Error::invalid(format!("TLS cannot be used: {error}")))?;
-        let builder = builder.with_root_certificates(self.roots(texts)?);
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match (&self.identity, &texts.certificate, &texts.key) {
             (Some(Identity { certificate, key }), Some(chain), Some(secret)) => builder
                 .with_client_auth_cert(certificates(certificate, chain)?, private_key(key, secret)?)
@@ -139,7 +144,15 @@ impl Tls {
                     rustls::Error::InconsistentKeys(_) => {
                         Error::invalid(format!("the key in {key} does not belong to the certificate in {certificate}"))
                     }
-                    error => Error::invalid(format!("the key in {key} cannot be used: {error}")),
+                    rustls::Error::InvalidCertificate(error) => {
+                        let reason = fault::unsupported(&error).unwrap_or_else(|| error.to_string());
+                        Error::invalid(format!("the certificate in {certificate} cannot be used: {reason}"))
+                    }
+                    _ => Error::invalid(format!(
+                        "the key in {key} cannot be used: it is damaged, or of a kind that is not supported, such as \
+                         P-521; {}",
+                        fault::SUPPORTED
+                    )),
                 })?,
             _ => builder.with_no_client_auth(),
         };
@@ -147,21 +160,22 @@ impl Tls {
         Ok(Arc::new(config))
     }
 
-    fn roots(&self, texts: &Texts) -> Result<RootCertStore> {
-        let mut roots = RootCertStore::empty();
+    fn verifier(&self, texts: &Texts, provider: &rustls::crypto::CryptoProvider) -> Result<Verifier> {
+        let (mut named, mut system) = (Vec::new(), RootCertStore::empty());
         if let (Some(pem), Some(text)) = (&self.ca, &texts.ca) {
-            for certificate in certificates(pem, text)? {
-                let added = roots.add(certificate);
+            named = certificates(pem, text)?;
+            for certificate in &named {
+                let added = RootCertStore::empty().add(certificate.clone());
                 added.map_err(|error| Error::invalid(format!("a certificate in {pem} cannot be used: {error}")))?;
             }
         }
         if self.ca.is_none() || self.system_roots {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
-        if roots.is_empty() {
+        if named.is_empty() && system.is_empty() {
             return Err(Error::invalid("this system trusts no certificate authority; give the CA of the cluster"));
         }
-        Ok(roots)
+        Ok(Verifier { named, system, algorithms: provider.signature_verification_algorithms })
     }
 }
 
@@ -200,8 +214,15 @@ impl fmt::Debug for Pem {
     }
 }
 
+/// The text with each marker at the beginning of a line, because the library skips other blocks without a word. `cat`
+/// leaves byte order marks inside a file, and joins two markers if the first file lacks its last line end.
+fn lines(text: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(text).replace("----------BEGIN", "-----\n-----BEGIN");
+    text.split(['\r', '\n', '\u{feff}']).map(str::trim).collect::<Vec<_>>().join("\n").into_bytes()
+}
+
 fn certificates(pem: &Pem, text: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&lines(text)).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(Error::invalid(format!("{pem} has no certificate in the PEM format"))),
@@ -210,7 +231,7 @@ fn certificates(pem: &Pem, text: &[u8]) -> Result<Vec<CertificateDer<'static>>> 
 }
 
 fn private_key(pem: &Pem, text: &[u8]) -> Result<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_slice(text).map_err(|_| {
+    PrivateKeyDer::from_pem_slice(&lines(text)).map_err(|_| {
         // The TLS library does not read encrypted keys. Both formats of them contain this word.
         let is_encrypted = text.windows(9).any(|word| word == b"ENCRYPTED");
         Error::invalid(if is_encrypted {

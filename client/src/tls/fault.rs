@@ -9,6 +9,8 @@ use std::net::IpAddr;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
+use super::verifier::CaOutOfDate;
+
 /// Why no TLS connection to a server is possible. [`Error::Tls`](crate::Error::Tls) has it.
 ///
 /// ```no_run
@@ -45,6 +47,10 @@ pub enum TlsFault {
 
 /// With this phrase a member refuses plain text. It is in the reason of a GOAWAY frame.
 const REFUSAL_OF_PLAIN_TEXT: &str = "this port needs TLS";
+
+/// The kinds of keys and signatures of the TLS library.
+pub(super) const SUPPORTED: &str =
+    "use ECDSA P-256 or P-384 with SHA-256 or SHA-384, Ed25519, or RSA of 2048 bits or more with SHA-2";
 
 impl TlsFault {
     const ALL: [Self; 10] = [
@@ -136,7 +142,30 @@ fn of_certificate(fault: &CertificateError) -> io::Error {
         CertificateError::Other(other) if other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity) => {
             TlsFault::BadCertificate.error(": it is the certificate of a CA; let the CA issue one for the server")
         }
-        other => TlsFault::BadCertificate.error(&format!(": {other}")),
+        CertificateError::Other(other) if other.0.is::<CaOutOfDate>() => {
+            TlsFault::BadCertificate.error(&format!(": {CaOutOfDate}; give the server a certificate of a valid CA"))
+        }
+        other => {
+            let reason = unsupported(other).unwrap_or_else(|| other.to_string());
+            TlsFault::BadCertificate.error(&format!(": {reason}"))
+        }
+    }
+}
+
+/// The part of a certificate that the TLS library does not support.
+pub(super) fn unsupported(fault: &CertificateError) -> Option<String> {
+    match fault {
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Some(format!(
+            "its signature is not supported, such as one with SHA-1, ECDSA with SHA-512, or one by a P-521 key; \
+             {SUPPORTED}"
+        )),
+        CertificateError::Other(other) if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) => {
+            Some(
+                "X.509 version 1 is not supported; give openssl a file of extensions, or use `quorate cert`".to_owned(),
+            )
+        }
+        _ => None,
     }
 }
 
@@ -150,9 +179,12 @@ fn of_alert(alert: AlertDescription) -> io::Error {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => refused(": it is from another CA"),
         AlertDescription::UnsupportedCertificate => refused(": it is not for clients"),
         AlertDescription::CertificateRevoked => refused(": it was revoked"),
-        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown | AlertDescription::AccessDenied => {
-            refused(", or requires one")
-        }
+        AlertDescription::BadCertificate | AlertDescription::AccessDenied => refused(", or requires one"),
+        AlertDescription::CertificateUnknown => refused(
+            ", perhaps because its CA has expired, or its signature is not supported; the log of the server has the reason",
+        ),
+        AlertDescription::HandshakeFailure => TlsFault::Handshake
+            .error(&format!(": the server may have a key that is not supported, such as P-521; {SUPPORTED}")),
         other => TlsFault::Handshake.error(&format!(": the server answered {other:?}")),
     }
 }

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use rcgen::{BasicConstraints, IsCa, date_time_ymd};
+use base64::Engine as _;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 
@@ -195,7 +196,7 @@ async fn new_connections_use_renewed_files() {
 async fn pem_texts_may_have_comments_and_windows_line_ends() {
     let (ca, other, fake) = (Authority::new("ca"), Authority::new("other"), Script::default().start());
     let server = TlsServer::new(ca.issue(&[HOST])).for_clients_of(&ca).in_front_of(&fake);
-    let bundle = format!("The old CA:\n{}\nThe new CA:\n{}", other.pem, ca.pem).replace('\n', "\r\n");
+    let bundle = format!("The old CA:\n{}\nThe new CA:\n\u{feff}{}", other.pem, ca.pem).replace('\n', "\r\n");
     let mut alice = ca.issue(&["alice"]);
     alice.key = format!("Bag Attributes: none\n{}", alice.key).replace('\n', "\r\n");
     client_of(&server, with_identity(Tls::new().ca_pem(bundle), &alice)).get("/a").await.unwrap();
@@ -228,4 +229,48 @@ async fn keys_are_not_in_debug_output() {
     let shown = format!("{builder:?} {:?}", builder.clone().build().unwrap());
     let secret = alice.key.lines().nth(1).unwrap();
     assert!(!shown.contains(&secret[..16]) && !shown.contains("PRIVATE"), "{shown}");
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", base64::prelude::BASE64_STANDARD.encode(der))
+}
+
+/// A certificate as `openssl req -x509` makes it, which is that of a CA.
+fn self_signed(hosts: &[&str], last_year: i32) -> (Issued, Issuer<'static, KeyPair>) {
+    let mut wanted = CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
+    (wanted.is_ca, wanted.not_after) = (IsCa::Ca(BasicConstraints::Unconstrained), date_time_ymd(last_year, 1, 1));
+    let key = KeyPair::generate().unwrap();
+    let certificate = pem("CERTIFICATE", wanted.self_signed(&key).unwrap().der());
+    (Issued { certificate, key: pem("PRIVATE KEY", key.serialized_der()) }, Issuer::new(wanted, key))
+}
+
+#[tokio::test]
+async fn a_named_certificate_is_trusted_itself() {
+    let fake = Script::default().start();
+    let get = async |hosts: &[&str], last_year| {
+        let (own, _) = self_signed(hosts, last_year);
+        let tls = Tls::new().ca_pem(&own.certificate);
+        let server = TlsServer::new(own).in_front_of(&fake);
+        client_of(&server, tls).get("/a").await
+    };
+    get(&[HOST], 4000).await.unwrap();
+    get(&[], 4000).await.unwrap();
+    assert_fault(get(&["n1.example"], 4000).await, TlsFault::OtherName, "it is for n1.example");
+    assert_fault(get(&[HOST], 2020).await, TlsFault::Expired, "days ago");
+    let server = TlsServer::new(self_signed(&[HOST], 4000).0).in_front_of(&fake);
+    let twin = Tls::new().ca_pem(self_signed(&[HOST], 4000).0.certificate);
+    assert_fault(client_of(&server, twin).get("/a").await, TlsFault::BadCertificate, "");
+}
+
+#[tokio::test]
+async fn an_expired_ca_is_not_trusted_beside_a_new_one() {
+    let ((old, issuer), new, fake) = (self_signed(&[], 2020), Authority::new("new"), Script::default().start());
+    let key = KeyPair::generate().unwrap();
+    let signed = CertificateParams::new([HOST.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+    let own = Issued { certificate: pem("CERTIFICATE", signed.der()), key: pem("PRIVATE KEY", key.serialized_der()) };
+    let both = Tls::new().ca_pem(old.certificate + &new.pem);
+    let server = TlsServer::new(own).in_front_of(&fake);
+    assert_fault(client_of(&server, both.clone()).get("/a").await, TlsFault::BadCertificate, "its CA has expired");
+    let server = TlsServer::new(new.issue(&[HOST])).in_front_of(&fake);
+    client_of(&server, both).get("/a").await.unwrap();
 }
