@@ -4,16 +4,19 @@
 //! - Only the owner may read a key.
 //! - No file is replaced without `--overwrite`, and none is written if another one would be refused.
 //! - A certificate never outlives its CA.
+//! - A certificate is written only if a member accepts it.
+
+mod issuer;
 
 use std::fs::Permissions;
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use quorate_server::security::certificates::{Facts, day};
+use quorate_server::security::certificates::{Facts, SUPPORTED, day, name_for};
+use quorate_server::security::folder::verify_new;
 use quorate_server::security::pem::{PemFile, encode};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -127,7 +130,9 @@ pub fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
 /// The hosts of a certificate that is to be replaced. A renewal without them would separate a running cluster.
 fn hosts_of(certificate: PathBuf) -> Vec<String> {
     let certificates = PemFile::read(certificate).certificates().unwrap_or_default();
-    certificates.first().and_then(|own| Facts::of(own)).map(|facts| facts.hosts).unwrap_or_default()
+    let hosts = certificates.first().and_then(|own| Facts::of(own)).map(|facts| facts.hosts).unwrap_or_default();
+    // Earlier versions wrote hosts that never worked.
+    hosts.iter().filter_map(|host| parse_host(host).ok()).collect()
 }
 
 fn make_ca(args: &CaArgs, output: Output) -> Result<(), Failure> {
@@ -160,10 +165,14 @@ fn sign(
     wanted.extended_key_usages = usages;
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = wanted.signed_by(&key, &authority.issuer).map_err(failed)?;
+    let certificate = issuer::signed_again(certificate.der(), &authority.certificate, authority.issuer.key());
+    let certificate = certificate.ok_or_else(|| failed(rcgen::Error::CouldNotParseCertificate))?;
+    verify_new(&certificate, hosts, &authority.certificate)
+        .map_err(|reason| Failure::Failed(format!("nothing was written, because the new certificate {reason}")))?;
     let (certificate_name, key_name) = (format!("{kind}.crt"), format!("{kind}.key"));
     let files = [
         ("ca.crt", authority.certificates, CERTIFICATE_MODE),
-        (certificate_name.as_str(), encode("CERTIFICATE", certificate.der()), CERTIFICATE_MODE),
+        (certificate_name.as_str(), encode("CERTIFICATE", &certificate), CERTIFICATE_MODE),
         (key_name.as_str(), encode("PRIVATE KEY", key.serialized_der()), KEY_MODE),
     ];
     let dir = args.dir.join(name);
@@ -174,7 +183,9 @@ fn sign(
 /// A CA that was made earlier, here or with another program.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The text of `ca.crt`. It may have several certificates, while a cluster changes to another CA.
+    /// In DER format.
+    certificate: Vec<u8>,
+    /// The text of `ca.crt`. It may have revocation lists, and several certificates while a cluster changes to another CA.
     certificates: String,
     /// In seconds since 1970.
     ends: u64,
@@ -192,16 +203,19 @@ impl Authority {
         let unusable = |error: quorate_server::security::pem::Unusable| Failure::Failed(error.to_string());
         let key = KeyPair::try_from(&key_file.private_key().map_err(unusable)?);
         let key = key.map_err(|_| {
-            let reason = "cannot sign here; `openssl pkcs8 -topk8 -nocrypt -in FILE -out NEWFILE` converts a key in an \
-                          older format";
+            let reason = format!(
+                "cannot sign here; `openssl pkcs8 -topk8 -nocrypt -in FILE -out NEWFILE` converts a key in an older \
+                 format. P-521 is not supported; {SUPPORTED}"
+            );
             unusable(key_file.unusable(reason))
         })?;
         let (certificates, public_key) = (file.certificates().map_err(unusable)?, key.subject_public_key_info());
-        let found = certificates.iter().find_map(|certificate| {
+        let found = certificates.iter().filter_map(|certificate| {
             let facts = Facts::of(certificate).filter(|facts| facts.public_key == public_key)?;
             Some((certificate, facts.ends))
         });
-        let (certificate, ends) = found.ok_or_else(|| {
+        // A CA may have been renewed with the same key.
+        let (certificate, ends) = found.max_by_key(|(_, ends)| *ends).ok_or_else(|| {
             let certificates = file.path().display();
             unusable(key_file.unusable(format!("does not fit {certificates}; copy both from the same place again")))
         })?;
@@ -211,8 +225,10 @@ impl Authority {
             return Err(unusable(file.unusable(reason)));
         }
         let issuer = Issuer::from_ca_cert_der(certificate, key).map_err(failed)?;
-        let certificates = certificates.iter().map(|certificate| encode("CERTIFICATE", certificate)).collect();
-        Ok(Self { issuer, certificates, ends })
+        let lists = file.revocation_lists().map_err(unusable)?;
+        let blocks = certificates.iter().map(|certificate| encode("CERTIFICATE", certificate));
+        let certificates = blocks.chain(lists.iter().map(|list| encode("X509 CRL", list))).collect();
+        Ok(Self { issuer, certificate: certificate.to_vec(), certificates, ends })
     }
 }
 
@@ -296,10 +312,13 @@ fn parse_name(text: &str) -> Result<String, String> {
 
 /// Parses a host name or an address, without a port.
 fn parse_host(text: &str) -> Result<String, String> {
+    // A name in a certificate has no dot at its end. It also fits clients that write one.
     let host = text.trim_matches(['[', ']']);
-    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.*".contains(c));
-    if is_name || host.parse::<IpAddr>().is_ok() {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    if name_for(host).is_some() && !host.ends_with('.') {
         Ok(host.to_owned())
+    } else if host.contains('*') {
+        Err("a wildcard is the whole first label, and needs two more, as in *.members.example".to_owned())
     } else {
         Err("write a host name or an address without a port, as in n1.example or 10.0.0.7".to_owned())
     }

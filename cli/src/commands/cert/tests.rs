@@ -85,8 +85,49 @@ fn names_and_hosts_are_checked() {
     for name in ["../n1", "", ".n1", "a/b"] {
         assert_eq!(cert(Path::new("."), &["client", name]).unwrap_err().exit_code(), 2, "{name:?}");
     }
-    for host in ["10.0.0.7:2379", "http://n1", ""] {
+    for host in ["10.0.0.7:2379", "http://n1", "", "*.members", "n*.members.example", "n1..example", "10.0.0.256"] {
         assert_eq!(cert(Path::new("."), &["member", "n1", "--host", host]).unwrap_err().exit_code(), 2, "{host:?}");
     }
     assert_eq!(parse_host("[fd00::1]"), Ok("fd00::1".to_owned()));
+    assert_eq!(parse_host("n1.example."), Ok("n1.example".to_owned()));
+}
+
+/// Makes a CA with `openssl`.
+fn openssl_ca(dir: &Path, arguments: &str) {
+    let arguments =
+        format!("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt {arguments}");
+    let done = std::process::Command::new("openssl").args(arguments.split(' ')).current_dir(dir).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+}
+
+#[test]
+fn a_ca_whose_name_repeats_an_attribute_signs_certificates_that_work() {
+    let dir = tempfile::tempdir().unwrap();
+    openssl_ca(dir.path(), "-subj /DC=com/DC=example/CN=CA");
+    cert(dir.path(), &["member", "1", "--host", "n1.example.", "--host", "*.members.example"]).unwrap();
+    let member = facts(dir.path().join("1/member.crt"));
+    assert_eq!(member.issuer, "DC=com, DC=example, CN=CA");
+    assert_eq!(member.hosts, ["*.members.example", "127.0.0.1", "::1", "localhost", "n1.example"]);
+    let mut openssl = std::process::Command::new("openssl");
+    let verified = openssl.args(["verify", "-CAfile", "ca.crt", "1/member.crt"]).current_dir(dir.path()).output();
+    assert_eq!(String::from_utf8(verified.unwrap().stdout).unwrap(), "1/member.crt: OK\n");
+}
+
+#[test]
+fn a_certificate_that_members_would_refuse_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    openssl_ca(dir.path(), "-subj /CN=CA -addext nameConstraints=permitted;DNS:example.com");
+    let refused = cert(dir.path(), &["member", "n1"]).unwrap_err().to_string();
+    assert!(refused.contains("the new certificate has a name that its CA may not sign"), "{refused}");
+    assert!(!dir.path().join("n1").exists());
+}
+
+#[test]
+fn revocation_lists_are_copied_with_the_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    cert(dir.path(), &["ca"]).unwrap();
+    let text = std::fs::read_to_string(dir.path().join("ca.crt")).unwrap() + &encode("X509 CRL", b"a list");
+    std::fs::write(dir.path().join("ca.crt"), &text).unwrap();
+    cert(dir.path(), &["member", "n1"]).unwrap();
+    assert_eq!(std::fs::read_to_string(dir.path().join("n1/ca.crt")).unwrap(), text);
 }
