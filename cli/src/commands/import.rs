@@ -5,6 +5,7 @@
 //! - etcd is only read, and all its keys at one revision.
 //! - A cluster that has keys is changed only with `--overwrite`. So a repetition after the switch needs an explicit flag
 //!   before it destroys newer data.
+//! - Rights and sizes are checked before the first write.
 //! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of etcd's.
 
 mod accounts;
@@ -23,7 +24,7 @@ use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::prompt;
 use leases::Leases;
-use side::Side;
+use side::{Product, Side};
 
 pub const EXAMPLES: &str = "\
 Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \
@@ -49,7 +50,7 @@ pub struct EtcdArgs {
     /// Make the keys of this cluster equal to etcd's, even if it has some: replace them, and delete the others
     #[arg(long)]
     overwrite: bool,
-    /// Certificate of the authority that has signed etcd's
+    /// Certificate of the authority that has signed etcd's, or etcd's own if it is self-signed
     #[arg(long, value_name = "FILE")]
     from_ca: Option<PathBuf>,
     /// Client certificate for etcd
@@ -72,28 +73,18 @@ pub async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let (etcd, ours) = (source(&args, connection).await?, target(connection).await?);
-    let (theirs_now, ours_now) = (etcd.summary().await?, ours.summary().await?);
-    if theirs_now.cluster_id == ours_now.cluster_id {
-        return Err(Failure::Usage(
-            "--from names this cluster itself; name etcd there, and Quorate in --endpoints".to_owned(),
-        ));
-    }
-    if ours_now.keys > 0 && !args.overwrite {
-        return Err(Failure::Precondition(format!(
-            "this cluster has {} keys; --overwrite replaces them by those of etcd, and deletes the others",
-            ours_now.keys
-        )));
-    }
+    check(&etcd, &ours, args.overwrite).await?;
+    let theirs_now = etcd.summary().await?;
     let leases = Leases::new(&etcd, &ours);
     let copy = async {
         leases.copy_all().await?;
         keys::copy(&etcd, &ours, theirs_now, &leases).await
     };
     let copied = tokio::select! {
-        copied = copy => copied?,
-        failure = leases.keep_alive() => return Err(failure),
+        copied = copy => copied.map_err(incomplete)?,
+        failure = leases.keep_alive() => return Err(incomplete(failure)),
     };
-    let accounts = accounts::copy(&etcd, &ours).await?;
+    let accounts = accounts::copy(&etcd, &ours).await.map_err(incomplete)?;
     let (revision, keys, digest) =
         (theirs_now.revision, copied.content.keys, format!("{:016x}", copied.content.digest()));
     output.either(
@@ -114,6 +105,35 @@ pub async fn run(
     )?;
     advise(&accounts, ours.summary().await?.revision < revision);
     Ok(())
+}
+
+/// Checks everything that can be checked before the first write.
+async fn check(etcd: &Side, ours: &Side, overwrite: bool) -> Result<(), Failure> {
+    let (theirs_now, ours_now) = (etcd.summary().await?, ours.summary().await?);
+    if theirs_now.cluster_id == ours_now.cluster_id {
+        return Err(Failure::Usage(
+            "--from names this cluster itself; name etcd there, and Quorate in --endpoints".to_owned(),
+        ));
+    }
+    if ours_now.keys > 0 && !overwrite {
+        return Err(Failure::Precondition(format!(
+            "this cluster has {} keys; --overwrite replaces them by those of etcd, and deletes the others",
+            ours_now.keys
+        )));
+    }
+    accounts::check_rights(etcd).await?;
+    accounts::check_rights(ours).await?;
+    keys::check_sizes(etcd, ours, theirs_now).await
+}
+
+/// A failure after the first write.
+fn incomplete(failure: Failure) -> Failure {
+    let advice = "The import is not complete. Remove the cause, and repeat it with --overwrite";
+    match failure {
+        Failure::Failed(text) => Failure::Failed(format!("{text}. {advice}")),
+        Failure::Denied(text) => Failure::Denied(format!("{text}. {advice}")),
+        other => other,
+    }
 }
 
 fn advise(accounts: &accounts::Copied, is_revision_lower: bool) {
@@ -148,7 +168,8 @@ async fn source(args: &EtcdArgs, connection: &Connection) -> Result<Side, Failur
     };
     let client = builder.build()?;
     let address = client.endpoints().into_iter().next().unwrap_or_default();
-    Side::new(format!("etcd at {address}"), client.channel_of(&address)?, connection.timeout).log_in(login).await
+    let channel = client.channel_of(&address)?;
+    Side::new(Product::Etcd, address, channel, connection.timeout).with_login(login).await
 }
 
 /// The first endpoint that answers.
@@ -159,6 +180,7 @@ async fn target(connection: &Connection) -> Result<Side, Failure> {
     let (address, status) =
         answers.into_iter().next().ok_or_else(|| Failure::Usage("there is no endpoint".to_owned()))?;
     status?;
-    let side = Side::new(format!("Quorate at {address}"), client.channel_of(&address)?, connection.timeout);
-    side.with_token(connection.token())?.log_in(connection.login()).await
+    let channel = client.channel_of(&address)?;
+    let side = Side::new(Product::Quorate, address, channel, connection.timeout);
+    side.with_token(connection.token())?.with_login(connection.login()).await
 }

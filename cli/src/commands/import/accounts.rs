@@ -22,11 +22,16 @@ pub struct Copied {
     pub only_here: Vec<String>,
 }
 
+/// Only a user with the role root may list the users.
+pub async fn check_rights(side: &Side) -> Result<(), Failure> {
+    users(side).await.map(drop)
+}
+
 pub async fn copy(etcd: &Side, ours: &Side) -> Result<Copied, Failure> {
     let (roles, our_roles) = (roles(etcd).await?, roles(ours).await?);
     for role in &roles {
         if !our_roles.contains(role) {
-            ours.ask(ours.auth().role_add(pb::AuthRoleAddRequest { name: role.clone() })).await?;
+            ours.ask(pb::AuthRoleAddRequest { name: role.clone() }, async |it| ours.auth().role_add(it).await).await?;
         }
         if role != ROOT {
             copy_permissions(etcd, ours, role).await?;
@@ -36,7 +41,10 @@ pub async fn copy(etcd: &Side, ours: &Side) -> Result<Copied, Failure> {
     let new_users: Vec<String> = missing(&users, &our_users).collect();
     for name in new_users.iter().cloned() {
         let options = Some(pb::UserAddOptions { no_password: true });
-        ours.ask(ours.auth().user_add(pb::AuthUserAddRequest { name, options, ..Default::default() })).await?;
+        ours.ask(pb::AuthUserAddRequest { name, options, ..Default::default() }, async |it| {
+            ours.auth().user_add(it).await
+        })
+        .await?;
     }
     for user in &users {
         copy_roles(etcd, ours, user).await?;
@@ -53,40 +61,52 @@ pub async fn copy(etcd: &Side, ours: &Side) -> Result<Copied, Failure> {
 
 async fn copy_permissions(etcd: &Side, ours: &Side, role: &str) -> Result<(), Failure> {
     let of = async |side: &Side| -> Result<Vec<Permission>, Failure> {
-        Ok(side.ask(side.auth().role_get(pb::AuthRoleGetRequest { role: role.to_owned() })).await?.perm)
+        Ok(side
+            .ask(pb::AuthRoleGetRequest { role: role.to_owned() }, async |it| side.auth().role_get(it).await)
+            .await?
+            .perm)
     };
     let (wanted, present) = (of(etcd).await?, of(ours).await?);
     for Permission { key, range_end, .. } in missing(&present, &wanted) {
         let revoke = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
-        ours.ask(ours.auth().role_revoke_permission(revoke)).await?;
+        ours.ask(revoke, async |it| ours.auth().role_revoke_permission(it).await).await?;
     }
     for permission in missing(&wanted, &present) {
         let grant = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(permission) };
-        ours.ask(ours.auth().role_grant_permission(grant)).await?;
+        ours.ask(grant, async |it| ours.auth().role_grant_permission(it).await).await?;
     }
     Ok(())
 }
 
 async fn copy_roles(etcd: &Side, ours: &Side, user: &str) -> Result<(), Failure> {
     let of = async |side: &Side| -> Result<Vec<String>, Failure> {
-        Ok(side.ask(side.auth().user_get(pb::AuthUserGetRequest { name: user.to_owned() })).await?.roles)
+        Ok(side
+            .ask(pb::AuthUserGetRequest { name: user.to_owned() }, async |it| side.auth().user_get(it).await)
+            .await?
+            .roles)
     };
     let (wanted, present) = (of(etcd).await?, of(ours).await?);
     for role in missing(&present, &wanted).filter(|_| user != ROOT) {
-        ours.ask(ours.auth().user_revoke_role(pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role })).await?;
+        ours.ask(pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role }, async |it| {
+            ours.auth().user_revoke_role(it).await
+        })
+        .await?;
     }
     for role in missing(&wanted, &present) {
-        ours.ask(ours.auth().user_grant_role(pb::AuthUserGrantRoleRequest { user: user.to_owned(), role })).await?;
+        ours.ask(pb::AuthUserGrantRoleRequest { user: user.to_owned(), role }, async |it| {
+            ours.auth().user_grant_role(it).await
+        })
+        .await?;
     }
     Ok(())
 }
 
 async fn roles(side: &Side) -> Result<Vec<String>, Failure> {
-    Ok(side.ask(side.auth().role_list(pb::AuthRoleListRequest {})).await?.roles)
+    Ok(side.ask(pb::AuthRoleListRequest {}, async |it| side.auth().role_list(it).await).await?.roles)
 }
 
 async fn users(side: &Side) -> Result<Vec<String>, Failure> {
-    Ok(side.ask(side.auth().user_list(pb::AuthUserListRequest {})).await?.users)
+    Ok(side.ask(pb::AuthUserListRequest {}, async |it| side.auth().user_list(it).await).await?.users)
 }
 
 /// The items of `all` that `present` lacks.

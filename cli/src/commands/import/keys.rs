@@ -23,6 +23,8 @@ const PAGE_KEYS: i64 = 1_000;
 /// The size of one transaction. Both stay below the default limits of a member.
 const TXN_OPS_MAX: usize = 100;
 const TXN_BYTES_MAX: usize = 1 << 20;
+/// An error shows this much of a key.
+const KEY_SHOWN_BYTES_MAX: usize = 200;
 
 #[derive(Default)]
 pub struct Copied {
@@ -55,6 +57,48 @@ impl Content {
     }
 }
 
+/// Reads all keys of etcd, and fails if this cluster would refuse one for its size. It changes nothing.
+pub async fn check_sizes(etcd: &Side, ours: &Side, theirs: Summary) -> Result<(), Failure> {
+    let (mut pages, mut progress) = (Pages::new(etcd, theirs.revision), Progress::new());
+    let (mut largest, mut seen) = (None::<KeyValue>, 0);
+    let bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
+    while let Some(kv) = pages.next().await? {
+        check_key(&kv)?;
+        seen += 1;
+        progress.show(|| format!("measured {seen} of {} keys", theirs.keys));
+        if largest.as_ref().is_none_or(|largest| bytes(largest) < bytes(&kv)) {
+            largest = Some(kv);
+        }
+    }
+    let Some(kv) = largest else { return Ok(()) };
+    let context = format!("the largest key, {}, has {} bytes with its value", shown(&kv), bytes(&kv));
+    // A member checks the limits of both branches. No version is negative, so the put never runs.
+    let never = pb::Compare {
+        key: kv.key.clone(),
+        target_union: Some(pb::compare::TargetUnion::Version(-1)),
+        ..Default::default()
+    };
+    let put = pb::PutRequest { key: kv.key, value: kv.value, lease: kv.lease, ..Default::default() };
+    let success = vec![pb::RequestOp { request: Some(Request::RequestPut(put)) }];
+    let trial = pb::TxnRequest { compare: vec![never], success, ..Default::default() };
+    match ours.ask(trial, async |it| ours.kv().txn(it).await).await {
+        Err(Failure::Failed(text)) => Err(Failure::Failed(format!("{context}: {text}"))),
+        answer => answer.map(drop),
+    }
+}
+
+fn check_key(kv: &KeyValue) -> Result<(), Failure> {
+    let refused = |error| Failure::Failed(format!("the key {} cannot be imported: {error}", shown(kv)));
+    Key::new(kv.key.clone()).map(drop).map_err(refused)
+}
+
+fn shown(kv: &KeyValue) -> String {
+    match kv.key.split_at_checked(KEY_SHOWN_BYTES_MAX) {
+        Some((start, [_, ..])) => format!("{}…", printable(start)),
+        _ => printable(&kv.key),
+    }
+}
+
 /// Copies the keys that etcd had at the moment of `theirs`, and checks the result.
 pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>) -> Result<Copied, Failure> {
     let (mut source, mut target) = (Pages::new(etcd, theirs.revision), Pages::new(ours, 0));
@@ -71,12 +115,7 @@ pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>
             (copied.deleted, here) = (copied.deleted + 1, target.next().await?);
         }
         let Some(kv) = there else { break };
-        Key::new(kv.key.clone()).map_err(|error| {
-            Failure::Failed(format!(
-                "the key {}… cannot be imported: {error}",
-                printable(&kv.key[..kv.key.len().min(60)])
-            ))
-        })?;
+        check_key(&kv)?;
         copied.content.add(&kv);
         progress.show(|| format!("{} of {} keys", copied.content.keys, theirs.keys));
         let old = here.take_if(|here| here.key == kv.key);
@@ -130,7 +169,7 @@ async fn check(ours: &Side, copied: &Copied, theirs: Summary, progress: &mut Pro
     }
     Err(Failure::Failed(format!(
         "the copy differs: etcd has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all writers \
-         of this cluster, and repeat the import with --overwrite",
+         of this cluster",
         theirs.keys.unsigned_abs().saturating_sub(copied.expired),
         wanted.digest(),
         found.keys,
@@ -162,7 +201,7 @@ impl<'s> Pages<'s> {
                 revision: self.revision,
                 ..Default::default()
             };
-            let answer = self.side.ask(self.side.kv().range(range)).await?;
+            let answer = self.side.ask(range, async |it| self.side.kv().range(it).await).await?;
             if self.revision == 0 {
                 self.revision = answer.header.unwrap_or_default().revision;
             }
@@ -206,7 +245,7 @@ impl<'s> Writer<'s> {
     async fn flush(&mut self) -> Result<(), Failure> {
         if !self.ops.is_empty() {
             let txn = pb::TxnRequest { success: std::mem::take(&mut self.ops), ..Default::default() };
-            self.side.ask(self.side.kv().txn(txn)).await?;
+            self.side.ask(txn, async |it| self.side.kv().txn(it).await).await?;
             self.bytes = 0;
         }
         Ok(())

@@ -41,7 +41,8 @@ impl<'s> Leases<'s> {
     }
 
     pub async fn copy_all(&self) -> Result<(), Failure> {
-        let leases = self.etcd.ask(self.etcd.lease().lease_leases(pb::LeaseLeasesRequest {})).await?.leases;
+        let leases =
+            self.etcd.ask(pb::LeaseLeasesRequest {}, async |it| self.etcd.lease().lease_leases(it).await).await?.leases;
         let mut copies = stream::iter(&leases).map(|lease| self.copy(lease.id)).buffer_unordered(IN_FLIGHT);
         let mut progress = Progress::new();
         while copies.try_next().await?.is_some() {
@@ -52,7 +53,7 @@ impl<'s> Leases<'s> {
 
     async fn copy(&self, id: i64) -> Result<(), Failure> {
         let asked = pb::LeaseTimeToLiveRequest { id, keys: false };
-        let ttl = self.etcd.ask(self.etcd.lease().lease_time_to_live(asked)).await?.granted_ttl;
+        let ttl = self.etcd.ask(asked, async |it| self.etcd.lease().lease_time_to_live(it).await).await?.granted_ttl;
         // The lease has ended since the listing.
         if ttl <= 0 {
             return Ok(());
@@ -60,7 +61,9 @@ impl<'s> Leases<'s> {
         let renewed = Instant::now();
         // An earlier import may have granted it.
         if !self.renew(vec![id]).await? {
-            self.ours.ask(self.ours.lease().lease_grant(pb::LeaseGrantRequest { ttl, id })).await?;
+            self.ours
+                .ask(pb::LeaseGrantRequest { ttl, id }, async |it| self.ours.lease().lease_grant(it).await)
+                .await?;
         }
         self.copied.borrow_mut().insert(id, (Duration::from_secs(ttl.unsigned_abs()) / 3, renewed));
         Ok(())
@@ -88,9 +91,11 @@ impl<'s> Leases<'s> {
 
     /// Whether all these leases exist here.
     async fn renew(&self, ids: Vec<i64>) -> Result<bool, Failure> {
-        let requests = stream::iter(ids).map(|id| pb::LeaseKeepAliveRequest { id });
-        let answers = self.ours.ask(self.ours.lease().lease_keep_alive(requests)).await?;
-        let all_exist = answers.try_fold(true, async |all, answer| Ok(all && answer.ttl > 0));
-        all_exist.await.map_err(|status| self.ours.failure(&status))
+        let renew = async |ids: Vec<i64>| {
+            let requests = stream::iter(ids).map(|id| pb::LeaseKeepAliveRequest { id });
+            let answers = self.ours.lease().lease_keep_alive(requests).await?.into_inner();
+            answers.try_fold(true, async |all, answer| Ok(all && answer.ttl > 0)).await.map(tonic::Response::new)
+        };
+        self.ours.ask(ids, renew).await
     }
 }

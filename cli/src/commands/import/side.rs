@@ -1,5 +1,10 @@
 //! One side of an import: a member that serves etcd's API, with the credentials for it.
+//!
+//! Invariants:
+//! - A call that is refused for its token was not applied. It is repeated after a new login.
+//! - An error names the flag or the setting that removes its cause.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,13 +23,48 @@ use crate::failure::Failure;
 /// As the key and as the end of a range, this means all keys.
 pub const ALL: Bytes = Bytes::from_static(b"\0");
 
+/// A call is repeated after this many logins. etcd also refuses a new token if any user has changed since.
+const LOGINS_MAX: usize = 3;
+
+/// Parts of errors of etcd or of the connection to it, and the advice that replaces the general one after a `;`.
+const ADVICE_FOR_ETCD: &[(&str, &str)] = &[
+    ("is from another CA", "name etcd's CA, or its self-signed certificate, with --from-ca"),
+    ("the certificate of a CA", "name this certificate with --from-ca"),
+    ("the server speaks TLS", "name etcd's CA with --from-ca"),
+    ("broken pipe", "if etcd uses TLS, name its CA with --from-ca"),
+    ("onnection reset", "if etcd uses TLS, name its CA with --from-ca"),
+    ("connection closed", "if etcd uses TLS, name its CA with --from-ca"),
+    ("plain text", "if etcd does not use TLS, leave out --from-ca, --from-cert and https://"),
+    ("client certificate", "name a valid one with --from-cert and --from-key"),
+    ("is not for", "write such a name in --from"),
+    (
+        "such as P-521",
+        "etcd's --auto-tls makes such keys. Run `etcd grpc-proxy start --endpoints https://HOST:PORT --cacert FILE` \
+         on this machine, and import with --from 127.0.0.1:23790",
+    ),
+    ("onnection refused", "check --from"),
+    ("has been compacted", "let etcd keep its history for longer than the import takes (--auto-compaction-retention)"),
+];
+const ADVICE_FOR_QUORATE: &[(&str, &str)] = &[
+    ("database space exceeded", "raise the setting quota-bytes, or free disk space"),
+    ("too many operations", "set txn-ops-max to 100 or more"),
+    ("request is too large", "raise the settings value-bytes-max and request-bytes-max"),
+];
+
 type Service = InterceptedService<Channel, Token>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Product {
+    Etcd,
+    Quorate,
+}
+
 pub struct Side {
-    /// Names the side in errors.
-    name: String,
+    product: Product,
+    address: String,
     channel: Channel,
-    token: Token,
+    token: RefCell<Token>,
+    login: Option<pb::AuthenticateRequest>,
     timeout: Duration,
 }
 
@@ -49,24 +89,36 @@ impl Interceptor for Token {
 }
 
 impl Side {
-    pub fn new(name: String, channel: Channel, timeout: Duration) -> Self {
-        Self { name, channel, token: Token(None), timeout }
+    pub fn new(product: Product, address: String, channel: Channel, timeout: Duration) -> Self {
+        Self { product, address, channel, token: RefCell::new(Token(None)), login: None, timeout }
     }
 
     pub fn with_token(self, token: Option<&str>) -> Result<Self, Failure> {
+        self.set_token(token)?;
+        Ok(self)
+    }
+
+    fn set_token(&self, token: Option<&str>) -> Result<(), Failure> {
         let token = token.map(str::parse).transpose();
-        Ok(Self { token: Token(token.map_err(|_| Failure::Usage("the token is not plain text".to_owned()))?), ..self })
+        self.token.replace(Token(token.map_err(|_| Failure::Usage("the token is not plain text".to_owned()))?));
+        Ok(())
+    }
+
+    pub async fn with_login(self, login: Option<(String, String)>) -> Result<Self, Failure> {
+        let side = Self { login: login.map(|(name, password)| pb::AuthenticateRequest { name, password }), ..self };
+        side.log_in().await?;
+        Ok(side)
     }
 
     /// A side without access control needs no login.
-    pub async fn log_in(self, login: Option<(String, String)>) -> Result<Self, Failure> {
-        let Some((name, password)) = login else { return Ok(self) };
-        let answer = self.auth().authenticate(pb::AuthenticateRequest { name, password }).await;
-        if answer.as_ref().is_err_and(|status| status.message().ends_with("authentication is not enabled")) {
-            return Ok(self);
+    async fn log_in(&self) -> Result<(), Failure> {
+        let Some(login) = self.login.clone() else { return Ok(()) };
+        // Some versions of etcd refuse a login that carries an expired token.
+        match self.in_time(AuthClient::new(self.channel.clone()).authenticate(login)).await {
+            Ok(answer) => self.set_token(Some(&answer.token)),
+            Err(status) if status.message().ends_with("authentication is not enabled") => Ok(()),
+            Err(status) => Err(self.failure(&status)),
         }
-        let token = self.ask(async { answer }).await?.token;
-        self.with_token(Some(&token))
     }
 
     pub fn kv(&self) -> KvClient<Service> {
@@ -82,30 +134,56 @@ impl Side {
     }
 
     fn service(&self) -> Service {
-        InterceptedService::new(self.channel.clone(), self.token.clone())
+        InterceptedService::new(self.channel.clone(), self.token.borrow().clone())
     }
 
-    /// Waits for the answer to a call.
-    pub async fn ask<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Failure> {
-        let late = |_| Err(Status::unavailable("no answer in time; raise --timeout"));
-        let answer = tokio::time::timeout(self.timeout, call).await.unwrap_or_else(late);
-        answer.map(Response::into_inner).map_err(|status| self.failure(&status))
-    }
-
-    pub fn failure(&self, status: &Status) -> Failure {
-        let cause = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
-        let text = format!("{}: {}", self.name, cause.map_or_else(|| status.message().to_owned(), ToString::to_string));
-        let needs_user = ["user name is empty", "invalid user ID or password"].iter().any(|end| text.ends_with(end));
-        if needs_user || matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) {
-            return Failure::Denied(format!("{text}; the import needs a user with the role root on both sides"));
+    /// Sends a request by `call`, and waits for the answer.
+    pub async fn ask<R: Clone, T>(
+        &self,
+        request: R,
+        call: impl AsyncFn(R) -> Result<Response<T>, Status>,
+    ) -> Result<T, Failure> {
+        for _ in 0..LOGINS_MAX {
+            match self.in_time(call(request.clone())).await {
+                Err(status) if self.login.is_some() && has_old_token(&status) => self.log_in().await?,
+                answer => return answer.map_err(|status| self.failure(&status)),
+            }
         }
-        Failure::Failed(format!("{text}; the import is not complete, repeat it with --overwrite"))
+        self.in_time(call(request)).await.map_err(|status| self.failure(&status))
+    }
+
+    async fn in_time<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+        let late = |_| Err(Status::unavailable("no answer in time; raise --timeout"));
+        tokio::time::timeout(self.timeout, call).await.unwrap_or_else(late).map(Response::into_inner)
+    }
+
+    fn failure(&self, status: &Status) -> Failure {
+        let (product, advice, user) = match self.product {
+            Product::Etcd => ("etcd", ADVICE_FOR_ETCD, "--from-user"),
+            Product::Quorate => ("Quorate", ADVICE_FOR_QUORATE, "--user"),
+        };
+        let cause = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
+        let cause = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
+        let side = format!("{product} at {}", self.address);
+        let texts = ["user name is empty", "invalid user ID or password", "permission denied"];
+        let needs_user = texts.iter().any(|end| cause.ends_with(end));
+        if needs_user || matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) {
+            return Failure::Denied(format!("{side}: {cause}; the import needs a user with the role root in {user}"));
+        }
+        Failure::Failed(match advice.iter().find(|(part, _)| cause.contains(part)) {
+            Some((_, advice)) => format!("{side}: {}; {advice}", cause.split(';').next().unwrap_or_default()),
+            None => format!("{side}: {cause}"),
+        })
     }
 
     pub async fn summary(&self) -> Result<Summary, Failure> {
         let count = pb::RangeRequest { key: ALL, range_end: ALL, count_only: true, ..Default::default() };
-        let answer = self.ask(self.kv().range(count)).await?;
+        let answer = self.ask(count, async |count| self.kv().range(count).await).await?;
         let header = answer.header.unwrap_or_default();
         Ok(Summary { cluster_id: header.cluster_id, revision: header.revision, keys: answer.count })
     }
+}
+
+fn has_old_token(status: &Status) -> bool {
+    ["invalid auth token", "revision of auth store is old"].iter().any(|end| status.message().ends_with(end))
 }
