@@ -4,14 +4,18 @@
 //! - A value keeps every byte, whether it comes from the argument, a file or stdin.
 //! - A duration needs a unit, because the meaning of a bare number is not clear.
 
+use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
+use clap::{Arg, Command};
 use quorate::{Key, LeaseId, Path};
+use quorate_server::config::with_home;
 
 use crate::failure::Failure;
 
@@ -28,6 +32,17 @@ pub fn prefix_parser() -> impl TypedValueParser<Value = Bytes> {
 /// The key, from an argument that may also be a prefix.
 pub fn key(bytes: &Bytes) -> Result<Key, Failure> {
     Key::new(bytes.clone()).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+/// Makes `~` the home directory in all arguments that name a file or a folder, also in those of subcommands.
+pub fn with_home_in_files(command: Command) -> Command {
+    let argument = |argument: Arg| {
+        if argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            return argument.value_parser(PathBufValueParser::new().map(|path| with_home(&path)));
+        }
+        argument
+    };
+    command.mut_args(argument).mut_subcommands(with_home_in_files)
 }
 
 /// Parses a path below the root, such as `/config/db`. It may end with the `/` that `ls` prints after a directory.
@@ -110,7 +125,7 @@ impl Value {
     pub fn read(self) -> Result<Bytes, Failure> {
         match self {
             Self::Given(bytes) => Ok(bytes),
-            Self::File(name) => std::fs::read(&name)
+            Self::File(name) => std::fs::read(with_home(name.as_ref()))
                 .map(Bytes::from)
                 .map_err(|error| Failure::io(&format!("cannot read {}", name.display()), &error)),
             Self::Stdin => {

@@ -4,7 +4,7 @@
 //! - All pages of a listing are read at the same revision.
 
 use clap::Args;
-use quorate::{Child, Client, Revision, StatResponse};
+use quorate::{Child, Client, KeyValue, Path, Revision, StatResponse};
 use serde_json::{Value as Json, json};
 
 use super::kv::ReadArgs;
@@ -44,6 +44,8 @@ pub struct LsArgs {
 }
 
 pub const TREE_EXAMPLES: &str = "\
+A list after the tree has the key at the path itself, and the keys below it that are not paths, such as /a//b.
+
 Examples:
   quorate tree
   quorate tree /config --values
@@ -215,8 +217,9 @@ pub async fn tree(args: TreeArgs, client: &Client, output: Output) -> Result<(),
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let is_cut = kvs.len() > limit;
     kvs.truncate(limit);
+    let mut others: Vec<KeyValue> = kvs.extract_if(.., |kv| Path::new(kv.key.clone()).is_err()).collect();
     let root = KeyTree::new(&args.path, kvs);
-    if root.is_empty() && args.path != "/" {
+    if root.is_empty() && others.is_empty() && args.path != "/" {
         return Err(Failure::NotFound(format!("there are no keys below {}", args.path)));
     }
     if is_cut {
@@ -225,14 +228,48 @@ pub async fn tree(args: TreeArgs, client: &Client, output: Output) -> Result<(),
     if root.is_empty() {
         note_hidden_keys(&args.path, client, output).await?;
     }
+    others.splice(..0, own_key(&args, client).await?);
     if output.is_json() {
-        return output.json(&root.json(&args.path, depth, args.values));
+        let mut drawn = root.json(&args.path, depth, args.values);
+        drawn["other_keys"] = others.iter().map(|kv| render::key_value(kv, args.values)).collect();
+        return output.json(&drawn);
     }
     output.line(&output.paint.paint(Style::Bold, &args.path))?;
     let options = DrawingOptions { depth, values: args.values, paint: output.paint };
     root.lines(options).iter().try_for_each(|line| output.line(line))?;
     let (directories, keys) = root.count();
-    output.line(&output.paint.paint(Style::Dim, &format!("\ndirectories: {directories}, keys: {keys}")))
+    output.line(&output.paint.paint(Style::Dim, &format!("\ndirectories: {directories}, keys: {keys}")))?;
+    print_others(&others, args.values, output)
+}
+
+/// The key at the path of the directory itself. A user may have the right to read only the keys below it.
+async fn own_key(args: &TreeArgs, client: &Client) -> Result<Option<KeyValue>, Failure> {
+    if args.path == "/" {
+        return Ok(None);
+    }
+    let mut get = client.get(&*args.path);
+    if let Some(revision) = args.read.revision {
+        get = get.at(Revision(revision));
+    }
+    if args.read.serializable {
+        get = get.serializable();
+    }
+    match get.await.map_err(Failure::from) {
+        Ok(found) => Ok(found.kv),
+        Err(Failure::Denied(_)) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Prints the keys that have no place in the drawing.
+fn print_others(others: &[KeyValue], values: bool, output: Output) -> Result<(), Failure> {
+    if !others.is_empty() {
+        output.line("\nother keys, which delete --recursive deletes too:")?;
+    }
+    others.iter().try_for_each(|kv| {
+        let value = if values { format!(" = {}", short_value(&kv.value)) } else { String::new() };
+        output.line(&format!("{}{value}", printable(&kv.key)))
+    })
 }
 
 pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(), Failure> {

@@ -56,7 +56,7 @@ pub struct WatchArgs {
     /// Leave out deletes
     #[arg(long)]
     pub no_deletes: bool,
-    /// End after this many events
+    /// End after this many events, and the other events of the last revision
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
 }
@@ -68,9 +68,10 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<(),
         note_if_future(from, client).await?;
     }
     while let Some(changes) = stream.next().await {
-        for event in changes?.events {
-            print(&event, output)?;
-            left = left.map(|left| left - 1);
+        // A script continues with `--from` and the next revision, so it must get the whole last one.
+        for events in changes?.events.chunk_by(|one, next| one.kv.mod_revision == next.kv.mod_revision) {
+            events.iter().try_for_each(|event| print(event, output))?;
+            left = left.map(|left| left.saturating_sub(events.len() as u64));
             if left == Some(0) {
                 return Ok(());
             }

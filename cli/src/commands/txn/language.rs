@@ -84,6 +84,8 @@ pub fn parse(text: &str) -> Result<Script, ParseError> {
     let mut script = Script::default();
     let mut section = Section::Compares;
     for (index, line) in text.lines().enumerate() {
+        // Editors on Windows begin a file with a byte order mark, and `cat` leaves it at the beginning of a line.
+        let line = line.trim_start_matches('\u{feff}');
         parse_line(line, &mut section, &mut script).map_err(|reason| ParseError { line: index + 1, reason })?;
     }
     if script.then.is_empty() && script.otherwise.is_empty() && script.compares.is_empty() {

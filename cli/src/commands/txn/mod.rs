@@ -7,7 +7,7 @@ mod language;
 mod words;
 
 use std::ffi::OsString;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 
 use bytes::Bytes;
 use clap::Args;
@@ -71,19 +71,16 @@ pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), F
 }
 
 fn read(file: &OsString) -> Result<String, Failure> {
-    if file != "-" {
-        let name = file.display();
-        return std::fs::read_to_string(file).map_err(|error| Failure::io(&format!("cannot read {name}"), &error));
-    }
-    let mut stdin = std::io::stdin().lock();
-    if stdin.is_terminal() {
+    if file == "-" && std::io::stdin().is_terminal() {
         note(
             "type the transaction, one statement on each line, then Ctrl-D; `quorate txn --help` explains the language",
         );
     }
-    let mut text = String::new();
-    stdin.read_to_string(&mut text).map_err(|error| Failure::io("cannot read stdin", &error))?;
-    Ok(text)
+    let bytes = if file == "-" { Value::Stdin } else { Value::File(file.clone()) }.read()?;
+    // Text in UTF-16, as PowerShell writes it, has a zero byte beside each letter.
+    let is_utf16 = matches!(bytes[..], [_, 0, _, 0, ..] | [0, _, 0, _, ..]);
+    let text = String::from_utf8(bytes.into()).ok().filter(|_| !is_utf16);
+    text.ok_or_else(|| Failure::Failed("the transaction is not text in UTF-8; save it as UTF-8".to_owned()))
 }
 
 fn transaction(script: &Script, client: &Client, from_stdin: bool) -> Result<Txn, Failure> {
