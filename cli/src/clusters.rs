@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::target::{OPTIONS, Values, endpoint};
 
 /// The options that are paths.
-const PATHS: [&str; 6] = ["tls-dir", "ca", "cert", "key", "password-file", "token-file"];
+pub const PATHS: [&str; 6] = ["tls-dir", "ca", "cert", "key", "password-file", "token-file"];
 
 pub struct Clusters {
     pub file: PathBuf,

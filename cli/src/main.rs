@@ -24,7 +24,7 @@ mod target;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::args::Cli;
 use crate::failure::Failure;
@@ -35,7 +35,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 fn main() -> ExitCode {
     commands::completions::answer_shell();
     // Help and version go to stdout with code 0, errors to stderr with code 2.
-    let cli = Cli::parse();
+    let mut command = input::with_home_in_files(Cli::command());
+    let cli =
+        Cli::from_arg_matches(&command.get_matches_mut()).unwrap_or_else(|error| error.format(&mut command).exit());
     let format = cli.global.output;
     let code = match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -163,12 +163,17 @@ fn merge(mut values: Values, flags: &Values) -> Values {
 
 /// Adds the files of `tls-dir` that are not given by themselves. The directory of a member has no client certificate.
 fn with_files(mut values: Values) -> Values {
+    for (_, path) in values.iter_mut().filter(|(name, _)| clusters::PATHS.contains(name)) {
+        *path = quorate_server::config::with_home(Path::new(path)).display().to_string();
+    }
     if let Some(dir) = values.get("tls-dir").map(PathBuf::from) {
         let file = |name: &str| dir.join(name).display().to_string();
         values.entry("ca").or_insert_with(|| file("ca.crt"));
-        if !values.contains_key("cert") && dir.join("client.crt").exists() {
-            values.insert("cert", file("client.crt"));
-            values.entry("key").or_insert_with(|| file("client.key"));
+        // The second name is that of cert-manager.
+        let own = ["client", "tls"].into_iter().find(|name| dir.join(format!("{name}.crt")).exists());
+        if let Some(own) = own.filter(|_| !values.contains_key("cert")) {
+            values.insert("cert", file(&format!("{own}.crt")));
+            values.entry("key").or_insert_with(|| file(&format!("{own}.key")));
         }
     }
     if let Some(certificate) = values.get("cert").cloned() {
