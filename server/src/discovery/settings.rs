@@ -60,6 +60,10 @@ impl ServiceSettings {
 
     /// The fields of a document under their proper names.
     pub fn fields(bytes: &[u8], faults: &mut Vec<String>) -> Result<Map<String, Value>, String> {
+        // `quorate put /services/web ''` and tools for ZooKeeper or etcd make such a key as a directory.
+        if bytes.trim_ascii().is_empty() {
+            return Ok(Map::new());
+        }
         Ok(written::normalize(written::object(bytes)?, FIELDS, faults))
     }
 }
@@ -81,6 +85,13 @@ mod tests {
         assert_eq!(read(r#"{"protect_share": 0.8}"#).1, "");
         let (settings, faults) = read("{");
         assert!(settings == ServiceSettings::default() && faults.contains("EOF"), "{faults}");
+    }
+
+    #[test]
+    fn an_empty_key_has_no_settings_and_no_faults() {
+        for empty in ["", "\n"] {
+            assert_eq!(read(empty), (ServiceSettings::default(), String::new()));
+        }
     }
 
     #[test]
