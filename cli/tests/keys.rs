@@ -91,6 +91,53 @@ async fn keys_that_are_no_paths_are_pointed_out_and_can_be_listed() {
 }
 
 #[tokio::test]
+async fn a_tree_shows_all_keys_that_a_recursive_delete_deletes() {
+    let cluster = Cluster::start(1).await;
+    for key in ["/t", "/t/a", "/t/b/", "/t//c", "/u/"] {
+        run(&cluster, &["put", key, "x"]);
+    }
+    let others = "other keys, which delete --recursive deletes too:\n/t\n/t//c\n/t/b/\n";
+    assert_eq!(run(&cluster, &["tree", "/t"]).1, format!("/t\n└── a\n\ndirectories: 0, keys: 1\n\n{others}"));
+    assert_eq!(json(&cluster, &["tree", "/u"])["other_keys"][0]["key"], "/u/");
+    assert_eq!(json(&cluster, &["delete", "-r", "/t"])["deleted"], 4);
+}
+
+#[tokio::test]
+async fn a_script_from_windows_runs_and_a_watch_prints_its_whole_revision() {
+    let cluster = Cluster::start(1).await;
+    let file = cluster.dir().join("script");
+    let script = "\u{feff}put /w/a 1\r\n\u{feff}put /w/b 2\r\n";
+    std::fs::write(&file, script.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    assert!(run(&cluster, &["txn", file.to_str().unwrap()]).2.contains("save it as UTF-8"));
+    std::fs::write(&file, script).unwrap();
+    assert_eq!(json(&cluster, &["txn", file.to_str().unwrap()])["succeeded"], true);
+    run(&cluster, &["put", "/w/c", "3"]);
+    let events = run(&cluster, &["watch", "--subtree", "/w", "--from", "1", "--count", "1"]).1;
+    assert_eq!(events, "     2  put     /w/a = 1\n     2  put     /w/b = 2\n");
+}
+
+#[tokio::test]
+async fn a_tilde_that_no_shell_has_replaced_is_the_home_directory() {
+    let cluster = Cluster::start(1).await;
+    let (home, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let run = |arguments: &[&str]| {
+        let output = quorate(&cluster, arguments).env("HOME", home.path()).current_dir(work.path()).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    run(&["cert", "ca", "--dir=~/certs"]);
+    assert!(home.path().join("certs/ca.crt").exists());
+    run(&["put", "/ca", "@~/certs/ca.crt"]);
+    assert!(run(&["get", "/ca"]).starts_with("-----BEGIN"));
+    assert!(run(&["--ca=~/certs/ca.crt", "get", "/ca"]).contains("the server speaks plain text"));
+    std::fs::write(home.path().join("q.toml"), "data-dir = \"~/x\"\naudit-log = \"~/audit\"\n").unwrap();
+    let settings = run(&["serve", "--config=~/q.toml", "--check"]);
+    for file in ["x", "audit"] {
+        assert!(settings.contains(home.path().join(file).to_str().unwrap()), "{settings}");
+    }
+    assert_eq!(std::fs::read_dir(work.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
 async fn a_directory_is_named_as_it_is_listed() {
     let cluster = Cluster::start(1).await;
     run(&cluster, &["put", "/big/00/a", "1"]);

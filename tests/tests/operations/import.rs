@@ -1,14 +1,16 @@
 //! `quorate import etcd`, from Debian's etcd, and the way back.
 
 use etcd_client::{Client, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp};
+use quorate_tests::address::{at, loopback};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::etcd::Etcd;
 use quorate_tests::foreign;
-use quorate_tests::process::Process;
+use quorate_tests::process::{Process, binary};
 use quorate_tests::wait::until;
 use serde_json::{Value as Json, json};
+use tokio::net::{TcpListener, TcpStream};
 
-use crate::{etcdctl, quorate, until_accounts_work, web};
+use crate::{etcdctl, quorate, run, until_accounts_work, web};
 
 /// All keys with their values and leases.
 async fn content(client: &mut Client) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
@@ -75,6 +77,100 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
         assert_eq!(etcdctl(here, verb).await.ok(), etcdctl(from, &format!("--user root:pw {verb}")).await.ok());
     }
     quorate(&cluster, &format!("import etcd --from {here} --overwrite")).await.assert(2, "this cluster itself");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_again() {
+    foreign::install().await;
+    let (cluster, etcd) = (Cluster::start_with(1, &["--value-bytes-max", "4096"]).await, Etcd::start().await);
+    let (from, here) = (etcd.endpoint().to_owned(), cluster.places[0].client.clone());
+    let mut ours = Client::connect([&here], None).await.unwrap();
+    let mut theirs = Client::connect([&from], None).await.unwrap();
+    fill(&mut theirs).await;
+    theirs.delete(&b"\0\xff"[..], None).await.unwrap();
+    theirs.put("/z/large", vec![7; 5_000], None).await.unwrap();
+    until_accounts_work(&cluster).await;
+    let mut refused = async |flags: &str, code, text: &str| {
+        let ran = quorate(&cluster, &format!("import etcd --from {from} {flags}")).await;
+        ran.assert(code, text);
+        assert!(!ran.err.contains("--overwrite"), "{ran:?}");
+        assert_eq!((content(&mut ours).await.len(), ours.leases().await.unwrap().leases().len()), (0, 0));
+        ran.err
+    };
+    assert!(refused("", 1, "/z/large, has 5008 bytes").await.contains("value-bytes-max"));
+    theirs.delete("/z/large", None).await.unwrap();
+
+    let accounts =
+        "role add all; user add ann:pw; user grant-role ann all; user add root:pw; user grant-role root root";
+    for verb in accounts.split(';') {
+        etcdctl(&from, verb).await.ok();
+    }
+    let all_keys = etcd_client::Permission::read("").with_all_keys();
+    theirs.role_grant_permission("all", all_keys).await.unwrap();
+    etcdctl(&from, "auth enable").await.ok();
+    let password = cluster.dir().join("password");
+    std::fs::write(&password, "pw").unwrap();
+    let login = |user: &str| format!("--from-user {user} --from-password-file {}", password.display());
+    refused(&login("ann"), 10, "the role root in --from-user").await;
+
+    // The import logs in at etcd before it connects to Quorate. At that moment, a new password ends its token.
+    let relay = TcpListener::bind((loopback(), 0)).await.unwrap();
+    let arguments = format!("--endpoints {} --timeout 1m import etcd --from {from}", relay.local_addr().unwrap());
+    let relaying = tokio::spawn(async move {
+        let mut accepted = relay.accept().await;
+        let as_root = etcd_client::ConnectOptions::new().with_user("root", "pw");
+        Client::connect([from], Some(as_root)).await.unwrap().user_change_password("root", "pw").await.unwrap();
+        while let Ok((mut client, _)) = accepted {
+            let mut member = TcpStream::connect(&here).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut member).await });
+            accepted = relay.accept().await;
+        }
+    });
+    run(binary(), &format!("{arguments} {}", login("root"))).await.assert(0, "2502 keys");
+    relaying.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_reads_an_etcd_with_a_self_signed_certificate_or_names_the_way() {
+    foreign::install().await;
+    let cluster = Cluster::start(1).await;
+    until_accounts_work(&cluster).await;
+    let dir = cluster.dir().display();
+    let start = |name: &str, arguments: String| {
+        let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();
+        Process::start_program("etcd".as_ref(), &arguments, &cluster.dir().join(format!("{name}.log")))
+    };
+    let serve = async |name: &str, host, tls: &str| {
+        let (client, peer) = (at(host, 2379), at(host, 2380));
+        let flags = format!(
+            "--name e --data-dir {dir}/{name} {tls} --listen-client-urls https://{client} --advertise-client-urls \
+             https://{client} --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
+             --initial-cluster e=http://{peer}"
+        );
+        let etcd = start(name, flags);
+        etcdctl(&format!("https://{client}"), &format!("--insecure-skip-tls-verify put /{name} 1")).await.ok();
+        (etcd, client)
+    };
+    let import = async |flags: String| quorate(&cluster, &format!("import etcd --overwrite --from {flags}")).await;
+
+    let host = loopback();
+    let key = format!("-newkey rsa:2048 -nodes -keyout {dir}/own.key -out {dir}/own.crt");
+    run("openssl", &format!("req -x509 {key} -subj /CN=etcd -addext subjectAltName=IP:{host}")).await.ok();
+    let (_own, from) = serve("own", host, &format!("--cert-file {dir}/own.crt --key-file {dir}/own.key")).await;
+    for from in [from.clone(), format!("https://{from}")] {
+        let ran = import(from).await;
+        assert!(ran.code == 1 && ran.err.contains("--from-ca") && !ran.err.contains("--overwrite"), "{ran:?}");
+    }
+    import(format!("{from} --from-ca {dir}/own.crt")).await.assert(0, "1 keys");
+
+    // `--auto-tls` makes a P-521 key, which the TLS library does not support.
+    let (_automatic, from) = serve("automatic", loopback(), "--auto-tls").await;
+    let (certificate, proxy) = (format!("{dir}/automatic/fixtures/client/cert.pem"), at(loopback(), 23790));
+    import(format!("{from} --from-ca {certificate}")).await.assert(1, "etcd grpc-proxy start");
+    let flags = format!("grpc-proxy start --endpoints https://{from} --cacert {certificate} --listen-addr {proxy}");
+    let _proxy = start("proxy", flags);
+    etcdctl(&proxy, "get /automatic").await.ok();
+    import(proxy).await.assert(0, "written: 1, deleted: 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
