@@ -6,27 +6,34 @@
 //!
 //! Invariants:
 //! - A request above a limit reaches no service.
-//! - A request above the limit of bytes is refused while it arrives, before the member has all of it in memory.
+//! - A message counts with its announced length, so one above the limit of bytes is refused before it arrives.
+//! - With access control, a client without credentials is refused before more than a small message of it arrives.
 
-use std::error::Error;
 use std::future::{Ready, ready};
-use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
 use http::{HeaderValue, Request, Response};
-use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use quorate_state::command::Principal;
+use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::Service;
 
 use super::call::{Call, Client, within};
 use super::limits::LimitReached;
-use crate::api;
+use crate::error::{ConsensusError, Happened, RequestError};
+use crate::inbound::{Admission, Defect, GuardedBody, Rules, SMALL_BYTES};
+use crate::member::Member;
+use crate::{api, due};
+
+/// A message of a stream waits this long for room below the limit of bytes. Its refusal would end the whole stream.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
+/// No service takes a message that is this much longer than `request-bytes-max`.
+const DECODER_EXTRA_BYTES: usize = 4 << 20;
 
 /// Counts the requests of one connection.
 #[derive(Clone)]
@@ -35,14 +42,20 @@ pub struct Counted<S> {
     client: Arc<Client>,
 }
 
-/// Counts each request for its user. The [`Principal`] is in the extensions of the request.
+/// Counts each request for its user, and guards its body. The [`Principal`] is in the extensions of the request.
 #[derive(Clone)]
-pub struct Identified<S>(pub S);
+pub struct Identified<S> {
+    pub service: S,
+    pub member: Arc<Member>,
+}
 
-/// The body of a request, whose bytes are counted.
-pub struct CountedBody<B> {
-    body: B,
+/// Decides about the messages of one call.
+pub struct ClientRules {
     call: Arc<Call>,
+    member: Arc<Member>,
+    has_credentials: bool,
+    /// Set by the first large message.
+    buffer: OnceLock<Arc<Call>>,
 }
 
 impl<S> Counted<S> {
@@ -59,7 +72,7 @@ fn refusal(call: &Call, reached: LimitReached) -> Status {
 
 impl<S, B> Service<Request<B>> for Counted<S>
 where
-    S: Service<Request<CountedBody<B>>, Response = Response<Body>>,
+    S: Service<Request<B>, Response = Response<Body>>,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
@@ -70,13 +83,12 @@ where
         self.service.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let call = self.client.call(request.uri().path_and_query().cloned());
         call.measure(request.uri().path(), request.headers().get("traceparent").map(HeaderValue::as_bytes));
         if let Err(reached) = call.begin() {
             return Either::Left(ready(Ok(refusal(&call, reached).into_http())));
         }
-        let mut request = request.map(|body| CountedBody { body, call: Arc::clone(&call) });
         request.extensions_mut().insert(Arc::clone(&call));
         let answer = within(Some(Arc::clone(&call)), self.service.call(request));
         Either::Right(Box::pin(async move {
@@ -116,51 +128,88 @@ fn note_result(call: &Call, status: &Status) {
 
 impl<S, B> Service<Request<B>> for Identified<S>
 where
-    S: Service<Request<B>, Response = Response<Body>>,
+    S: Service<Request<GuardedBody<B, ClientRules>>, Response = Response<Body>>,
 {
     type Response = S::Response;
     type Error = S::Error;
     type Future = Either<Ready<Result<S::Response, S::Error>>, S::Future>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
+        self.service.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let extensions = request.extensions();
-        if let (Some(call), Some(who)) = (extensions.get::<Arc<Call>>(), extensions.get::<Principal>())
-            && let Err(reached) = call.identify(who)
-        {
-            return Either::Left(ready(Ok(refusal(call, reached).into_http())));
+        let refuse = |status: Status| Either::Left(ready(Ok(status.into_http())));
+        let Some(call) = request.extensions().get::<Arc<Call>>().cloned() else {
+            return refuse(Status::internal("the request was not counted"));
+        };
+        let who = request.extensions().get::<Principal>();
+        if let Some(Err(reached)) = who.map(|who| call.identify(who)) {
+            return refuse(refusal(&call, reached));
         }
-        Either::Right(self.0.call(request))
+        let has_credentials = who.is_some_and(|who| *who != Principal::Nobody);
+        let rules = ClientRules { call, member: Arc::clone(&self.member), has_credentials, buffer: OnceLock::new() };
+        Either::Right(self.service.call(GuardedBody::around(request, rules)))
     }
 }
 
-impl<B> http_body::Body for CountedBody<B>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    B::Error: Into<Box<dyn Error + Send + Sync>>,
-{
-    type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Some(frame) = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx)) else { return Poll::Ready(None) };
-        let frame = frame.map_err(Into::<Self::Error>::into)?;
-        let bytes = frame.data_ref().map_or(0, Bytes::len);
-        if let Err(reached) = self.call.received(bytes) {
-            // The service answers with this status.
-            return Poll::Ready(Some(Err(refusal(&self.call, reached).into())));
+impl Rules for ClientRules {
+    fn begin(&self, bytes: usize, is_stream: bool) -> Result<Option<Admission>, Status> {
+        // The decoder refuses such a message. A refusal for the limit of bytes would invite the client to repeat it.
+        let is_too_large = bytes > self.member.limits.request_bytes_max + DECODER_EXTRA_BYTES;
+        if !is_stream && !is_too_large {
+            self.call.received(bytes).map_err(|reached| refusal(&self.call, reached))?;
         }
-        Poll::Ready(Some(Ok(frame)))
+        if bytes <= SMALL_BYTES {
+            return Ok(None);
+        }
+        let (call, member, has_credentials) = (Arc::clone(&self.call), Arc::clone(&self.member), self.has_credentials);
+        let buffer = Arc::clone(self.buffer.get_or_init(|| call.buffer()));
+        Ok(Some(Box::pin(async move {
+            if !has_credentials {
+                refuse_stranger(&member).await.map_err(|error| api::refusal(call.path(), error))?;
+            }
+            let message = call.request();
+            if is_stream && !is_too_large {
+                let counted = wait_for_room(&message, bytes).await.and_then(|()| buffer.grow_to(bytes));
+                counted.map_err(|reached| refusal(&call, reached))?;
+            }
+            Ok(Box::new(message) as Box<dyn Send>)
+        })))
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+    fn refusal(&self, defect: Defect) -> Status {
+        let (path, reason) = (self.call.path(), defect.to_string());
+        self.call.refused(&reason);
+        match defect {
+            Defect::TooManyItems(_) => api::too_many_items(path, reason),
+            // The decoder uses this code too.
+            Defect::Malformed => Status::internal(reason),
+            Defect::Stalled => {
+                let late = ConsensusError::Deadline { waiting_for: "the rest of the request", happened: Happened::No };
+                api::refusal(path, late.into())
+            }
+        }
     }
+}
 
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+/// Refuses a client without credentials, if access control is enabled.
+pub async fn refuse_stranger(member: &Member) -> Result<(), RequestError> {
+    if member.authenticator.is_enabled() {
+        // Access control may have been disabled, and this member does not know it yet.
+        member.barrier(due::default()).await?;
+        member.check(&Principal::Nobody, Vec::new()).await?;
+    }
+    Ok(())
+}
+
+/// Counts the bytes of a message, as soon as the limits allow it.
+async fn wait_for_room(message: &Call, bytes: usize) -> Result<(), LimitReached> {
+    let until = Instant::now() + ROOM_TIMEOUT;
+    loop {
+        match message.received(bytes) {
+            Err(reached) if Instant::now() < until => sleep(Duration::from_millis(reached.retry_after_ms)).await,
+            counted => return counted,
+        }
     }
 }

@@ -110,6 +110,26 @@ async fn the_items_of_a_batch_count_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_batch_is_answered_whole_before_a_later_message_is_refused() {
+    const ITEMS: u64 = 10_000;
+    let server = limited(NONE).await;
+    let item =
+        |tag| v1::BatchItem { tag, request: Some(v1::batch_item::Request::Get(get("/a"))), ..Default::default() };
+    let batches = [(0..ITEMS).map(item).collect(), vec![v1::BatchItem::default(); 200_000]];
+    let mut client = v1::batch_client::BatchClient::new(server.channel());
+    let answers = client.execute(futures::stream::iter(batches.map(|items| v1::BatchRequest { items }))).await;
+    let mut answers: Vec<_> = answers.unwrap().into_inner().collect().await;
+    let refused = answers.pop().unwrap().unwrap_err();
+    assert_eq!((refused.code(), detail(&refused).kind()), (Code::InvalidArgument, Kind::TooLarge), "{refused}");
+    let answers = answers.into_iter().flat_map(|message| message.unwrap().answers);
+    let found = answers.filter(|answer| matches!(answer.answer, Some(Answer::Get(_))));
+    let mut tags: Vec<u64> = found.map(|answer| answer.tag).collect();
+    tags.sort_unstable();
+    assert!(tags.into_iter().eq(0..ITEMS));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn requests_in_progress_have_a_limit_of_bytes() {
     let server = limited(UsageLimits { bytes: Some(400), ..NONE }).await;
     let mut locks = v1::lock_client::LockClient::new(server.channel());
@@ -148,6 +168,21 @@ async fn requests_in_progress_have_a_limit_of_bytes() {
     locks.release(release).await.unwrap();
     waiting.await.unwrap().unwrap();
     server.kv().put(put()).await.unwrap();
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_buffers_that_streams_keep_have_the_limit_of_bytes_too() {
+    let server = limited(UsageLimits { bytes: Some(1 << 20), ..NONE }).await;
+    let large = || Watch::Create(v1::WatchCreate { watch_id: 1, key: vec![1; 600_000].into(), ..Default::default() });
+    let (mut first, mut second) = (WatchStream::open(&server).await, WatchStream::open(&server).await);
+    for _ in 0..2 {
+        first.send(large()).await;
+        assert_eq!(first.next().await.end.unwrap().reason(), v1::watch_end::Reason::Invalid);
+    }
+    second.send(large()).await;
+    assert_native(&second.try_next().await.unwrap_err(), "bytes");
+    etcd::kv(&server).put(etcd::put("/a", &"v".repeat(1_100_000))).await.unwrap();
     server.stop().await;
 }
 

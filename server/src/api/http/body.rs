@@ -3,17 +3,21 @@
 //! Invariants:
 //! - Bytes in memory count against the limit of their connection, and one message has at most `bytes_max` of them.
 //! - A message has at most [`VALUES_MAX`] values, because each one takes far more memory than its text.
+//! - A large message needs credentials before it is read, and a message must keep arriving, as in gRPC.
 //! - The search for the end of an object looks at each byte once.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use serde_json::Value as Json;
 use tonic::body::Body;
 
 use crate::api::errors::{Refusal, Result};
+use crate::inbound::{Defect, Pace, SMALL_BYTES};
 use crate::security::call::{Call, Client};
 
 /// Windows programs begin UTF-8 with these bytes.
@@ -30,18 +34,22 @@ pub struct BodyReader {
     /// Holds the bytes of the present message against the limit of the connection.
     counted: Arc<Call>,
     scanner: Scanner,
+    pace: Pace,
+    /// Refuses a client without credentials. It runs once, when a message turns out to be large.
+    pub admission: Option<BoxFuture<'static, Result<()>>>,
 }
 
 impl BodyReader {
     pub fn new(body: Body, bytes_max: usize, client: &Arc<Client>) -> Self {
         let (counted, client) = (client.call(None), Arc::clone(client));
-        Self { body, buffer: BytesMut::new(), bytes_max, client, counted, scanner: Scanner::default() }
+        let (scanner, pace) = Default::default();
+        Self { body, buffer: BytesMut::new(), bytes_max, client, counted, scanner, pace, admission: None }
     }
 
     /// The whole body.
     pub async fn bytes(mut self) -> Result<Bytes> {
-        self.check_size(usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX))?;
-        while self.read_more().await? {}
+        self.check_size(usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX)).await?;
+        while self.read_more(true).await? {}
         Ok(self.buffer.freeze())
     }
 
@@ -56,29 +64,44 @@ impl BodyReader {
             if let Some(end) = self.scanner.end_of_object(&self.buffer) {
                 let object = parse(&self.buffer[..end]);
                 self.buffer.advance(end);
-                (self.scanner, self.counted) = (Scanner::default(), self.client.call(None));
+                if end > SMALL_BYTES && self.buffer.len() < end {
+                    // A stream must not keep the memory of its largest message.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
+                (self.scanner, self.pace, self.counted) = (Scanner::default(), Pace::default(), self.client.call(None));
                 return object.map(Some);
             }
-            if !self.read_more().await? {
+            if !self.read_more(self.scanner.depth > 0 || self.buffer.len() > SMALL_BYTES).await? {
                 // The parser says what is wrong with a rest.
                 return Ok(Some(parse(&self.buffer.split())?).filter(|rest| !rest.is_null()));
             }
         }
     }
 
-    /// False: the body has ended.
-    async fn read_more(&mut self) -> Result<bool> {
-        let Some(frame) = self.body.frame().await else { return Ok(false) };
+    /// False: the body has ended. A stream may be silent unless a message `has_begun`.
+    async fn read_more(&mut self, has_begun: bool) -> Result<bool> {
+        let frame = tokio::select! {
+            biased;
+            frame = self.body.frame() => frame,
+            () = poll_fn(|cx| self.pace.poll_stalled(cx)), if has_begun => {
+                return Err(Refusal::invalid(Defect::Stalled.to_string()));
+            }
+        };
+        let Some(frame) = frame else { return Ok(false) };
         let frame = frame.map_err(|error| Refusal::invalid(format!("the request broke off: {}", error.message())))?;
         if let Some(data) = frame.data_ref() {
-            self.check_size(self.buffer.len() + data.len())?;
+            self.check_size(self.buffer.len() + data.len()).await?;
+            self.pace.arrived(data.len());
             self.counted.received(data.len())?;
             self.buffer.extend_from_slice(data);
         }
         Ok(true)
     }
 
-    fn check_size(&self, bytes: usize) -> Result<()> {
+    async fn check_size(&mut self, bytes: usize) -> Result<()> {
+        if let Some(admission) = self.admission.take_if(|_| bytes > SMALL_BYTES) {
+            admission.await?;
+        }
         if bytes > self.bytes_max {
             return Err(Refusal::too_large(format!("the request has more than {} bytes; split it", self.bytes_max)));
         }
@@ -132,6 +155,7 @@ impl Scanner {
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt as _;
     use http_body::Frame;
     use http_body_util::StreamBody;
     use serde_json::json;
@@ -165,6 +189,19 @@ mod tests {
             assert!(used.bytes_max < 1_000, "{used:?}");
         }
         assert!(parse(format!("[\"{}\"]", "{,[".repeat(VALUES_MAX)).as_bytes()).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_object_must_keep_arriving_but_a_stream_may_be_silent() {
+        let left_open = |text: &'static str| {
+            let chunks = futures::stream::iter([Ok::<_, tonic::Status>(Frame::data(Bytes::from(text)))]);
+            BodyReader { body: Body::new(StreamBody::new(chunks.chain(futures::stream::pending()))), ..reader("", 1) }
+        };
+        assert!(left_open("").bytes().await.unwrap_err().message.contains("stopped arriving"));
+        assert!(left_open("{").next_object().await.unwrap_err().message.contains("stopped arriving"));
+        let mut stream = left_open("{}\n");
+        stream.next_object().await.unwrap();
+        tokio::time::timeout(std::time::Duration::from_hours(1), stream.next_object()).await.unwrap_err();
     }
 
     #[tokio::test]

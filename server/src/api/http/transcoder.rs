@@ -17,12 +17,13 @@ use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
-use quorate_proto::v1::LoginRequest;
 use quorate_proto::v1::auth_client::AuthClient;
+use quorate_proto::v1::{ErrorDetail, LoginRequest};
+use quorate_state::command::Principal;
 use serde_json::{Value as Json, json};
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -36,8 +37,11 @@ use super::status::{error_body, failure, failure_with};
 use super::{Gateway, JSON, response};
 use crate::api::errors::Refusal;
 use crate::api::limits::MESSAGE_EXTRA_BYTES;
-use crate::descriptors;
-use crate::error::Happened;
+use crate::error::{Happened, RequestError};
+use crate::inbound::SMALL_BYTES;
+use crate::security::admission;
+use crate::security::caller::Credentials;
+use crate::{api, descriptors};
 
 /// Headers that mean the same in gRPC.
 const PASSED_ON: [&str; 5] = ["authorization", "token", "grpc-timeout", "hasleader", "traceparent"];
@@ -57,9 +61,9 @@ impl Gateway {
     ) -> Response<Body> {
         let answers = async {
             if method.is_client_streaming() {
-                return self.call_with_stream(method, style, head, self.reader(body)).await;
+                return self.call_with_stream(method, style, head, self.reader(method, head, body)).await;
             }
-            let request = message(method.input(), &self.reader(body).document().await?, style)?;
+            let request = message(method.input(), &self.reader(method, head, body).document().await?, style)?;
             self.call(method, head, stream::iter([request])).await
         };
         if method.is_server_streaming() {
@@ -71,10 +75,44 @@ impl Gateway {
         }
     }
 
-    pub(super) fn reader(&self, body: Body) -> BodyReader {
+    pub(super) fn reader(&self, method: &MethodDescriptor, head: &Parts, body: Body) -> BodyReader {
         // Base64 needs four bytes for three.
         let bytes_max = self.member.limits.request_bytes_max / 3 * 4 + MESSAGE_EXTRA_BYTES;
-        BodyReader::new(body, bytes_max, &self.client)
+        let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES as u64);
+        let mut reader = BodyReader::new(body, bytes_max, &self.client);
+        if !is_small && self.member.authenticator.is_enabled() {
+            let (gateway, path, head) = (self.clone(), descriptors::path(method), head.clone());
+            reader.admission = Some(Box::pin(async move {
+                gateway.refuse_stranger(path, &head).await.map_err(|status| Refusal {
+                    code: status.code(),
+                    message: status.message().to_owned(),
+                    detail: ErrorDetail::from_status_details(status.details()).unwrap_or_default(),
+                })
+            }));
+        }
+        reader
+    }
+
+    /// Refuses a request without valid credentials, as the gRPC method with this path would.
+    async fn refuse_stranger(&self, path: String, head: &Parts) -> Result<(), Status> {
+        let mut request = http::Request::new(());
+        *request.headers_mut() = self.headers(head).await?;
+        request.extensions_mut().insert(self.connection.clone());
+        let authenticator = &self.member.authenticator;
+        let checked = async {
+            let who = match Credentials::of(&request) {
+                None => Principal::Nobody,
+                Some(credentials) => match authenticator.recognise(credentials)? {
+                    Some(who) => who,
+                    None => authenticator.authenticate(credentials).await?,
+                },
+            };
+            if who == Principal::Nobody { admission::refuse_stranger(&self.member).await } else { Ok(()) }
+        };
+        checked.await.map_err(|error: RequestError| {
+            self.client.call(path.parse().ok()).refused(&error.to_string());
+            api::refusal(&path, error)
+        })
     }
 
     async fn call_with_stream(

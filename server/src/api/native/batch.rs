@@ -1,8 +1,8 @@
 //! `Batch`: one stream that carries many requests in each message.
 //!
 //! Invariants:
-//! - At most [`BATCH_ITEMS_MAX`] items are in progress. Beyond that, the member does not read the stream, so the client
-//!   waits.
+//! - While [`BATCH_ITEMS_MAX`] items are in progress, the member does not read the stream, so the client waits. A
+//!   message starts at most as many at once. Its other items wait encoded, because they are far smaller then.
 //! - Every accepted item gets exactly one answer. When the client ends its side, the remaining items are answered
 //!   before the stream ends.
 //! - Each item has the rights that the caller has when it arrives, because a stream may stay open for days.
@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -28,6 +29,7 @@ use crate::api::limits::{BATCH_ANSWER_BYTES_MAX, BATCH_ITEMS_MAX};
 use crate::api::streams::next_request;
 use crate::due;
 use crate::member::Member;
+use crate::security::admission::refuse_stranger;
 use crate::security::call::{self, Call};
 use crate::security::caller;
 
@@ -41,12 +43,19 @@ impl Batch for BatchService {
         &self,
         request: Request<Streaming<v1::BatchRequest>>,
     ) -> Result<Response<Self::ExecuteStream>, Status> {
+        let who = caller(&request);
+        if who == Principal::Nobody {
+            // Even a small message can start thousands of items.
+            refuse_stranger(&self.0).await.map_err(Refusal::from)?;
+        }
         let pipeline = Pipeline {
             closing: self.0.until_closing(),
             member: Arc::clone(&self.0),
-            who: Arc::new(caller(&request)),
+            who: Arc::new(who),
             call: call::current(),
             requests: Some(request.into_inner()),
+            waiting: None,
+            failure: None,
             in_flight: FuturesUnordered::new(),
         };
         let answers = futures::stream::unfold(pipeline, |mut pipeline| async move {
@@ -65,13 +74,25 @@ struct Pipeline {
     call: Option<Arc<Call>>,
     /// `None` once the client has ended its side.
     requests: Option<Streaming<v1::BatchRequest>>,
+    waiting: Option<Waiting>,
+    /// Ends the stream once the items in progress are answered.
+    failure: Option<Status>,
     in_flight: FuturesUnordered<BoxFuture<'static, v1::BatchAnswer>>,
+}
+
+/// The items of a message that have not started yet.
+struct Waiting {
+    /// Each item follows its length.
+    encoded: Bytes,
+    /// Counts these bytes for the limits of the client.
+    _counted: Option<Arc<Call>>,
 }
 
 impl Pipeline {
     /// The answers that are ready; `None` at the end of the stream.
     async fn next(&mut self) -> Option<Result<v1::BatchResponse, Status>> {
         loop {
+            self.start_waiting();
             let room = self.in_flight.len() < BATCH_ITEMS_MAX;
             tokio::select! {
                 biased;
@@ -81,21 +102,50 @@ impl Pipeline {
                 // Items in progress are still answered. Messages that were not read yet are ignored.
                 () = &mut self.closing, if self.requests.is_some() => self.requests = None,
                 message = next_request(&mut self.requests), if room && self.requests.is_some() => match message {
-                    Ok(Some(message)) => self.begin(message),
+                    Ok(Some(message)) => self.accept(message.items),
                     Ok(None) => self.requests = None,
-                    Err(status) => return Some(Err(status)),
+                    Err(status) => self.fail(status),
                 },
-                else => return None,
+                else => return self.failure.take().map(Err),
             }
         }
     }
 
-    fn begin(&mut self, message: v1::BatchRequest) {
-        for item in message.items {
-            let call = self.call.as_ref().map(|stream| stream.request());
-            let answer = answer(Arc::clone(&self.member), Arc::clone(&self.who), call.clone(), item);
-            self.in_flight.push(call::within(call, answer).boxed());
+    fn accept(&mut self, mut items: Vec<v1::BatchItem>) {
+        if items.len() > BATCH_ITEMS_MAX {
+            let later = items.drain(BATCH_ITEMS_MAX..).flat_map(|item| item.encode_length_delimited_to_vec());
+            let encoded: Bytes = later.collect();
+            let counted = self.call.as_ref().map(|stream| stream.request());
+            if let Some(Err(reached)) = counted.as_ref().map(|call| call.received(encoded.len())) {
+                return self.fail(Refusal::from(reached).into());
+            }
+            self.waiting = Some(Waiting { encoded, _counted: counted });
         }
+        for item in items {
+            self.start(item);
+        }
+    }
+
+    fn start_waiting(&mut self) {
+        while self.in_flight.len() < BATCH_ITEMS_MAX
+            && let Some(waiting) = &mut self.waiting
+        {
+            match v1::BatchItem::decode_length_delimited(&mut waiting.encoded) {
+                Ok(item) => self.start(item),
+                // No item is left.
+                Err(_) => self.waiting = None,
+            }
+        }
+    }
+
+    fn start(&mut self, item: v1::BatchItem) {
+        let call = self.call.as_ref().map(|stream| stream.request());
+        let answer = answer(Arc::clone(&self.member), Arc::clone(&self.who), call.clone(), item);
+        self.in_flight.push(call::within(call, answer).boxed());
+    }
+
+    fn fail(&mut self, status: Status) {
+        (self.requests, self.failure) = (None, Some(status));
     }
 
     /// The first answer, with all others that are ready, up to a limit.
