@@ -4,6 +4,7 @@
 //! - A line names keys. It never has a value, a password or a token.
 //! - No request waits for the file. If lines are lost, a later line says how many.
 //! - One line is one event, whatever bytes a key has: JSON escapes control characters.
+//! - A line has at most 16 KiB, whatever the request has. So a large request cannot make the queue drop its line.
 
 mod describe;
 
@@ -20,10 +21,13 @@ use x509_parser::time::ASN1Time;
 use crate::config::AuditTarget;
 use crate::error::{Happened, RequestError};
 use crate::log_queue::{AppendedFile, LogQueue, stderr};
+use crate::shorten::shortened;
 pub use describe::KeyNames;
 
 /// The lines that wait for the file take at most this many bytes. It is enough for some seconds of writes.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
+/// Each text of a line has at most this many bytes. Keys have their own limit.
+const TEXT_BYTES_MAX: usize = 640;
 
 pub struct AuditLog {
     queue: Arc<LogQueue>,
@@ -46,6 +50,8 @@ pub struct Origin<'a> {
 /// What a line tells.
 #[derive(Debug, Default)]
 pub struct Event {
+    /// The user who has logged in with this call.
+    user: Option<String>,
     /// The kind of the command. `None`: `call` says everything.
     write: Option<&'static str>,
     keys: KeyNames,
@@ -64,14 +70,14 @@ pub struct Event {
 struct Line<'a> {
     time: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<&'a str>,
+    user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     api_token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    certificate: Option<&'a str>,
-    call: &'a str,
+    certificate: Option<String>,
+    call: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     write: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,10 +85,10 @@ struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     more_keys: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    detail: Option<&'a str>,
+    detail: Option<String>,
     result: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'a str>,
+    reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<i64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -166,9 +172,20 @@ impl Event {
         self.result == "refused"
     }
 
-    /// A login with a wrong password, or without a user of this name.
-    pub fn refused_login(name: &str) -> Self {
-        let detail = Some(format!("log in as {name}"));
+    /// Says what a call without a command changes.
+    #[must_use]
+    pub fn with_detail(self, detail: Option<String>) -> Self {
+        Self { detail, ..self }
+    }
+
+    pub fn login(user: &str) -> Self {
+        Self { user: Some(user.to_owned()), detail: Some(format!("log in as {user}")), result: "ok", ..Self::default() }
+    }
+
+    /// A login with a wrong password. `None`: no user has the name. It may be a token or a password then.
+    pub fn refused_login(user: Option<&str>) -> Self {
+        let detail =
+            Some(user.map_or_else(|| "log in with an unknown name".to_owned(), |user| format!("log in as {user}")));
         Self { detail, ..Self::refusal(KeyNames::default(), "the name or the password is wrong") }
     }
 }
@@ -188,19 +205,20 @@ fn line(origin: Origin<'_>, event: &Event) -> Vec<u8> {
         Some(Principal::ApiToken(id)) => (None, Some(id.to_string())),
         Some(Principal::Nobody | Principal::Cluster) | None => (None, None),
     };
+    let short = |text: &str| shortened(text.to_owned(), TEXT_BYTES_MAX);
     let line = Line {
         time: now(),
-        user,
+        user: event.user.as_deref().or(user).map(short),
         api_token,
         from: origin.address,
-        certificate: origin.certificate,
-        call: origin.call,
+        certificate: origin.certificate.map(short),
+        call: short(origin.call),
         write: event.write,
         keys: Some(event.keys.shown()).filter(|keys| !keys.is_empty()),
         more_keys: event.keys.more(),
-        detail: event.detail.as_deref(),
+        detail: event.detail.as_deref().map(short),
         result: event.result,
-        reason: event.reason.as_deref(),
+        reason: event.reason.as_deref().map(short),
         revision: event.revision,
         replayed: event.replayed,
     };

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
+use quorate_proto::MemberId;
 use quorate_state::command::{Principal, Span, Txn};
 use tokio::task::futures::TaskLocalFuture;
 use tonic::Code;
@@ -60,6 +61,8 @@ pub struct Client {
     /// Read from the certificate when it is first needed.
     certificate: OnceLock<Option<String>>,
     usage: Arc<Usage>,
+    /// The buffers that its streams keep. They have the same limit of bytes, but do not hold up other requests.
+    buffers: Arc<Usage>,
 }
 
 /// One call of a client, or one request of a stream that carries many.
@@ -74,7 +77,9 @@ pub struct Call {
     is_answered: AtomicBool,
     /// The names of keys that the call reads, for the audit log.
     reads: Mutex<KeyNames>,
-    /// The audit log has a line for a write of this call.
+    /// What the call changes without a command, for the audit log.
+    detail: OnceLock<String>,
+    /// The audit log has a line for a write or a login of this call.
     has_written: AtomicBool,
     /// The audit log says already that the call was refused.
     is_refused: AtomicBool,
@@ -99,6 +104,11 @@ impl Calls {
         Arc::clone(&self.leases)
     }
 
+    /// The bytes of requests that one connection may have in progress.
+    pub fn connection_bytes_max(&self) -> Option<u64> {
+        self.connection_limits.bytes
+    }
+
     /// Waits a moment until the audit log is written.
     pub fn flush(&self) {
         if let Some(audit) = &self.audit {
@@ -108,10 +118,10 @@ impl Calls {
 
     /// A new connection of a client.
     pub fn client(self: &Arc<Self>, connection: &Connection, address: Option<SocketAddr>) -> Arc<Client> {
-        let usage = Arc::new(Usage::of_connection(self.connection_limits));
+        let [usage, buffers] = [(); 2].map(|()| Arc::new(Usage::of_connection(self.connection_limits)));
         let address = address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
         let (calls, connection) = (Arc::clone(self), connection.clone());
-        Arc::new(Client { calls, connection, address, certificate: OnceLock::new(), usage })
+        Arc::new(Client { calls, connection, address, certificate: OnceLock::new(), usage, buffers })
     }
 }
 
@@ -143,6 +153,7 @@ impl Call {
             bytes: AtomicU64::default(),
             is_answered: AtomicBool::default(),
             reads: Mutex::default(),
+            detail: OnceLock::new(),
             has_written: AtomicBool::default(),
             is_refused: AtomicBool::default(),
             measurement: OnceLock::new(),
@@ -152,6 +163,17 @@ impl Call {
     /// A request of the stream that this call has opened.
     pub fn request(&self) -> Arc<Self> {
         Self::new(&self.client, self.path.clone(), self.sender.clone(), self.who.clone())
+    }
+
+    /// Counts the buffer of this stream. The gRPC library keeps it as large as the largest message so far.
+    pub fn buffer(&self) -> Arc<Self> {
+        Self::new(&self.client, None, Sender::new(&self.client.buffers), OnceLock::new())
+    }
+
+    /// Counts more bytes, if this call has fewer.
+    pub fn grow_to(&self, bytes: usize) -> Result<(), LimitReached> {
+        let counted = usize::try_from(self.bytes.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
+        self.received(bytes.saturating_sub(counted))
     }
 
     /// Begins to measure this call, as a request of the method at this path.
@@ -243,7 +265,7 @@ impl Call {
     pub fn succeeded(&self) {
         let is_wanted = self.client.calls.audit_reads || self.is_grave();
         if self.is_audited() && is_wanted && !self.has_written.load(Ordering::Relaxed) {
-            self.tell(&Event::call(std::mem::take(&mut *self.reads.lock())));
+            self.tell(&Event::call(std::mem::take(&mut *self.reads.lock())).with_detail(self.detail.get().cloned()));
         }
     }
 
@@ -306,12 +328,27 @@ pub fn reads_by(txn: &Txn) {
     }
 }
 
-/// Notes a login that was refused.
-pub fn refused_login(name: &str) {
+/// Notes which member the current call removes. Afterwards, nothing else tells the name of its id.
+pub fn removes_member(id: MemberId, name: &str) {
+    if let Some(call) = current() {
+        call.detail.get_or_init(|| format!("remove the member {name} with the id {id}"));
+    }
+}
+
+/// Notes a login that has succeeded.
+pub fn logged_in(user: &str) {
+    if let Some(call) = current() {
+        call.has_written.store(true, Ordering::Relaxed);
+        call.tell(&Event::login(user));
+    }
+}
+
+/// Notes a login that was refused. `None`: no user has the name.
+pub fn refused_login(user: Option<&str>) {
     if let Some(call) = current()
         && !call.is_refused.swap(true, Ordering::Relaxed)
     {
-        call.tell(&Event::refused_login(name));
+        call.tell(&Event::refused_login(user));
     }
 }
 

@@ -8,8 +8,12 @@ use quorate_state::accounts::AccountChange;
 use quorate_state::command::{Command, Span, Txn, TxnOp};
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
 
+use crate::shorten::shortened;
+
 /// The names of keys in a line. A transaction may have many more.
 const KEYS_MAX: usize = 32;
+/// A longer name of a key or a range loses its middle.
+const NAME_BYTES_MAX: usize = 384;
 
 /// The names of the first keys, and the number of the others.
 #[derive(Debug, Default)]
@@ -57,7 +61,7 @@ impl KeyNames {
 
     fn add_name(&mut self, name: impl FnOnce() -> String) {
         if self.shown.len() < KEYS_MAX {
-            self.shown.push(name());
+            self.shown.push(shortened(name(), NAME_BYTES_MAX));
         } else {
             self.more += 1;
         }
@@ -111,6 +115,8 @@ fn name(span: &Span) -> String {
 
 /// Text as it is. Other bytes are escaped.
 fn text(bytes: &[u8]) -> String {
+    // In etcd's API, the bounds of a range may be far longer than any key.
+    let bytes = &bytes[..bytes.len().min(Key::BYTES_MAX)];
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
 

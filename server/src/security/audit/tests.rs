@@ -110,6 +110,19 @@ fn keys_are_written_as_text() {
 }
 
 #[test]
+fn a_line_is_bounded_whatever_a_request_has() {
+    let long = "\u{1}".repeat(900_000);
+    let delete = TxnOp::Delete(Delete::new(Span::Range { start: "z".into(), end: Some(long.clone().into()) }));
+    let then = std::iter::once(TxnOp::Put(put("/a"))).chain(std::iter::repeat_n(delete, 40)).collect();
+    let denied = RequestError::Rejected(Rejection::Access(AccessError::Denied(long.clone())));
+    let event = Event::write(&Command::Txn(Txn { then, ..Txn::default() }), Err(&denied));
+    let who = Principal::User { name: long.clone(), auth_revision: 1 };
+    let origin = Origin { who: Some(&who), address: None, certificate: Some(&long), call: &long };
+    let line = String::from_utf8(line(origin, &event.with_detail(Some(long.clone())))).unwrap();
+    assert!(line.len() <= 16 << 10 && line.contains(r#""keys":["/a","z..\u0001"#), "{}", line.len());
+}
+
+#[test]
 fn other_changes_are_told_without_secrets() {
     let secret = || SecretHash(SECRET.into());
     let (alice, ops) = (|| "alice".to_owned(), || "ops".to_owned());
@@ -132,7 +145,7 @@ fn other_changes_are_told_without_secrets() {
     ] {
         assert_eq!(told(&Event::abandoned(&command))["detail"], detail);
     }
-    let login = told(&Event::refused_login("alice"));
+    let login = told(&Event::refused_login(Some("alice")));
     assert_eq!((&login["detail"], &login["result"]), (&json!("log in as alice"), &json!("refused")));
 }
 

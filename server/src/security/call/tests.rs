@@ -137,7 +137,7 @@ async fn a_refused_call_has_one_line_and_a_read_only_on_request() {
         put_call.failed(Code::InvalidArgument, "this text may quote a value");
         test.call("/quorate.v1.Cluster/MemberRemove").succeeded();
         test.call("/quorate.v1.Cluster/MemberList").failed(Code::Unauthenticated, "log in");
-        within(Some(test.call("/login")), async { refused_login("eve") }).await;
+        within(Some(test.call("/login")), async { refused_login(None) }).await;
 
         let mut lines = test.lines();
         if audit_reads {
