@@ -43,6 +43,7 @@ use crate::security::admission::{Counted, Identified};
 use crate::security::call::Client;
 use crate::security::layer::Authenticated;
 
+const PROBES: [&str; 3] = ["livez", "readyz", "health"];
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -50,6 +51,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 pub type GrpcServices = CompatibleErrors<Counted<Authenticated<Identified<Routes>>>>;
 
 /// Serves the requests of one connection that are not gRPC.
+#[derive(Clone)]
 pub struct Gateway {
     pub grpc: GrpcServices,
     pub member: Arc<Member>,
@@ -57,6 +59,8 @@ pub struct Gateway {
     pub connection: Connection,
     pub client: Arc<Client>,
     pub has_tls: bool,
+    /// False at the address of `metrics-listen`, which has only probes and metrics.
+    pub has_apis: bool,
 }
 
 /// Whether a request is for the gRPC services.
@@ -70,11 +74,11 @@ impl Gateway {
     pub async fn serve(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let origin = head.headers.get(header::ORIGIN);
-        if origin.is_some_and(|origin| !is_listed(&self.access.origins, origin.to_str().unwrap_or_default())) {
-            return text(StatusCode::FORBIDDEN, "web pages of this origin may not use the member; see http-origins\n");
+        if let Some(origin) = origin.filter(|it| !is_listed(&self.access.origins, it.to_str().unwrap_or_default())) {
+            let reason = "web pages of this origin may not use the member; see http-origins";
+            return self.refuse(&head, StatusCode::FORBIDDEN, reason, Some(origin));
         }
-        let mut response =
-            if head.method == Method::OPTIONS { text(StatusCode::OK, "") } else { self.route(&head, body).await };
+        let mut response = self.route(&head, body).await;
         // The library does this only for HTTP/1.
         if head.method == Method::HEAD && head.version == Version::HTTP_2 {
             *response.body_mut() = Body::empty();
@@ -95,7 +99,12 @@ impl Gateway {
         // An address that ends with a slash leads to two of them.
         let path = head.uri.path().trim_start_matches('/');
         let (first, rest) = path.split_once('/').unwrap_or((path, ""));
-        let is_get = head.method == Method::GET || head.method == Method::HEAD;
+        // Load balancers such as HAProxy send their checks with OPTIONS. A browser only asks what it may send.
+        let is_check = PROBES.contains(&first) && !head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        if head.method == Method::OPTIONS && !is_check {
+            return text(StatusCode::OK, "");
+        }
+        let is_get = matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS);
         // The gRPC services count the calls of the APIs.
         if !first.starts_with("v1")
             && !first.starts_with("v3")
@@ -104,8 +113,12 @@ impl Gateway {
             return text(StatusCode::TOO_MANY_REQUESTS, format!("{reached}\n"));
         }
         match (first, rest.trim_end_matches('/')) {
+            _ if !self.has_apis && !PROBES.contains(&first) && !matches!(first, "metrics" | "version") => {
+                text(StatusCode::NOT_FOUND, "this address has only /livez, /readyz, /health, /version and /metrics\n")
+            }
             ("v1" | "v3" | "v3beta", _) if !self.is_for_this_host(head) => {
-                text(StatusCode::MISDIRECTED_REQUEST, "the member does not answer for this host name; see http-hosts\n")
+                let reason = "the member does not answer for this host name; see http-hosts";
+                self.refuse(head, StatusCode::MISDIRECTED_REQUEST, reason, head.headers.get(header::HOST))
             }
             ("v3" | "v3beta", call) => etcd::serve(self, call, head, body).await,
             ("v1", "openapi.json") if is_get => response(StatusCode::OK, JSON, whole(openapi::DOCUMENT.clone())),
@@ -117,6 +130,13 @@ impl Gateway {
             ("livez" | "readyz" | "health" | "version" | "metrics", "") => not_allowed("GET"),
             _ => text(StatusCode::NOT_FOUND, "there is no such path; /v1/openapi.json describes the API\n"),
         }
+    }
+
+    /// Refuses a request because of a header, and notes that in the audit log.
+    fn refuse(&self, head: &Parts, status: StatusCode, reason: &str, header: Option<&HeaderValue>) -> Response<Body> {
+        let header = header.map(HeaderValue::as_bytes).unwrap_or_default().escape_ascii();
+        self.client.call(head.uri.path_and_query().cloned()).refused(&format!("{header}: {reason}"));
+        text(status, format!("{reason}\n"))
     }
 
     /// A web page can point its own host name at this member (DNS rebinding), and then read without an `Origin`. The

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A GET changes nothing.
 //! - A name in the query that the call does not know is refused. A misspelt precondition must not be ignored.
+//! - A path with an empty segment, as an empty shell variable makes it, never leads to another key.
 
 pub mod routes;
 
@@ -49,6 +50,10 @@ pub async fn serve(gateway: &Gateway, path: &str, head: &Parts, body: Body) -> R
     let mut verbs = Vec::new();
     for (route, segments) in ROUTES.iter().filter_map(|route| Some((route, bind(route.path, path)?))) {
         if route.verb == verb && route.flag.is_none_or(|flag| flags.contains(&flag)) {
+            let is_directory = verb == "GET" || fields.iter().any(|(name, _)| name == "sequential");
+            if let Some(Err(refusal)) = path.strip_prefix("keys/").map(|key| check_key(key, verb, is_directory)) {
+                return failure(&refusal.into(), Style::Native);
+            }
             let asked = Asked { route, segments, fields, flags };
             return asked.serve(gateway, head, body).await.unwrap_or_else(|status| failure(&status, Style::Native));
         }
@@ -81,6 +86,18 @@ pub fn path_of(method: &MethodDescriptor) -> String {
     path
 }
 
+/// Refuses a key with an empty segment. Its own first slash may stand in the path, except for a delete. The path of a
+/// directory may end with a slash.
+fn check_key(key: &str, verb: &str, is_directory: bool) -> Result<(), Refusal> {
+    let is_ambiguous = key.starts_with('/') && verb == "DELETE" || key.ends_with('/') && !is_directory;
+    if is_ambiguous || key.contains("//") {
+        return Err(Refusal::invalid(
+            "the path has an empty segment; remove the extra slash, or write it as %2F if it is a part of the key",
+        ));
+    }
+    Ok(())
+}
+
 /// `None`: the path does not fit the pattern.
 fn bind(pattern: &'static str, mut path: &str) -> Option<Segments> {
     let decoded = |text: &str| percent_decode_str(text).collect::<Vec<u8>>().into();
@@ -88,11 +105,8 @@ fn bind(pattern: &'static str, mut path: &str) -> Option<Segments> {
     for part in pattern.split('/') {
         let (segment, rest) = path.split_once('/').unwrap_or((path, ""));
         match part.trim_matches(['{', '}']) {
-            // A key is a path, so it begins with a slash and has no empty segments.
-            "key*" => {
-                let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-                return Some(vec![("key", decoded(&format!("/{}", parts.join("/"))))]);
-            }
+            // A key is a path, so it begins with a slash and does not end with one.
+            "key*" => return Some(vec![("key", decoded(&format!("/{}", path.trim_matches('/'))))]),
             "name*" => return Some(vec![("name", decoded(path.trim_end_matches('/')))]),
             name if name != part && !segment.is_empty() => segments.push((name, decoded(segment))),
             _ if segment == part => {}
@@ -117,12 +131,12 @@ impl Asked {
         let method = method.ok_or_else(|| Refusal::internal("the route names no call"))?;
         let mut request = self.request(&method)?;
         if self.route.shape == Shape::BodyIsValue {
-            let value = gateway.reader(body).bytes().await?;
+            let value = gateway.reader(&method, head, body).bytes().await?;
             if !value.is_empty() {
                 set_once(&mut request, "value", value)?;
             }
         } else {
-            json::read(&mut request, &gateway.reader(body).document().await?, Style::Native)?;
+            json::read(&mut request, &gateway.reader(&method, head, body).document().await?, Style::Native)?;
         }
         self.complete(&mut request)?;
         let requests = stream::iter([request]);
@@ -236,7 +250,7 @@ mod tests {
     fn a_path_is_read_as_it_is_meant() {
         let bound =
             |pattern, path| bind(pattern, path).map(|all| all.into_iter().map(|(_, it)| it).collect::<Vec<_>>());
-        assert_eq!(bound("keys/{key*}", "keys//a%20b//c/").unwrap(), ["/a b/c"]);
+        assert_eq!(bound("keys/{key*}", "keys//a%20b/c/").unwrap(), ["/a b/c"]);
         assert_eq!(bound("keys/{key*}", "keys/%FF").unwrap(), [&b"/\xff"[..]]);
         assert_eq!(bound("keys/{key*}", "keys").unwrap(), ["/"]);
         assert_eq!(bound("locks/{name*}", "locks/%2Fjobs/nightly/").unwrap(), ["/jobs/nightly"]);
