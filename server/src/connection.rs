@@ -1,5 +1,6 @@
 //! Lets a request ask whether its client's connection is broken, and which certificate the client has presented. The
-//! socket also finds out which version of HTTP the client speaks, and counts the bytes.
+//! socket also finds out which version of HTTP the client speaks, counts the bytes, and ends a request of HTTP/1 whose
+//! head does not arrive in time.
 //!
 //! When a call is dropped, either its client cancelled it or the connection broke. Only HTTP/2 itself knows which. So
 //! the socket sets a flag when the connection ends, before the calls on it are dropped, and each request carries the
@@ -12,16 +13,24 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::security::certificates::user_name;
 use crate::telemetry::metrics::Metrics;
+
+/// A client has this long for its first bytes, and for the rest of a head in HTTP/1. In HTTP/2, pings find a client that
+/// stops within a head.
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The length of the text that every HTTP/2 client sends first.
+const PREFACE_BYTES: usize = 24;
 
 /// A client's connection. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +39,8 @@ pub struct Connection(Arc<State>);
 #[derive(Debug, Default)]
 struct State {
     is_broken: AtomicBool,
+    /// Counts the beginnings and the ends of requests in HTTP/1. So it is even between two requests.
+    turn: AtomicU64,
     certificate: Option<CertificateDer<'static>>,
     /// Read from the certificate when it is first needed.
     user_name: OnceLock<Option<String>>,
@@ -64,6 +75,21 @@ impl Connection {
     pub fn set_broken(&self) {
         self.0.is_broken.store(true, Ordering::Release);
     }
+
+    /// The head of a request in HTTP/1 is complete. Keep the result until its answer has ended.
+    pub(crate) fn exchange(&self) -> Exchange {
+        self.0.turn.fetch_add(1, Ordering::Relaxed);
+        Exchange(self.clone())
+    }
+}
+
+/// A request in HTTP/1 and its answer. Bytes that arrive afterwards begin another head.
+pub(crate) struct Exchange(Connection);
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.0.0.turn.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// Whether a connection with these first bytes speaks HTTP/1. It begins with a method. HTTP/2 begins with `PRI`.
@@ -78,20 +104,53 @@ pub(crate) struct MonitoredSocket<S> {
     metrics: Arc<Metrics>,
     /// Bytes that were read to find the version of HTTP. The reader gets them first.
     unread: Bytes,
+    is_http1: bool,
+    /// The turn in which the last head began.
+    head_turn: Option<u64>,
+    /// Starts when that head makes the reader wait.
+    head_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: AsyncRead + Unpin> MonitoredSocket<S> {
     pub fn new(socket: S, connection: Connection, metrics: Arc<Metrics>) -> Self {
         metrics.connections.inc();
-        Self { socket, connection, metrics, unread: Bytes::new() }
+        Self {
+            socket,
+            connection,
+            metrics,
+            unread: Bytes::new(),
+            is_http1: false,
+            head_turn: None,
+            head_deadline: None,
+        }
     }
 
     /// Waits for the first bytes of the client. Call it before any read.
     pub async fn speaks_http1(&mut self) -> io::Result<bool> {
-        let mut first = [0; 3];
-        self.read_exact(&mut first).await?;
-        self.unread = Bytes::copy_from_slice(&first);
-        Ok(is_http1(first))
+        let mut bytes = [0; PREFACE_BYTES];
+        self.read_exact(&mut bytes[..3]).await?;
+        let first = [bytes[0], bytes[1], bytes[2]];
+        // The library would wait for the rest of the preface without a limit.
+        let length = if first == *b"PRI" { 3 + self.read_exact(&mut bytes[3..]).await? } else { 3 };
+        (self.unread, self.is_http1) = (Bytes::copy_from_slice(&bytes[..length]), is_http1(first));
+        self.note_bytes();
+        Ok(self.is_http1)
+    }
+
+    fn note_bytes(&mut self) {
+        let turn = self.connection.0.turn.load(Ordering::Relaxed);
+        if self.is_http1 && turn.is_multiple_of(2) && self.head_turn != Some(turn) {
+            (self.head_turn, self.head_deadline) = (Some(turn), None);
+        }
+    }
+
+    /// Call it when the reader has to wait. An idle connection has no deadline.
+    fn poll_late_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.head_turn != Some(self.connection.0.turn.load(Ordering::Relaxed)) {
+            return Poll::Pending;
+        }
+        let late = self.head_deadline.get_or_insert_with(|| Box::pin(sleep(HEAD_TIMEOUT))).as_mut().poll(cx);
+        late.map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -110,7 +169,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
             buffer.put_slice(&self.unread.split_to(length));
             return Poll::Ready(Ok(()));
         }
-        let read = ready!(Pin::new(&mut self.socket).poll_read(cx, buffer));
+        let Poll::Ready(read) = Pin::new(&mut self.socket).poll_read(cx, buffer) else {
+            return self.poll_late_head(cx);
+        };
+        self.note_bytes();
         self.metrics.client_received_bytes.inc_by((buffer.filled().len() - before) as u64);
         if read.is_err() || (room > 0 && buffer.filled().len() == before) {
             self.connection.set_broken();
@@ -171,5 +233,25 @@ mod tests {
         let other = Connection::default();
         drop(MonitoredSocket::new(tokio::io::empty(), other.clone(), Arc::default()));
         assert!(other.is_broken());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_head_of_a_request_has_a_deadline() {
+        let (mut client, server) = tokio::io::duplex(64);
+        let connection = Connection::default();
+        let mut socket = MonitoredSocket::new(server, connection.clone(), Arc::default());
+        client.write_all(b"GET").await.unwrap();
+        assert!(socket.speaks_http1().await.unwrap());
+        let mut is_ended = async || {
+            let ended = tokio::time::timeout(HEAD_TIMEOUT * 9, socket.read_to_end(&mut Vec::new())).await;
+            ended.is_ok_and(|ended| ended.unwrap_err().kind() == io::ErrorKind::TimedOut)
+        };
+        let exchange = connection.exchange();
+        client.write_all(b"a body").await.unwrap();
+        assert!(!is_ended().await);
+        drop(exchange);
+        assert!(!is_ended().await, "the connection is idle");
+        client.write_all(b"G").await.unwrap();
+        assert!(is_ended().await);
     }
 }

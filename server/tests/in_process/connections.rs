@@ -1,4 +1,5 @@
-//! The limits of one connection: any authority, thousands of streams, and bursts of cancelled calls.
+//! The limits of one connection: any authority, thousands of streams, and bursts of cancelled calls. And its end when
+//! the member loses its leader.
 //!
 //! Some frames are written by hand, because the libraries refuse to send them (RFC 9113, RFC 7541).
 //!
@@ -14,6 +15,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::test_server::cluster::TestCluster;
+use crate::test_server::etcd::EtcdWatchStream;
 use crate::test_server::raw_channel::{RawChannel, origin};
 use crate::test_server::{TestServer, etcd};
 
@@ -151,4 +154,27 @@ async fn a_connection_has_room_for_thousands_of_open_streams() {
     put.unwrap();
     drop(open);
     server.stop().await;
+}
+
+/// Behind a load balancer, a client reaches another member only by a new connection.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_loses_its_leader_sends_goaway_once_and_its_streams_go_on() {
+    let cluster = TestCluster::start().await;
+    let others = cluster.others(cluster.leader().await);
+    let (server, authority) = (&cluster.members[&others[0]], field(1, "member"));
+    etcd::kv(server).put(etcd::put("a", "1")).await.unwrap();
+    let mut watch = EtcdWatchStream::open(server).await;
+    watch.create(etcd::watch("a", "")).await;
+    let mut before = Wire::connect(server).await;
+    assert_eq!(before.ask(&authority).await, HEADERS);
+
+    cluster.net.partition(&others[..1], &cluster.others(others[0]));
+    assert_eq!(timeout(Duration::from_secs(20), before.answer(u32::MAX)).await.expect("a frame arrives"), GOAWAY);
+    let mut after = Wire::connect(server).await;
+    assert_eq!([after.ask(&authority).await, after.ask(&authority).await], [HEADERS; 2]);
+
+    cluster.net.heal();
+    etcd::kv(&cluster.members[&others[1]]).put(etcd::put("a", "2")).await.unwrap();
+    assert_eq!(watch.next().await.events.len(), 1);
+    cluster.stop().await;
 }

@@ -1,6 +1,6 @@
 //! More clients than a member may have open files.
 
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -8,13 +8,22 @@ use quorate::{Client, ClientBuilder};
 use quorate_server::open_files::raise_limit;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::Process;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 
 const FILES: u32 = 1_024;
 const CLIENTS: usize = 2_000;
 
 fn of(endpoints: &[String]) -> Client {
     ClientBuilder::default().endpoints(endpoints).deadline(Duration::from_secs(5)).build().unwrap()
+}
+
+/// A connection that has sent a request. `None`: the member has refused it.
+fn served(address: &str) -> Option<TcpStream> {
+    let (mut client, mut status) = (TcpStream::connect(address).unwrap(), [0; 12]);
+    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.write_all(b"GET /version HTTP/1.1\r\n\r\n").ok()?;
+    client.read_exact(&mut status).ok()?;
+    (&status == b"HTTP/1.1 200").then_some(client)
 }
 
 /// Idle clients once took all files of a member. `RocksDB` could not open its next file, the member ended, and the
@@ -34,19 +43,20 @@ async fn a_member_refuses_clients_before_it_runs_out_of_files() {
     let before = of(full);
     before.put("/a", "before").await.unwrap();
 
-    let clients: Vec<_> = (0..CLIENTS).map(|_| TcpStream::connect(&cluster.places[0].client).unwrap()).collect();
-    let refused = |mut client: &TcpStream| {
-        client.set_nonblocking(true).unwrap();
-        client.read(&mut [0; 256]).is_ok()
-    };
-    let served = until("the member to refuse clients", || async {
-        let served = clients.iter().filter(|client| !refused(client)).count();
-        if served <= FILES as usize / 2 { Ok(served) } else { Err(served) }
-    })
-    .await;
-    assert!(served > FILES as usize / 4, "only {served} clients are served");
+    // Connections that send nothing make room for those that do.
+    let address = &cluster.places[0].client;
+    let silent: Vec<_> = (0..CLIENTS).map(|_| TcpStream::connect(address).unwrap()).collect();
+    let clients: Vec<_> = (0..CLIENTS).map_while(|_| served(address)).collect();
+    assert!((FILES as usize / 4..=FILES as usize / 2).contains(&clients.len()), "{} are served", clients.len());
+    drop(silent);
 
-    let error = of(full).get("/a").await.unwrap_err().to_string();
+    // A database may close a file, which leaves room for one more client.
+    let clients = std::cell::RefCell::new(clients);
+    let error = until("the member to refuse a client", || async {
+        clients.borrow_mut().extend(served(address));
+        of(full).get("/a").await.err().ok_or("it is served")
+    });
+    let error = error.await.to_string();
     assert!(error.contains("use another member"), "{error}");
     let after = of(&cluster.endpoints());
     for n in 0..40 {

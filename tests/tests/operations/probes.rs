@@ -1,5 +1,7 @@
 //! `/livez`, `/readyz`, `/health` and `/version`, and the quota that `/health` reports.
 
+use quorate_tests::address;
+use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
@@ -32,8 +34,32 @@ async fn a_member_without_a_quorum_is_alive_but_not_ready() {
     for local in ["/livez", "/livez/", "/readyz/non_learner", "/readyz?exclude=linearizable_read"] {
         assert_eq!(web.text(&format!("GET {local}"), "").await, (200, "ok\n".to_owned()), "{local}");
     }
+    // HAProxy checks with OPTIONS. A browser's question before a request is no check.
+    assert_eq!([web.text("OPTIONS /health", "").await.0, web.text("OPTIONS /livez", "").await.0], [503, 200]);
+    assert_eq!(web.with_header("access-control-request-method", "GET").text("OPTIONS /health", "").await.0, 200);
     assert_eq!(web.ok("GET /health?serializable=true", "").await["health"], "true");
     until_answer(&web, "GET /metrics", 200, "\netcd_server_has_leader 0\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_and_metrics_have_a_second_address_that_needs_no_certificate() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), address::free().to_string());
+    let tls_dir = dir.path().join("member");
+    let flags = ["--tls-dir", tls_dir.to_str().unwrap(), "--client-auth", "required", "--metrics-listen", &address];
+    let mut cluster = Cluster::prepare(1, &flags).await;
+    Authority::new("CA").write_member(&tls_dir, &[cluster.places[0].client.split_once(':').unwrap().0]);
+    cluster.run(0);
+    until("the address", || tokio::net::TcpStream::connect(&address)).await;
+    let _silent: Vec<_> = (0..100).map(|_| std::net::TcpStream::connect(&address).unwrap()).collect();
+    let second = Web::new(&address);
+    until_answer(&second, "GET /readyz", 200, "ok").await;
+    until_answer(&second, "GET /metrics", 200, "\nquorate_has_leader 1\n").await;
+    for api in ["GET /v1/status", "PUT /v1/keys/a", "POST /v3/kv/range"] {
+        assert_eq!(second.text(api, "").await.0, 404, "{api}");
+    }
+    let grpc = quorate_proto::v1::admin_client::AdminClient::connect(format!("http://{address}")).await;
+    grpc.unwrap().status(quorate_proto::v1::StatusRequest {}).await.unwrap_err();
+    assert_eq!(web(&cluster, 0).send("GET /readyz", "").await.unwrap().status, 400);
 }
 
 #[tokio::test(flavor = "multi_thread")]
