@@ -121,8 +121,15 @@ async fn post(client: &Client<HttpConnector, Full<Bytes>>, url: &Uri, message: &
 /// Reads `00-<trace>-<span>-<flags>`. Returns the ids, and whether the caller samples this trace.
 fn parse_traceparent(header: &[u8]) -> Option<(TraceId, bool)> {
     let mut parts = std::str::from_utf8(header).ok()?.split('-');
-    let mut hex = |digits| parts.next().filter(|part| part.len() == digits).map(|part| u128::from_str_radix(part, 16));
-    let (_version, trace, span, flags) = (hex(2)?.ok()?, hex(32)?.ok()?, hex(16)?.ok()?, hex(2)?.ok()?);
+    let mut hex = |digits| {
+        let is_hex = |part: &&str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        u128::from_str_radix(parts.next().filter(|part| part.len() == digits).filter(is_hex)?, 16).ok()
+    };
+    let (version, trace, span, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+    // Only later versions may have more parts.
+    if version == 0xff || version == 0 && parts.next().is_some() {
+        return None;
+    }
     (trace != 0 && span != 0).then(|| (TraceId { trace, parent: u64::try_from(span).ok() }, flags & 1 == 1))
 }
 
@@ -182,6 +189,16 @@ mod tests {
         let off = tracer(100.0);
         off.configure(None);
         assert_eq!(off.sample(Some(&header("01"))), None);
+    }
+
+    #[test]
+    fn only_a_valid_traceparent_counts() {
+        let valid = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let later = format!("01{}-more", &valid[2..]);
+        assert!(parse_traceparent(valid.as_bytes()).is_some() && parse_traceparent(later.as_bytes()).is_some());
+        for (right, wrong) in [("00-", "ff-"), ("af", "AF"), ("-0a", "-+a"), ("-01", "-01-more"), ("-01", "-01-")] {
+            assert_eq!(parse_traceparent(valid.replace(right, wrong).as_bytes()), None, "{wrong}");
+        }
     }
 
     #[test]
