@@ -25,6 +25,7 @@ pub mod error;
 #[cfg(test)]
 mod fuzzing;
 mod goodbye;
+mod inbound;
 pub mod leader;
 pub mod locks;
 pub mod log_queue;
@@ -35,6 +36,7 @@ pub mod restore;
 pub mod security;
 #[warn(missing_docs)]
 mod server;
+mod shorten;
 mod socket;
 pub mod sync;
 pub mod tasks;

@@ -17,6 +17,7 @@ use crate::error::{ConsensusError, Happened, RequestError};
 use crate::locks::LockError;
 use crate::member::UNEXPECTED;
 use crate::security::limits::LimitReached;
+use crate::shorten::{REFUSAL_BYTES_MAX, shortened};
 
 /// Corrects the gRPC library's error for a message over its limit. With its code, `OutOfRange`, etcd's clients believe
 /// that the revision they asked for is compacted. Other gRPC libraries use `ResourceExhausted`.
@@ -46,7 +47,7 @@ pub struct Refusal {
 impl Refusal {
     pub(super) fn new(code: Code, kind: Kind, happened: Happened, message: impl Into<String>) -> Self {
         let detail = ErrorDetail { kind: kind.into(), happened: happened.into(), ..ErrorDetail::default() };
-        Self { code, message: message.into(), detail }
+        Self { code, message: shortened(message.into(), REFUSAL_BYTES_MAX), detail }
     }
 
     /// The request itself is wrong.

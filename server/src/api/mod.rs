@@ -36,6 +36,11 @@ pub(crate) fn refusal(path: &str, error: RequestError) -> tonic::Status {
     if is_of_etcd { etcd::EtcdError::from(error).into() } else { errors::Refusal::from(error).into() }
 }
 
+/// The refusal of a message with too many items. Clients of etcd compare the text for a transaction.
+pub(crate) fn too_many_items(path: &str, reason: String) -> tonic::Status {
+    if path == "/etcdserverpb.KV/Txn" { etcd::TOO_MANY_OPS.into() } else { errors::Refusal::too_large(reason).into() }
+}
+
 /// The result of a gRPC method.
 type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
 

@@ -6,12 +6,15 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod audit;
 mod consul;
 mod etcd;
 mod guards;
+mod memory;
 mod secured;
 mod table;
 mod things;
+mod unfinished;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,6 +19,7 @@ use crate::api::errors::Refusal;
 use crate::error::{ConsensusError, Happened, RequestError};
 use crate::security::LoginError;
 use crate::security::limits::LimitReached;
+use crate::shorten::{REFUSAL_BYTES_MAX, shortened};
 
 /// The result of a step that can refuse the request.
 pub type Result<T, E = EtcdError> = std::result::Result<T, E>;
@@ -143,7 +144,7 @@ impl EtcdError {
 
 impl From<EtcdError> for Status {
     fn from(refused: EtcdError) -> Self {
-        Self::new(refused.code, refused.text)
+        Self::new(refused.code, shortened(refused.text.into_owned(), REFUSAL_BYTES_MAX))
     }
 }
 

@@ -43,8 +43,8 @@ use crate::consensus::Leadership;
 use crate::locks::Locks;
 use crate::member::Member;
 use crate::security::caller;
-pub(super) use errors::EtcdError;
 use errors::Result;
+pub(super) use errors::{EtcdError, TOO_MANY_OPS};
 
 /// The beginnings of the paths of this API.
 pub const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];

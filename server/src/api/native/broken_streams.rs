@@ -32,7 +32,11 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for ReportsBr
     }
 
     fn call(&mut self, request: http::Request<Body>) -> S::Future {
-        let broke = |error: Status| Status::unavailable(format!("the stream of requests broke: {}", error.message()));
+        let broke = |error: Status| match error.details() {
+            [] => Status::unavailable(format!("the stream of requests broke: {}", error.message())),
+            // The client port has refused a message.
+            _ => error,
+        };
         self.0.call(request.map(|body| Body::new(body.map_err(broke))))
     }
 }

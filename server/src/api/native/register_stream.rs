@@ -61,7 +61,7 @@ impl RegisterStream {
                 biased;
                 // Requests come first. So the end of the client's side is noticed even if the client disappears right
                 // after it.
-                message = requests.message() => message?,
+                message = requests.message() => message.inspect_err(|status| drop(answers.try_send(Err(status.clone()))))?,
                 () = &mut closing => {
                     let refusal = Refusal::shutting_down();
                     // An error means that the client has gone.

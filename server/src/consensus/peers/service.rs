@@ -37,6 +37,7 @@ use crate::consensus::peers::snapshot_send::{Received, Receiver, invalid};
 use crate::consensus::types::TypeConfig;
 use crate::consensus::{Consensus, MemberRecord};
 use crate::error::ConsensusError;
+use crate::inbound::{GuardedPeers, has_greeted};
 use crate::open_files::{Caller, has_room};
 use crate::security::socket::Socket;
 use crate::security::tls::Tls;
@@ -89,7 +90,7 @@ impl PeerService {
             .http2_keepalive_timeout(Some(timing.election_max * 2))
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .add_service(service)
+            .add_service(GuardedPeers(service))
             .serve_with_incoming_shutdown(incoming(listener, tls), tasks.stopped());
         serving.await.map_err(io::Error::other)
     }
@@ -293,9 +294,9 @@ fn incoming(listener: TcpListener, tls: Tls) -> impl Stream<Item = io::Result<So
             None
         }
     };
-    let secure = move |stream| {
+    let secure = move |stream: TcpStream| {
         let tls = tls.clone();
-        async move { tls.accept(stream).await }
+        async move { if has_greeted(&stream).await { tls.accept(stream).await } else { None } }
     };
     let accepted = TcpIncoming::from(listener).with_nodelay(Some(true)).filter_map(take);
     accepted.map(secure).buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready).map(Ok)
