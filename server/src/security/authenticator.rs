@@ -138,14 +138,16 @@ impl Authenticator {
         if !auth.enabled {
             return Err(LoginError::Disabled);
         }
+        let known = user.is_some().then_some(name);
         let stored = user.and_then(|user| user.password);
         if !self.passwords.is_right(name, stored.as_ref(), password, deadline).await? {
-            call::refused_login(name);
+            call::refused_login(known);
             return Err(LoginError::Refused);
         }
         self.announced.get_or_try_init(|| self.announce(deadline)).await?;
         let ttl_ms = self.session_ttl_ms();
         let ends_ms = self.tasks.wall_ms().saturating_add(ttl_ms);
+        call::logged_in(name);
         Ok(self.key().sign(&Session { user: name.to_owned(), auth_revision: auth.revision, ends_ms }))
     }
 

@@ -22,6 +22,7 @@ use crate::api::Reply;
 use crate::chance;
 use crate::consensus::MemberRecord;
 use crate::member::Member;
+use crate::security::call;
 use crate::security::tls::Tls;
 
 pub struct ClusterService(pub Arc<Member>);
@@ -64,6 +65,7 @@ async fn remove(
     deadline: Instant,
 ) -> Result<pb::MemberRemoveResponse> {
     let known = changeable(member, &who, request.id, deadline).await?;
+    call::removes_member(known.id, &known.name);
     let members = member.consensus.remove(known.id, deadline).await;
     let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::NOT_ENOUGH_MEMBERS))?);
     Ok(pb::MemberRemoveResponse { header: Some(header(member, Revision::ZERO)), members })

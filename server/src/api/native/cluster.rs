@@ -21,7 +21,7 @@ use crate::api::{Reply, convert, deadline};
 use crate::consensus::MemberRecord;
 use crate::due;
 use crate::member::Member;
-use crate::security::caller;
+use crate::security::{call, caller};
 
 pub struct ClusterService(pub Arc<Member>);
 
@@ -103,6 +103,8 @@ impl Cluster for ClusterService {
         let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
         let id = member_id(request.into_inner().id)?;
         self.authorise(who, deadline).await?;
+        let known = self.0.consensus.status().members.into_iter().find(|known| known.id == id);
+        call::removes_member(id, known.as_ref().map_or("", |known| &known.name));
         let members = self.0.consensus.remove(id, deadline).await.map_err(Refusal::from)?;
         Ok(Response::new(v1::MemberRemoveResponse { header: Some(self.header()), members: wire(members) }))
     }
