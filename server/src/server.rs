@@ -105,7 +105,8 @@ impl Server {
         let dns_address = ports.dns.map(|sockets| serve_dns(sockets, &discovery, &config, &tasks)).transpose()?;
         let reloadable = Reloadable::start(&config, &member, &calls, runtime.handle())?;
         let services = Services::new(&Locks::new(&member), &discovery, &calls, &config.http)
-            .map_err(|error| StartError::Services(error.to_string()))?;
+            .map_err(|error| StartError::Services(error.to_string()))?
+            .with_metrics_port(ports.metrics);
         let client_port = ClientPort::open(ports.clients, services, config.door_threads, runtime.handle())?;
         let (id, clients) = (identity.member_id, client_port.address());
         tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
@@ -233,6 +234,7 @@ fn check_new_member(config: &Config) -> Result<(), StartError> {
 struct Ports {
     clients: TcpListener,
     dns: Option<dns::Sockets>,
+    metrics: Option<TcpListener>,
     peers: TcpListener,
 }
 
@@ -245,6 +247,7 @@ impl Ports {
         Ok(Self {
             clients: listen(&config.listen)?,
             dns: config.dns_listen.as_deref().map(dns).transpose()?,
+            metrics: config.metrics_listen.as_deref().map(listen).transpose()?,
             peers: listen(&config.peer_listen)?,
         })
     }

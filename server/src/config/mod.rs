@@ -66,6 +66,8 @@ pub struct Config {
     pub cache_bytes: usize,
     /// `host:port` on which DNS queries are answered. `None`: DNS is off.
     pub dns_listen: Option<String>,
+    /// `host:port` on which probes and metrics are served too, without TLS. `None`: only the client port serves them.
+    pub metrics_listen: Option<String>,
     /// The DNS domain of the services.
     pub dns_domain: Name,
     /// The networks to which health checks may connect.

@@ -46,6 +46,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         watch_window_bytes: settings.size("watch-window-bytes")?,
         cache_bytes: settings.size("cache-bytes")?,
         dns_listen: settings.optional_address("dns-listen")?,
+        metrics_listen: settings.optional_address("metrics-listen")?,
         dns_domain: dns_domain(settings)?,
         check_networks: check_networks(settings)?,
         allowed_members: allowed_members(settings, peer_tls.is_some())?,

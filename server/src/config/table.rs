@@ -190,6 +190,12 @@ pub const SETTINGS: &[Setting] = &[
         "Memory for the store: half for keys that are read often, half for blocks of its files. Raise it when reads miss.",
     ),
     text(
+        "metrics-listen",
+        "HOST:PORT",
+        "",
+        "A second address for probes and metrics, in plain HTTP and without the APIs; empty: none. Set it when the kubelet or Prometheus has no client certificate.",
+    ),
+    text(
         "dns-listen",
         "HOST:PORT",
         "",
