@@ -75,6 +75,21 @@ pub fn is_usable(address: &str) -> bool {
         && address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|n| n > 0))
 }
 
+/// Whether two texts name the same `host:port`. Host names are not resolved.
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
+    canonical(one) == canonical(other)
+}
+
+/// The one spelling of `host:port` in which addresses are compared.
+pub(crate) fn canonical(address: &str) -> String {
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let Some((host, port)) = parts else { return address.to_owned() };
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => format!("{}:{port}", host_of(ip.to_canonical())),
+        Err(_) => format!("{}:{port}", host.trim_end_matches('.').to_ascii_lowercase()),
+    }
+}
+
 fn is_unspecified(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -114,6 +129,18 @@ mod tests {
 
     fn assert_announced(settings: &[(&str, &str)], client: &str, peer: &str) {
         assert_eq!(announced(settings), Ok((client.to_owned(), peer.to_owned())), "{settings:?}");
+    }
+
+    #[test]
+    fn spellings_of_one_address_are_the_same() {
+        for (one, other) in [
+            ("[0:0::1]:2380", "[::1]:2380"),
+            ("[::ffff:10.0.0.1]:80", "10.0.0.1:080"),
+            ("N1.Example.:1", "n1.example:1"),
+        ] {
+            assert!(is_same(one, other), "{one} {other}");
+        }
+        assert!(!is_same("[::1]:2380", "[::1]:2381") && !is_same("n1:1", "n2:1"));
     }
 
     #[test]

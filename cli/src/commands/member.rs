@@ -1,4 +1,4 @@
-//! `quorate member`: lists, promotes and removes members, and transfers leadership.
+//! `quorate member`: lists, announces, promotes and removes members, and transfers leadership.
 //!
 //! Invariants:
 //! - The user names a member by its name or its id. A name that two members share is refused.
@@ -14,9 +14,11 @@ use crate::render::id_text;
 
 pub const EXAMPLES: &str = "\
 To add a member, start it with --join: quorate serve --name n4 --data-dir d4 … --join 127.0.0.1:2379
+With access control, it needs a member's certificate, or `quorate member add` first.
 
 Examples:
   quorate member list
+  quorate member add 10.0.0.4:2380 let a new member join from this peer address
   quorate member promote n4        give a vote to a learner that has caught up
   quorate member remove n1
   quorate member transfer n2       make n2 the leader
@@ -27,6 +29,9 @@ pub enum MemberCommand {
     /// List the members
     #[command(after_help = "Examples:\n  quorate member list --output json")]
     List,
+    /// Let a new member join from a peer address; with access control, a member without a certificate needs this
+    #[command(after_help = "Examples:\n  quorate member add 10.0.0.4:2380")]
+    Add(AddArgs),
     /// Give a vote to a learner that has caught up
     #[command(after_help = "Examples:\n  quorate member promote n4")]
     Promote(OneMember),
@@ -36,6 +41,13 @@ pub enum MemberCommand {
     /// Transfer leadership to another member
     #[command(after_help = "Examples:\n  quorate member transfer n2\n  quorate member transfer")]
     Transfer(TransferArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// Address at which the new member will serve other members
+    #[arg(value_name = "HOST:PORT")]
+    pub peer_address: String,
 }
 
 #[derive(Debug, Args)]
@@ -55,6 +67,11 @@ pub struct TransferArgs {
 pub async fn run(command: MemberCommand, client: &Client, output: Output) -> Result<(), Failure> {
     match command {
         MemberCommand::List => print(&client.members().await?, output),
+        MemberCommand::Add(AddArgs { peer_address }) => {
+            let (name, client_address) = (String::new(), String::new());
+            let announced = Member { id: None, name, peer_address, client_address, learner: true };
+            print(&client.member_add(announced, 0).await?, output)
+        }
         MemberCommand::Promote(args) => {
             let id = resolve(&args.member, client).await?;
             print(&client.member_promote(id).await?, output)

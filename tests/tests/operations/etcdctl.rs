@@ -3,7 +3,7 @@
 use quorate_tests::cluster::Cluster;
 use quorate_tests::{address, foreign};
 
-use crate::{etcdctl, web};
+use crate::{etcdctl, quorate, web};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
@@ -39,6 +39,9 @@ async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
     // The new member replaces the announced entry, so the cluster has three members again.
     cluster.rejoin(lost, leader).await;
     ctl(format!("member promote {}", ids[next])).await.ok();
+    etcdctl(&cluster.places[lost].client, &format!("member promote {announced}")).await.ok();
+    let joined = cluster.status(lost).await.unwrap().member.unwrap().id;
+    ctl(format!("member remove {announced}")).await.assert(1, &format!("has joined with the id {joined:016x}"));
 
     let (leader, next) = (cluster.wait_for_leader().await, [leader, next]);
     let next = next.into_iter().find(|member| *member != leader).unwrap();
@@ -54,4 +57,32 @@ async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
     ] {
         assert_eq!(web(&cluster, next).json("POST /v3/maintenance/downgrade", request).await.1["message"], text);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_returns_although_an_update_has_given_it_a_wrong_address() {
+    foreign::install().await;
+    let mut cluster = Cluster::start(3).await;
+    let id = cluster.status(2).await.unwrap().member.unwrap().id;
+    cluster.stop(2);
+    let update = format!("member update {id:x} --peer-urls http://{}", address::free());
+    quorate_tests::wait::until("the update", || async {
+        let ran = etcdctl(&cluster.places[0].client, &update).await;
+        if ran.code == 0 { Ok(()) } else { Err(ran) }
+    })
+    .await;
+    cluster.run_all().await;
+    quorate(&cluster, "member list").await.assert(0, &cluster.places[2].peer);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_replaces_an_entry_that_spells_its_address_differently() {
+    foreign::install().await;
+    let mut cluster = Cluster::prepare(2, &[]).await;
+    cluster.run_with(0, &cluster.places[0].arguments());
+    cluster.wait_for_leader().await;
+    let (host, port) = cluster.places[1].peer.split_once(':').unwrap();
+    let add = format!("member add n2 --peer-urls http://[::ffff:{host}]:{port}");
+    etcdctl(&cluster.places[0].client, &add).await.ok();
+    cluster.rejoin(1, 0).await;
 }

@@ -8,6 +8,7 @@ mod etcdctl;
 mod gateway;
 mod import;
 mod install;
+mod joining;
 mod json_api;
 mod monitoring;
 mod probes;
@@ -61,7 +62,11 @@ async fn quorate(cluster: &Cluster, arguments: &str) -> Ran {
 }
 
 async fn etcdctl(endpoint: &str, arguments: &str) -> Ran {
-    run("etcdctl", &format!("--endpoints {endpoint} --command-timeout 60s --dial-timeout 60s {arguments}")).await
+    run(
+        foreign::program("etcdctl"),
+        &format!("--endpoints {endpoint} --command-timeout 60s --dial-timeout 60s {arguments}"),
+    )
+    .await
 }
 
 /// Waits until the cluster knows users, which takes a moment after its start.

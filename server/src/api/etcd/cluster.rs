@@ -3,13 +3,13 @@
 //! Invariants:
 //! - Headers of this service have no revision, as in etcd.
 //! - A member brings its own id. So `MemberAdd` only lists its peer address, and the member replaces this entry when it
-//!   joins.
+//!   joins. `MemberPromote` still accepts the id of the entry.
 
 use std::sync::Arc;
 
+use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::cluster_server::Cluster;
-use quorate_proto::{MemberId, Revision};
 use quorate_state::accounts::Right;
 use quorate_state::command::Principal;
 use quorate_state::versions::STATE_VERSION;
@@ -18,9 +18,10 @@ use tonic::{Code, Request};
 
 use super::errors::{self, EtcdError, Result};
 use super::{header, unary_for};
+use crate::addresses::is_same;
 use crate::api::Reply;
-use crate::chance;
 use crate::consensus::MemberRecord;
+use crate::consensus::cluster::admission::was_announced_for;
 use crate::member::Member;
 use crate::security::call;
 use crate::security::tls::Tls;
@@ -48,10 +49,9 @@ async fn add(
     deadline: Instant,
 ) -> Result<pb::MemberAddResponse> {
     member.authorise(&who, Right::Cluster, deadline).await?;
-    let (id, peer_address) = (chance::id(MemberId::new), peer_address(&request.peer_ur_ls)?);
-    let new = MemberRecord { id, name: String::new(), peer_address, client_address: String::new(), learner: true };
-    let members = member.consensus.add_learner(new, STATE_VERSION, deadline).await;
-    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::PEER_URL_EXISTS))?);
+    let announced = member.consensus.announce(peer_address(&request.peer_ur_ls)?, deadline).await;
+    let (id, members) = announced.map_err(|error| EtcdError::of_change(error, errors::PEER_URL_EXISTS))?;
+    let members = listed(member, members);
     let added = members.iter().find(|listed| listed.id == id.get()).cloned();
     // The entry is missing if this member has not applied the change in time.
     let added = Some(added.ok_or(errors::TIMED_OUT)?);
@@ -80,13 +80,13 @@ async fn update(
 ) -> Result<pb::MemberUpdateResponse> {
     let known = changeable(member, &who, request.id, deadline).await?;
     let (peer_address, status) = (peer_address(&request.peer_ur_ls)?, member.consensus.status());
-    if status.members.iter().any(|other| other.id != known.id && other.peer_address == peer_address) {
+    if status.members.iter().any(|other| other.id != known.id && is_same(&other.peer_address, &peer_address)) {
         return Err(errors::PEER_URL_EXISTS);
     }
     let text =
         "quorate: the member runs at its old address; restart it with the new peer-advertise, and the list follows";
     let runs = EtcdError { code: Code::FailedPrecondition, text: text.into() };
-    if status.leader == Some(known.id) && known.peer_address != peer_address {
+    if status.leader == Some(known.id) && !is_same(&known.peer_address, &peer_address) {
         return Err(runs);
     }
     let members = member.consensus.add_learner(MemberRecord { peer_address, ..known }, STATE_VERSION, deadline).await;
@@ -101,7 +101,7 @@ async fn promote(
     request: pb::MemberPromoteRequest,
     deadline: Instant,
 ) -> Result<pb::MemberPromoteResponse> {
-    let known = changeable(member, &who, request.id, deadline).await?;
+    let known = find(member, &who, request.id, deadline).await?;
     if known.learner && known.client_address.is_empty() {
         return Err(errors::LEARNER_NOT_READY);
     }
@@ -110,10 +110,25 @@ async fn promote(
     Ok(pb::MemberPromoteResponse { header: Some(header(member, Revision::ZERO)), members })
 }
 
-/// The member with this id, for a caller that may change the cluster.
+/// The member with exactly this id, for a caller that may change the cluster. An announced id is refused, because a later
+/// member may have its address by now.
 async fn changeable(member: &Member, who: &Principal, id: u64, deadline: Instant) -> Result<MemberRecord> {
+    let known = find(member, who, id, deadline).await?;
+    if known.id.get() == id {
+        return Ok(known);
+    }
+    let text =
+        format!("quorate: the member at {} has joined with the id {}; use that id", known.peer_address, known.id);
+    Err(EtcdError { code: Code::FailedPrecondition, text: text.into() })
+}
+
+/// The member with this id, or the one that has joined at the address for which `MemberAdd` gave this id.
+async fn find(member: &Member, who: &Principal, id: u64, deadline: Instant) -> Result<MemberRecord> {
     member.authorise(who, Right::Cluster, deadline).await?;
-    member.consensus.status().members.into_iter().find(|known| known.id.get() == id).ok_or(errors::MEMBER_NOT_FOUND)
+    let members = member.consensus.status().members;
+    let joined = |known: &&MemberRecord| !known.client_address.is_empty() && was_announced_for(id, &known.peer_address);
+    let found = members.iter().find(|known| known.id.get() == id).or_else(|| members.iter().find(joined));
+    found.cloned().ok_or(errors::MEMBER_NOT_FOUND)
 }
 
 /// `host:port` of the first URL. A member has one peer address.

@@ -29,23 +29,31 @@ fn member_id(id: u64) -> Result<MemberId> {
     MemberId::new(id).ok_or_else(|| Refusal::invalid("the member's id is 0; `quorate status` lists the ids"))
 }
 
-fn new_member(member: Option<v1::Member>) -> Result<MemberRecord> {
-    let member = member.ok_or_else(|| Refusal::invalid("no member is given"))?;
-    for (what, text) in [("peer_address", &member.peer_address), ("client_address", &member.client_address)] {
-        if !text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-            return Err(Refusal::invalid(format!("{what} {text:?} is not host:port")));
-        }
+fn check_address(what: &str, text: &str) -> Result<()> {
+    let is_host = |host: &str| !host.is_empty() && !host.contains('/');
+    if text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok()) {
+        return Ok(());
     }
+    Err(Refusal::invalid(format!("{what} {text:?} is not host:port")))
+}
+
+/// The record of a member that describes itself. `None`: the request only announces a peer address.
+fn new_member(member: v1::Member) -> Result<Option<MemberRecord>> {
+    check_address("peer_address", &member.peer_address)?;
+    if member.id == 0 && member.name.is_empty() && member.client_address.is_empty() {
+        return Ok(None);
+    }
+    check_address("client_address", &member.client_address)?;
     if member.name.is_empty() || member.name.len() > 255 {
         return Err(Refusal::invalid("the member's name has 1 to 255 bytes"));
     }
-    Ok(MemberRecord {
+    Ok(Some(MemberRecord {
         id: member_id(member.id)?,
         name: member.name,
         peer_address: member.peer_address,
         client_address: member.client_address,
         learner: true,
-    })
+    }))
 }
 
 /// The deadline of a change of the membership. Its default is longer than for other requests.
@@ -85,9 +93,14 @@ impl Cluster for ClusterService {
     async fn member_add(&self, request: Request<v1::MemberAddRequest>) -> Reply<v1::MemberAddResponse> {
         let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
         let v1::MemberAddRequest { member, state_version_max } = request.into_inner();
-        let member = new_member(member)?;
+        let member = member.ok_or_else(|| Refusal::invalid("no member is given"))?;
+        let (peer_address, record) = (member.peer_address.clone(), new_member(member)?);
         self.authorise(who, deadline).await?;
-        let members = self.0.consensus.add_learner(member, state_version_max, deadline).await.map_err(Refusal::from)?;
+        let members = match record {
+            Some(record) => self.0.consensus.add_learner(record, state_version_max, deadline).await,
+            None => self.0.consensus.announce(peer_address, deadline).await.map(|(_, members)| members),
+        };
+        let members = members.map_err(Refusal::from)?;
         Ok(Response::new(v1::MemberAddResponse { header: Some(self.header()), members: wire(members) }))
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
@@ -18,6 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::addresses::is_same;
 use crate::config::Start;
 use crate::consensus::Consensus;
 use crate::consensus::cluster::founding::Acceptor;
@@ -178,6 +180,20 @@ impl Bootstrap {
         self.claim(&address, self.own_node(), true).await
     }
 
+    /// Whether `--join` names a peer port. A member with a certificate needs that if the client port demands certificates
+    /// of another CA.
+    async fn is_peer_port(&self, address: &str) -> bool {
+        self.links.tls.peers.is_required() && self.links.hello(address).await.is_ok()
+    }
+
+    /// Whether another member lists this one at another peer address, as after a wrong `MemberUpdate`. No leader can tell
+    /// this member of that change.
+    pub(crate) async fn is_listed_elsewhere(&self, own: &Node, others: &[Node]) -> bool {
+        let answers = join_all(others.iter().map(|other| self.links.hello(&other.peer_address))).await;
+        let mut listed = answers.into_iter().flatten().map(|answer| answer.asker_peer_address);
+        listed.any(|address| !address.is_empty() && !is_same(&address, &own.peer_address))
+    }
+
     /// Asks the member at this client address to add this one to its cluster.
     async fn join(&self, address: &str) -> Result<(), BootstrapError> {
         loop {
@@ -192,6 +208,7 @@ impl Bootstrap {
                     Ok(cluster)
                 }
                 Err(status) if needs_user(&status) => self.join_by_peer_port(self.client_port(address)?).await,
+                Err(_) if self.is_peer_port(address).await => self.claim(address, self.own_node(), true).await,
                 Err(status) => Err(status),
             };
             let status = match added {
@@ -224,8 +241,8 @@ impl Bootstrap {
     }
 }
 
-/// Whether a client port has refused a member because of access control. Members have no users, but they trust each other
-/// at their peer ports.
+/// Whether a client port has refused a member because of access control. Members have no users, so they then ask
+/// the peer port: see `admission.rs`.
 pub(crate) fn needs_user(refusal: &Status) -> bool {
     matches!(refusal.code(), Code::Unauthenticated | Code::PermissionDenied)
 }

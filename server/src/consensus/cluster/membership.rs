@@ -24,6 +24,7 @@ use quorate_proto::peer::membership_change::Kind as ChangeKind;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::Instant;
 
+use crate::addresses::is_same;
 use crate::chance;
 use crate::consensus::errors::{as_unknown, failed, no_quorum, unconfirmed};
 use crate::consensus::leader_call::{LeaderAnswer, LeaderCall, wrong_answer};
@@ -275,8 +276,8 @@ impl Consensus {
         let others = metrics.membership_config.nodes().filter(|(other, _)| **other != id);
         for (other, known) in others {
             let has_name = !node.name.is_empty() && known.name == node.name;
-            let has_address = known.peer_address == node.peer_address;
-            // `MemberAdd` of etcd's API announces only the address of a member.
+            let has_address = is_same(&known.peer_address, &node.peer_address);
+            // `member add` announces only the address of a member.
             let is_announced = known.name.is_empty() && !node.name.is_empty() && has_address;
             if known.is_awaited() && (has_name || is_announced) {
                 awaited = Some(BTreeSet::from([*other]));
@@ -305,7 +306,7 @@ impl Consensus {
 
     /// Records new addresses of a known member.
     async fn relocate(&self, id: MemberId, known: &Node, node: Node) -> Result<u64, ConsensusError> {
-        let leaves = known.peer_address != node.peer_address && id != self.id();
+        let leaves = !is_same(&known.peer_address, &node.peer_address) && id != self.id();
         if leaves && self.answers(id.get()).await {
             return Err(refused(format!(
                 "member {id} answers at {}, where it is known; the one that asks from {} is a copy",
