@@ -85,6 +85,7 @@ impl Server {
         tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
         let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
         let Assembled { consensus, local, bootstrap, .. } = assembly.start().await?;
+        consensus.audit_claims(&calls);
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied_now().revision));
         let election_max = config.timing.election_max;

@@ -168,6 +168,13 @@ impl Event {
         Self { keys, result: "refused", reason: Some(reason.to_owned()), ..Self::default() }
     }
 
+    /// A member that joins or moves, with the reason if it was refused.
+    pub fn claim(detail: String, refusal: Option<&str>) -> Self {
+        let keys = KeyNames::default;
+        let event = refusal.map_or_else(|| Self::call(keys()), |reason| Self::refusal(keys(), reason));
+        Self { detail: Some(detail), ..event }
+    }
+
     pub fn is_refusal(&self) -> bool {
         self.result == "refused"
     }

@@ -8,6 +8,7 @@
 //! - Work that no client asked for has no call. It has no limits, and no lines in the audit log.
 //! - A refused request has one line, however many parts of the member refuse it.
 
+mod claim;
 mod step;
 mod write;
 

@@ -57,10 +57,20 @@ impl Socket {
     }
 }
 
-impl Connected for Socket {
-    type ConnectInfo = ();
+/// The other side of a connection to the peer port.
+#[derive(Clone, Default)]
+pub struct Remote {
+    pub address: Option<SocketAddr>,
+    /// The port accepts only certificates of members.
+    pub certificate: Option<CertificateDer<'static>>,
+}
 
-    fn connect_info(&self) {}
+impl Connected for Socket {
+    type ConnectInfo = Remote;
+
+    fn connect_info(&self) -> Remote {
+        Remote { address: self.peer_address(), certificate: self.certificate() }
+    }
 }
 
 impl AsyncRead for Socket {

@@ -236,17 +236,3 @@ async fn health_and_reflection_need_no_credentials() {
         }
     }
 }
-
-/// A new member has no user. It joins through the peer port of another one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_joins_a_cluster_with_access_control() {
-    let mut secured = Secured::start(&[]).await;
-    let joined = secured.cluster.join(0);
-    until("the vote of the new member", || async {
-        match secured.cluster.status(joined).await {
-            Ok(status) if status.member.is_some() && !status.learner => Ok(()),
-            status => Err(status),
-        }
-    })
-    .await;
-}

@@ -27,7 +27,7 @@ impl Bootstrap {
         loop {
             let Some((known, others)) = self.known().await else { return Ok(()) };
             let own = self.own_node_or(&known);
-            if own == known {
+            if own == known && others.is_empty() {
                 return Ok(());
             }
             if others.is_empty() {
@@ -35,12 +35,18 @@ impl Bootstrap {
             }
             tokio::time::sleep(PAUSE).await;
             let is_found = self.consensus.contacts().heard_any().is_some() || self.leads();
+            if own == known && is_found {
+                return Ok(());
+            }
             let wanted = Node { peer_address: self.peer_address_for(&known, &own, is_found), ..own };
             let moves = wanted.peer_address != known.peer_address;
             let asked = match (is_found, moves) {
                 (true, _) if wanted == known => return Ok(()),
                 (true, _) => self.record(wanted.clone()).await.map_err(|error| error.to_string()),
                 (false, true) => self.ask_to_record(&wanted, &others).await?,
+                (false, false) if self.is_listed_elsewhere(&wanted, &others).await => {
+                    self.ask_to_record(&wanted, &others).await?
+                }
                 // Only a leader can change the client address, and none has found this member yet.
                 (false, false) => continue,
             };

@@ -1,6 +1,7 @@
 //! The members of the cluster: how it begins, how members join, leave and return, and what they agree on besides log
 //! entries.
 
+pub(crate) mod admission;
 pub mod bootstrap;
 mod come_back;
 pub mod disk_space;

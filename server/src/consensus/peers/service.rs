@@ -21,12 +21,11 @@ use quorate_proto::{ClusterId, MemberId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::consensus::Consensus;
 use crate::consensus::apply::applier::Raft;
-use crate::consensus::cluster::bootstrap::ATTEMPT;
 use crate::consensus::cluster::founding::Acceptor;
 use crate::consensus::leader_call::server;
 use crate::consensus::leader_call::stream::LeaderStream;
@@ -35,11 +34,9 @@ use crate::consensus::peers::links::{CONNECTION_WINDOW_BYTES, Links, LocalMember
 use crate::consensus::peers::rpc_codec as codec;
 use crate::consensus::peers::snapshot_send::{Received, Receiver, invalid};
 use crate::consensus::types::TypeConfig;
-use crate::consensus::{Consensus, MemberRecord};
-use crate::error::ConsensusError;
 use crate::inbound::{GuardedPeers, has_greeted};
 use crate::open_files::{Caller, has_room};
-use crate::security::socket::Socket;
+use crate::security::socket::{Remote, Socket};
 use crate::security::tls::Tls;
 use crate::socket::pause_after;
 use crate::tasks::{Task, Tasks};
@@ -155,6 +152,10 @@ impl Peer for PeerService {
             initialised: !members.is_empty(),
             asker_removed: asker.cluster_id == cluster && local.was_removed(asker.member_id, asker.membership_index),
             members,
+            asker_peer_address: nodes()
+                .find(|(id, _)| **id == asker.member_id)
+                .map(|(_, node)| node.peer_address.clone())
+                .unwrap_or_default(),
             state_version_max: local.state_version_max,
             founds_by_majority: is_open || cluster == 0,
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
@@ -166,33 +167,10 @@ impl Peer for PeerService {
     }
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimResponse>, Status> {
+        let remote = request.extensions().get::<Remote>().cloned().unwrap_or_default();
         let (consensus, asked) = (self.consensus()?, request.into_inner());
         let cluster = self.local.cluster().ok_or_else(|| Status::unavailable("it belongs to no cluster yet"))?;
-        let awaited = consensus
-            .status()
-            .members
-            .into_iter()
-            .find(|member| member.name == asked.name && member.client_address.is_empty());
-        if awaited.is_none() && !asked.joins {
-            return Err(Status::failed_precondition("its name is not awaited any more"));
-        }
-        let id = MemberId::new(asked.member_id).ok_or_else(|| Status::invalid_argument("the member id is 0"))?;
-        // The other members know the listed address, so it is kept if the new member answers there.
-        let peer_address = match awaited {
-            Some(awaited) => {
-                let found = self.links.hello(&awaited.peer_address).await;
-                let is_listed = found.is_ok_and(|found| found.member_id == id.get());
-                if is_listed { awaited.peer_address } else { asked.peer_address }
-            }
-            None => asked.peer_address,
-        };
-        let member =
-            MemberRecord { id, name: asked.name, peer_address, client_address: asked.client_address, learner: true };
-        let added = consensus.add_learner(member, asked.state_version_max, Instant::now() + ATTEMPT).await;
-        added.map_err(|error| match error {
-            ConsensusError::Membership { reason } => Status::failed_precondition(reason),
-            error => Status::unavailable(error.to_string()),
-        })?;
+        consensus.admit(&self.links, asked, &remote).await?;
         Ok(Response::new(ClaimResponse { cluster_id: cluster.get() }))
     }
 
