@@ -9,11 +9,13 @@
 //! - If changed files are wrong, the member keeps its certificates, and says so in the log and in `quorate status`.
 //! - No connection resumes an earlier session, because that would skip the check of certificates.
 
+mod caller;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{StatusCode, Uri};
@@ -78,6 +80,8 @@ struct SecurePort {
     revoked: Arc<NewestRevoked>,
     newest: Mutex<Newest>,
     plain: Arc<PlainConnections>,
+    /// At the client port: the peer port of this member, if it has TLS.
+    peer_port: OnceLock<Arc<SecurePort>>,
 }
 
 /// The certificates in use.
@@ -107,7 +111,8 @@ impl MemberTls {
                 AllowedMembers(config.allowed_members.clone()),
             )?,
             ..Self::default()
-        })
+        }
+        .sharing_certificates())
     }
 
     fn ports(&self) -> impl Iterator<Item = &Arc<SecurePort>> {
@@ -192,8 +197,8 @@ impl Tls {
         tracing::info!(%port, folder = %settings.dir.display(), optional = settings.optional, "TLS is on");
         let newest = Mutex::new(Newest { fingerprint: loaded.fingerprint, problem: None });
         let loaded = RwLock::new(Arc::new(loaded));
-        let (settings, plain, revoked) = (settings.clone(), Arc::default(), Arc::default());
-        Ok(Self(Some(Arc::new(SecurePort { port, settings, members, loaded, revoked, newest, plain }))))
+        let (settings, plain, revoked, peer_port) = (settings.clone(), Arc::default(), Arc::default(), OnceLock::new());
+        Ok(Self(Some(Arc::new(SecurePort { port, settings, members, loaded, revoked, newest, plain, peer_port }))))
     }
 
     /// Whether clients can connect with TLS, and so with a certificate.
@@ -395,7 +400,7 @@ impl SecurePort {
 
     async fn secure(&self, host: &str, stream: TcpStream) -> io::Result<Socket> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let config = Arc::clone(&self.loaded.read().client);
+        let config = self.caller_config();
         let mut stream = TlsConnector::from(config).connect(name, stream).await?;
         // With TLS 1.3, the other member checks this one's certificate only now. Its first bytes prove that it accepts
         // the certificate. A client port sends nothing before the client does.
