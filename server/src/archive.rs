@@ -6,11 +6,14 @@
 //! file     01  length u16  name  length u64  content  xxh3-64 of the content, u64
 //! trailer  00  number of files u32  xxh3-64 of all before (of the whole stream), u64
 //! ```
-//! Integers are big-endian. Nothing follows the trailer.
+//! Integers are big-endian. Nothing follows the trailer, except in a snapshot from etcd's API. etcdctl demands zeros up
+//! to a multiple of 512 bytes, and then the SHA-256 of all before.
 //!
 //! Invariants:
 //! - A stream that ends early, or has a changed bit anywhere, is refused. Files that were already unpacked are removed.
 //! - Files are written to the given directory and nowhere else, because each name is checked to be a plain file name.
+
+mod store;
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -19,7 +22,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_proto::Revision;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+pub use store::{check_store, verify_with_store};
 
 const MAGIC: &[u8] = b"quorate archive\n";
 const VERSION: u8 = 1;
@@ -27,6 +33,8 @@ const FILE: u8 = 1;
 const TRAILER: u8 = 0;
 const CHUNK_BYTES: usize = 256 * 1024;
 const NOTE_BYTES_MAX: usize = 64 * 1024;
+/// etcdctl accepts only whole blocks of this size before the hash.
+const ETCD_BLOCK_BYTES: u64 = 512;
 
 /// Why an archive cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +48,11 @@ pub enum ArchiveError {
     Truncated { in_what: String },
     #[error("the archive is damaged: {what}; use another copy, or save it again")]
     Damaged { what: String },
+    /// The store's own checksums are wrong. The archive has the bytes as the member's disk had them.
+    #[error(
+        "the store in the snapshot is damaged ({what}); take one from another member, and rebuild the damaged member"
+    )]
+    DamagedStore { what: String },
     /// A file changed while it was being packed.
     #[error("{name} changed while it was packed; it must not: pack a checkpoint")]
     Changed { name: String },
@@ -66,7 +79,47 @@ pub fn note(cluster_id: u64, revision: Revision) -> String {
 impl Contents {
     /// The word after `name` in a [`note`].
     pub fn noted(&self, name: &str) -> Option<&str> {
-        self.note.split(' ').skip_while(|word| *word != name).nth(1)
+        noted(&self.note, name)
+    }
+}
+
+fn noted<'n>(note: &'n str, name: &str) -> Option<&'n str> {
+    note.split(' ').skip_while(|word| *word != name).nth(1)
+}
+
+/// The cluster id and the revision in the header of a member's archive. `None`: the header cannot be read.
+pub(crate) fn origin(input: impl Read) -> Option<(u64, Revision)> {
+    let note = Unpacker::new(input).header().ok()?;
+    let cluster_id = u64::from_str_radix(noted(&note, "cluster")?, 16).ok()?;
+    Some((cluster_id, Revision(noted(&note, "revision")?.parse().ok()?)))
+}
+
+/// Computes the bytes that follow an archive in a snapshot from etcd's API.
+pub(crate) struct EtcdEnding {
+    bytes: u64,
+    hash: Context,
+}
+
+impl EtcdEnding {
+    pub(crate) fn new() -> Self {
+        Self { bytes: 0, hash: Context::new(&SHA256) }
+    }
+
+    /// The size of an archive with its zeros, and without the hash.
+    pub(crate) fn padded(archive_bytes: u64) -> u64 {
+        archive_bytes.next_multiple_of(ETCD_BLOCK_BYTES)
+    }
+
+    pub(crate) fn update(&mut self, part: &[u8]) {
+        self.bytes += part.len() as u64;
+        self.hash.update(part);
+    }
+
+    /// The zeros, and the hash.
+    pub(crate) fn finish(mut self) -> [Vec<u8>; 2] {
+        let zeros: Vec<u8> = (self.bytes..Self::padded(self.bytes)).map(|_| 0).collect();
+        self.hash.update(&zeros);
+        [zeros, self.hash.finish().as_ref().to_vec()]
     }
 }
 
@@ -121,6 +174,11 @@ impl Packer {
         header.extend_from_slice(&check.to_be_bytes());
         let directory = directory.to_owned();
         Ok(Self { directory, names, files: 0, header: Some(header), current: None, whole: Xxh3::new(), done: false })
+    }
+
+    /// Checks the store in the directory: see [`check_store`].
+    pub(crate) fn check_store(&self, goes_on: impl FnMut() -> bool) -> Result<(), ArchiveError> {
+        check_store(&self.directory, goes_on)
     }
 
     /// The size of the whole archive. Call it before the first chunk.
@@ -214,7 +272,7 @@ pub fn unpack(input: impl Read, directory: &Path) -> Result<Contents, ArchiveErr
     synced
 }
 
-/// Checks an archive without writing its files.
+/// Checks an archive without writing its files. [`verify_with_store`] also checks their content.
 pub fn verify(input: impl Read) -> Result<Contents, ArchiveError> {
     Unpacker::new(input).run(|_| Ok(None))
 }
@@ -222,11 +280,12 @@ pub fn verify(input: impl Read) -> Result<Contents, ArchiveError> {
 struct Unpacker<R> {
     input: R,
     whole: Xxh3,
+    ending: EtcdEnding,
 }
 
 impl<R: Read> Unpacker<R> {
     fn new(input: R) -> Self {
-        Self { input, whole: Xxh3::new() }
+        Self { input, whole: Xxh3::new(), ending: EtcdEnding::new() }
     }
 
     fn run(mut self, mut create: impl FnMut(&str) -> io::Result<Option<File>>) -> Result<Contents, ArchiveError> {
@@ -250,7 +309,10 @@ impl<R: Read> Unpacker<R> {
         if u64::from_be_bytes(self.array("the trailer")?) != expected || count as usize != files.len() {
             return Err(ArchiveError::Damaged { what: "the checksum of the whole is wrong".to_owned() });
         }
-        if self.input.read(&mut [0]).map_err(io_error("the archive"))? != 0 {
+        let mut rest = Vec::new();
+        let rest_max = ETCD_BLOCK_BYTES + SHA256_OUTPUT_LEN as u64;
+        self.input.take(rest_max).read_to_end(&mut rest).map_err(io_error("the archive"))?;
+        if !rest.is_empty() && rest != self.ending.finish().concat() {
             return Err(ArchiveError::Damaged { what: "something follows its end".to_owned() });
         }
         Ok(Contents { note, files })
@@ -259,7 +321,7 @@ impl<R: Read> Unpacker<R> {
     fn header(&mut self) -> Result<String, ArchiveError> {
         let mut magic = [0; 16];
         match self.input.read_exact(&mut magic) {
-            Ok(()) if magic == MAGIC => self.whole.update(&magic),
+            Ok(()) if magic == MAGIC => self.hash(&magic),
             Ok(()) => return Err(ArchiveError::NotAnArchive),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(ArchiveError::NotAnArchive),
             Err(error) => return Err(io_error("the archive")(error)),
@@ -320,7 +382,7 @@ impl<R: Read> Unpacker<R> {
     fn exact(&mut self, buffer: &mut [u8], in_what: &str) -> Result<(), ArchiveError> {
         match self.input.read_exact(buffer) {
             Ok(()) => {
-                self.whole.update(buffer);
+                self.hash(buffer);
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -328,6 +390,11 @@ impl<R: Read> Unpacker<R> {
             }
             Err(error) => Err(io_error("the archive")(error)),
         }
+    }
+
+    fn hash(&mut self, part: &[u8]) {
+        self.whole.update(part);
+        self.ending.update(part);
     }
 
     fn array<const N: usize>(&mut self, in_what: &str) -> Result<[u8; N], ArchiveError> {

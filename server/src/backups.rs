@@ -2,13 +2,15 @@
 //!
 //! Invariants:
 //! - A file gets its name only when it is complete and synced. So the newest `backup-keep` complete ones always stay.
-//! - Only backups of this member are deleted, so members can share a directory.
-//! - The schedule follows from the newest file. So restarts neither delay nor repeat a backup.
+//! - Only backups with the name of this member and the id of its cluster are deleted. So members can share a directory,
+//!   and a member that has started empty keeps the backups of the cluster that it replaces.
+//! - A member that is behind its own backups saves none, because the new ones would replace better ones.
+//! - The schedule follows from the newest of these files. So restarts neither delay nor repeat a backup.
 //! - A backup never takes the disk reserve, because the directory may be on the disk of the store.
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -16,15 +18,17 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prost_types::Timestamp;
+use quorate_proto::Revision;
 use tokio::time::timeout;
 
+use crate::archive;
 use crate::config::Backups;
 use crate::consensus::store::state_dir::{free_bytes_at, sync_parent};
 use crate::member::Member;
 use crate::sync::latest;
 use crate::tasks::Work;
 
-/// A failed backup is tried again after this time, unless the interval is shorter.
+/// A failed backup is tried again after this time, unless the interval is shorter. Each alarm is checked as often.
 const RETRY: Duration = Duration::from_mins(1);
 /// The time in the name of a file. Each 0 stands for a digit.
 const TIME_PATTERN: &str = "0000-00-00T000000Z";
@@ -38,21 +42,37 @@ pub async fn run(
     name: String,
     mut settings: latest::Receiver<Option<Backups>>,
 ) -> Result<(), Infallible> {
+    let mut logged = None;
     loop {
-        let (mut pause, mut failure) = (Duration::MAX, None);
         let backups = settings.borrow_and_update().clone();
+        let interval = backups.as_ref().map_or(0, |backups| backups.interval.as_secs().cast_signed());
+        member.tasks.metrics.backup_interval_seconds.set(interval);
+        let (mut pause, mut alarms) = (Duration::MAX, Vec::new());
         if let Some(backups) = backups {
             let retry = backups.interval.min(RETRY);
             let schedule = Schedule { member: Arc::clone(&member), name: name.clone(), backups };
-            let done = member.tasks.blocking(Work::Snapshot, move || schedule.save_if_due()).await;
-            pause = done.unwrap_or_else(|panic| Err(panic.into())).unwrap_or_else(|error| {
+            let work = move || {
+                let mut foreign = None;
+                (schedule.save_if_due(&mut foreign), foreign)
+            };
+            let done = member.tasks.blocking(Work::Snapshot, work).await;
+            let (saved, foreign) = done.unwrap_or_else(|panic| (Err(panic.into()), None));
+            pause = saved.unwrap_or_else(|error| {
                 member.tasks.metrics.backups_failed.inc();
                 tracing::warn!(%error, "a scheduled backup has failed");
-                failure = Some(format!("the last scheduled backup has failed: {error}"));
+                alarms.push(format!("the last scheduled backup has failed: {error}"));
                 retry
             });
+            if let Some(foreign) = &foreign {
+                pause = pause.min(retry);
+                if logged.as_ref() != Some(foreign) {
+                    tracing::warn!("{foreign}");
+                }
+                alarms.push(foreign.clone());
+            }
+            logged = foreign;
         }
-        *member.operations.backup_failure.lock() = failure;
+        *member.operations.backup_failure.lock() = (!alarms.is_empty()).then(|| alarms.join("; "));
         if let Ok(Err(_)) = timeout(pause, settings.changed()).await {
             return Ok(());
         }
@@ -65,30 +85,51 @@ struct Schedule {
     backups: Backups,
 }
 
+/// The files in the directory whose names are those of this member's backups, the oldest first.
+#[derive(Default)]
+struct Existing {
+    own: Vec<PathBuf>,
+    /// The highest revision among `own`.
+    revision: Option<Revision>,
+    /// Files of another cluster, and files whose header cannot be read.
+    foreign: Vec<PathBuf>,
+}
+
 impl Schedule {
-    /// Returns the time until the next backup.
-    fn save_if_due(&self) -> Result<Duration, Failure> {
+    /// Returns the time until the next backup. Sets `alarm` if the directory has backups of another cluster.
+    fn save_if_due(&self, alarm: &mut Option<String>) -> Result<Duration, Failure> {
         let Backups { dir, interval, keep } = &self.backups;
         let in_dir = |error: Failure| format!("{}: {error}", dir.display());
+        let Existing { own, revision, foreign } = self.existing().map_err(in_dir)?;
+        *alarm = foreign.last().map(|newest| {
+            format!(
+                "backups of another cluster, or unreadable ones, are in backup-dir: {}, the newest is {}. This member never \
+                 deletes them. If it has lost its data, restore the newest; otherwise move them to another directory",
+                foreign.len(),
+                newest.display()
+            )
+        });
         // An operator may have lowered `keep` because the disk is full.
-        let older = delete_all_but(*keep, self.existing().map_err(in_dir)?)?;
-        let newest = older.last().and_then(|path| path.metadata().and_then(|file| file.modified()).ok());
+        let older = delete_all_but(*keep, own)?;
+        let mut times = older.iter().rev().filter_map(|path| path.metadata().and_then(|file| file.modified()).ok());
         // A file from the future, after the clock was set back, must not stop the backups.
-        if let Some((newest, age)) = newest.and_then(|newest| Some((newest, newest.elapsed().ok()?))) {
+        if let Some((newest, age)) = times.find_map(|time| Some((time, time.elapsed().ok()?))) {
             self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(newest));
             if let Some(left) = interval.checked_sub(age) {
                 return Ok(left);
             }
         }
+        if let Some(saved) = revision.filter(|saved| saved.get() > self.member.consensus.applied_now().revision) {
+            return Err(format!("this member has not caught up with revision {saved} of its earlier backups").into());
+        }
         let saved = self.save().map_err(in_dir)?;
         self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(SystemTime::now()));
         tracing::info!(file = %saved.display(), "saved a backup");
-        delete_all_but(keep.saturating_sub(1), older.into_iter().filter(|old| *old != saved).collect())?;
+        delete_all_but(keep.saturating_sub(1), older)?;
         Ok(*interval)
     }
 
-    /// The backups of this member, the oldest first.
-    fn existing(&self) -> Result<Vec<PathBuf>, Failure> {
+    fn existing(&self) -> Result<Existing, Failure> {
         fs::create_dir_all(&self.backups.dir)?;
         let mut files =
             fs::read_dir(&self.backups.dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Failure>>()?;
@@ -96,7 +137,17 @@ impl Schedule {
             path.file_name().and_then(|file| file.to_str()).is_some_and(|file| is_backup(file, &self.name))
         });
         files.sort();
-        Ok(files)
+        let mut existing = Existing::default();
+        for path in files {
+            match File::open(&path).ok().and_then(archive::origin) {
+                Some((cluster_id, revision)) if cluster_id == self.member.identity.cluster_id => {
+                    existing.revision = existing.revision.max(Some(revision));
+                    existing.own.push(path);
+                }
+                _ => existing.foreign.push(path),
+            }
+        }
+        Ok(existing)
     }
 
     fn save(&self) -> Result<PathBuf, Failure> {
@@ -110,6 +161,10 @@ impl Schedule {
             return Err(error);
         }
         let complete = dir.join(format!("{name}-{time}{EXTENSION}"));
+        if complete.exists() {
+            fs::remove_file(&partial)?;
+            return Err(format!("{} exists already", complete.display()).into());
+        }
         fs::rename(&partial, &complete)?;
         sync_parent(&complete)?;
         Ok(complete)
@@ -118,6 +173,7 @@ impl Schedule {
     fn write(&self, path: &Path) -> Result<(), Failure> {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         let mut export = self.member.export()?;
+        export.packer.check_store(|| !self.member.tasks.is_stopping())?;
         let mut left = export.packer.total_bytes()?;
         while let Some(chunk) = export.packer.next_chunk()? {
             // Each time, because other members may be writing to the same disk.

@@ -97,3 +97,52 @@ fn golden_bytes() {
     expected.extend(xxh3_64(&expected).to_be_bytes());
     assert_eq!(packed, expected);
 }
+
+#[test]
+fn the_ending_for_etcdctl_is_accepted_only_whole() {
+    // One of these archives fills its last block.
+    for length in 0..512 {
+        let packed = pack(directory(&[]).path(), &"n".repeat(length));
+        let mut ending = EtcdEnding::new();
+        ending.update(&packed);
+        let whole = [packed.clone(), ending.finish().concat()].concat();
+        let (content, hash) = whole.split_at(whole.len() - 32);
+        assert_eq!((content.len() % 512, hash), (0, ring::digest::digest(&SHA256, content).as_ref()));
+        assert_eq!(verify(&whole[..]).unwrap(), verify(&packed[..]).unwrap());
+        let mut flipped = whole.clone();
+        *flipped.last_mut().unwrap() ^= 1;
+        for damaged in [flipped, whole[..whole.len() - 1].to_vec(), [whole, vec![0]].concat()] {
+            assert!(verify(&damaged[..]).is_err(), "a note of {length} bytes");
+        }
+    }
+}
+
+/// The archive's checksums are right, because the table was damaged before it was packed.
+#[test]
+fn a_damaged_table_is_found_even_if_newer_writes_hide_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = rocksdb::Options::default();
+    options.create_if_missing(true);
+    options.set_disable_auto_compactions(true);
+    let store = rocksdb::DB::open(&options, dir.path()).unwrap();
+    for key in 0..2_000_u64 {
+        store.put(key.to_be_bytes(), xxh3_64(&key.to_be_bytes()).to_string()).unwrap();
+    }
+    store.flush().unwrap();
+    let table = dir.path().join(store.live_files().unwrap()[0].name.trim_start_matches('/'));
+    let mut deletion = rocksdb::WriteBatch::default();
+    deletion.delete_range(0_u64.to_be_bytes(), u64::MAX.to_be_bytes());
+    store.write(deletion).unwrap();
+    store.flush().unwrap();
+    drop(store);
+    verify_with_store(&pack(dir.path(), "")[..]).unwrap();
+
+    let mut bytes = fs::read(&table).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&table, bytes).unwrap();
+    let packed = pack(dir.path(), "");
+    verify(&packed[..]).unwrap();
+    let error = verify_with_store(&packed[..]).unwrap_err();
+    assert!(matches!(&error, ArchiveError::DamagedStore { what } if what.contains("checksum mismatch")), "{error}");
+}

@@ -1,15 +1,17 @@
 //! Scheduled backups, the check of a snapshot file, and restores that stop at a revision or a time. Each is tested by
 //! restoring.
 
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use prost_types::Timestamp;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::foreign;
 use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use serde_json::Value as Json;
 
-use crate::{Ran, quorate, run, web};
+use crate::{Ran, etcdctl, quorate, run, web};
 
 /// Replaces the only member by one that is restored from a file. It starts if the restore succeeds.
 async fn restore(cluster: &mut Cluster, file: &Path, flags: &str) -> Ran {
@@ -43,14 +45,13 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_keeps_its_newest_backups_and_they_restore() {
     let dir = tempfile::tempdir().unwrap();
-    let (foreign, old) = (dir.path().join("a-copy.qsnap"), dir.path().join("n1-2020-01-01T000000Z.qsnap"));
-    for file in [&foreign, &old] {
-        std::fs::write(file, "").unwrap();
-    }
+    let foreign = dir.path().join("a-copy.qsnap");
+    std::fs::write(&foreign, "").unwrap();
     let flags = ["--backup-dir", dir.path().to_str().unwrap(), "--backup-interval-s", "1s", "--backup-keep", "2"];
     let mut cluster = Cluster::start_with(1, &flags).await;
     web(&cluster, 0).ok("PUT /v1/keys/a", "1").await;
     let copy = cluster.dir().join("copy");
+    let old = until("the first backup", || async { files(dir.path()).get(1).cloned().ok_or(()) }).await;
     until("two backups, of which the newest has the key", || async {
         let files = files(dir.path());
         if files.len() != 3 || files[0] != foreign || files[1] == old || std::fs::copy(&files[2], &copy).is_err() {
@@ -70,6 +71,81 @@ async fn a_member_keeps_its_newest_backups_and_they_restore() {
         std::fs::write(&copy, damaged).unwrap();
         run(binary(), &format!("snapshot verify {}", copy.display())).await.assert(1, "copy: ");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_starts_empty_keeps_the_backups_of_the_lost_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--backup-dir", dir.path().to_str().unwrap(), "--backup-interval-s", "1s", "--backup-keep", "1"];
+    let mut cluster = Cluster::start_with(1, &flags).await;
+    until("a backup", || async { files(dir.path()).pop().ok_or(()) }).await;
+    cluster.stop(0);
+    std::fs::write(dir.path().join("n1-2020-01-01T000000Z.qsnap"), "unreadable").unwrap();
+    let read = |files: &[PathBuf]| files.iter().map(|file| std::fs::read(file).ok()).collect::<Vec<_>>();
+    let lost = files(dir.path());
+    let saved = read(&lost);
+
+    std::fs::remove_dir_all(&cluster.places[0].data).unwrap();
+    cluster.run_all().await;
+    let own = || async { files(dir.path()).into_iter().find(|file| !lost.contains(file)).ok_or(()) };
+    let first = until("a backup of the new cluster", own).await;
+    until("its deletion", || async { if first.exists() { Err(()) } else { Ok(()) } }).await;
+    assert!(read(&lost) == saved, "{:?} are left of {lost:?}", files(dir.path()));
+    let alarms = cluster.status(0).await.unwrap().alarms;
+    let alarm = format!("are in backup-dir: {}, the newest is {}.", lost.len(), lost.last().unwrap().display());
+    assert!(alarms.len() == 1 && alarms[0].contains(&alarm), "{alarms:?}");
+    assert_eq!(web(&cluster, 0).metric("quorate_alarms").await, Some(1.0));
+
+    for file in &lost {
+        std::fs::remove_file(file).unwrap();
+    }
+    until("the end of the alarm", || async {
+        let alarms = cluster.status(0).await.unwrap().alarms;
+        if alarms.is_empty() { Ok(()) } else { Err(alarms) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_store_gives_no_snapshot_and_no_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--backup-dir", dir.path().to_str().unwrap(), "--backup-interval-s", "1s"];
+    let cluster = Cluster::start_with(1, &flags).await;
+    let value = "a value that lies in a table. ".repeat(1_000);
+    web(&cluster, 0).ok("PUT /v1/keys/a", value.clone()).await;
+    let save = format!("snapshot save --overwrite {}/saved", cluster.dir().display());
+    // The snapshot writes the table.
+    quorate(&cluster, &save).await.ok();
+    let stores = cluster.places[0].data.join("state").read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let stores = stores.filter(|store| store.file_name().unwrap().to_str().unwrap().starts_with("epoch-"));
+    let mut damaged = 0;
+    for table in stores.flat_map(|store| store.read_dir().unwrap()).map(|entry| entry.unwrap().path()) {
+        let bytes = std::fs::read(&table).unwrap_or_default();
+        if let Some(at) = bytes.windows(100).position(|window| window == &value.as_bytes()[..100]) {
+            std::fs::File::options().write(true).open(&table).unwrap().write_all_at(b"damaged!", at as u64).unwrap();
+            damaged += 1;
+        }
+    }
+    assert_eq!(damaged, 1);
+    quorate(&cluster, &save).await.assert(4, "the store in the snapshot is damaged");
+    until("the alarm", || async {
+        let alarms = cluster.status(0).await.unwrap().alarms;
+        if alarms.concat().contains("the store in the snapshot is damaged") { Ok(()) } else { Err(alarms) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_etcdctl_is_verified_and_restored() {
+    foreign::install().await;
+    let mut cluster = Cluster::start(1).await;
+    web(&cluster, 0).ok("PUT /v1/keys/a", "1").await;
+    let file = cluster.dir().join("snapshot.db");
+    etcdctl(&cluster.places[0].client, &format!("snapshot save {}", file.display())).await.ok();
+    assert_eq!(file.metadata().unwrap().len() % 512, 32);
+    run(binary(), &format!("snapshot verify {}", file.display())).await.assert(0, "revision 2");
+    restore(&mut cluster, &file, "").await.ok();
+    assert_eq!(content(&cluster).await, ["/a=1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! `Maintenance`: status, alarms, hashes, and the choice of the leader.
+//! `Maintenance`: status, alarms, hashes, snapshots, and the choice of the leader.
 //!
 //! Invariants:
 //! - This member answers alone, so all calls except `MoveLeader` work when there is no quorum.
@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcd::etcdserverpb::downgrade_request::DowngradeAction;
@@ -14,15 +16,16 @@ use quorate_proto::{MemberId, Revision};
 use quorate_state::accounts::Right;
 use quorate_state::command::Principal;
 use tokio::time::Instant;
-use tonic::Request;
+use tonic::{Request, Response, Status};
 
 use super::errors::{self, EtcdError, Result};
 use super::{WIRE_VERSION, has_leader, header, unary_for};
 use crate::api::convert::count;
+use crate::api::native::archive_stream;
 use crate::api::{Reply, ReplyStream};
+use crate::archive::EtcdEnding;
 use crate::error::RequestError;
 use crate::member::{Member, Weight};
-use crate::security::caller;
 
 /// The compaction revision in etcd's messages for a store that was never compacted.
 const NEVER_COMPACTED: i64 = -1;
@@ -125,6 +128,37 @@ async fn hash_kv(
     })
 }
 
+/// With a leader, a snapshot has all acknowledged writes. Without one, it has what this member has, as in etcd.
+async fn may_save(member: &Member, who: Principal, _: pb::SnapshotRequest, deadline: Instant) -> Result<()> {
+    if has_leader(member) {
+        member.barrier(deadline).await?;
+    }
+    Ok(member.check(&who, vec![Right::Snapshot]).await?)
+}
+
+/// The archive with its [`EtcdEnding`]. As in etcd, the hash is a message of its own, and does not count as remaining.
+fn snapshot(member: Arc<Member>) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> {
+    let part = |blob: Bytes, remaining_bytes| {
+        Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version: WIRE_VERSION.to_owned() })
+    };
+    let (mut ending, mut remaining) = (Some(EtcdEnding::new()), 0);
+    let chunks = archive_stream::open(member).map(Some).chain(stream::iter([None]));
+    chunks.flat_map(move |chunk| {
+        stream::iter(match (chunk, ending.take()) {
+            (Some(Ok(chunk)), Some(mut unfinished)) => {
+                unfinished.update(&chunk.data);
+                ending = Some(unfinished);
+                remaining = (remaining + EtcdEnding::padded(chunk.total_bytes)).saturating_sub(chunk.data.len() as u64);
+                vec![part(chunk.data, remaining)]
+            }
+            (Some(Err(failure)), _) => vec![Err(failure)],
+            (None, Some(ending)) => ending.finish().into_iter().map(|blob| part(blob.into(), 0)).collect(),
+            // An archive that has failed gets no hash.
+            (_, None) => Vec::new(),
+        })
+    })
+}
+
 /// There is nothing to do, because the store frees space by itself.
 async fn defragment(
     member: &Member,
@@ -190,8 +224,8 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Reply<Self::SnapshotStream> {
-        self.0.check(&caller(&request), vec![Right::Snapshot]).await.map_err(EtcdError::from)?;
-        Err(EtcdError::unimplemented("Maintenance.Snapshot", "use `quorate snapshot save`").into())
+        unary_for(&self.0, request, may_save).await?;
+        Ok(Response::new(Box::pin(snapshot(Arc::clone(&self.0)))))
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Reply<pb::MoveLeaderResponse> {

@@ -1,11 +1,13 @@
-//! The stream of `Admin.Snapshot`: a new checkpoint, packed while it is sent.
+//! The stream of `Admin.Snapshot` and of etcd's `Maintenance.Snapshot`: a new checkpoint, packed while it is sent.
 //!
 //! Invariants:
 //! - Packing is as fast as the client reads, with a few chunks ahead.
+//! - The store is checked before its first byte is sent. Empty chunks tell the client meanwhile that the member works.
 
 use std::error::Error;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::stream::Stream;
 use quorate_proto::v1;
 use tokio::sync::mpsc;
@@ -13,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::api::errors::Refusal;
+use crate::archive::ArchiveError;
 use crate::member::Member;
 
 /// Chunks packed ahead of the client.
@@ -25,9 +28,15 @@ pub fn open(member: Arc<Member>) -> impl Stream<Item = Chunk> {
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = pack(&member, &sender) {
-            let text = format!("the snapshot was not made: {error}; try again, or another member");
+            // A client would repeat the request after a failure of the member, but damage stays.
+            let refusal = if matches!(error.downcast_ref(), Some(ArchiveError::DamagedStore { .. })) {
+                tracing::error!(%error, "a snapshot has failed");
+                Refusal::precondition(error.to_string())
+            } else {
+                Refusal::member_failed(format!("the snapshot was not made: {error}; try again, or another member"))
+            };
             // An error means that the client has gone.
-            let _ = sender.blocking_send(Err(Refusal::member_failed(text).into()));
+            let _ = sender.blocking_send(Err(refusal.into()));
         }
     });
     ReceiverStream::new(chunks)
@@ -36,9 +45,13 @@ pub fn open(member: Arc<Member>) -> impl Stream<Item = Chunk> {
 fn pack(member: &Member, sender: &mpsc::Sender<Chunk>) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut export = member.export()?;
     let (mut total_bytes, revision) = (export.packer.total_bytes()?, export.revision.get());
-    while let Some(data) = export.packer.next_chunk()? {
+    let mut send = |data| {
         let chunk = v1::SnapshotChunk { data, total_bytes: std::mem::take(&mut total_bytes), revision };
-        if sender.blocking_send(Ok(chunk)).is_err() {
+        sender.blocking_send(Ok(chunk)).is_ok()
+    };
+    export.packer.check_store(|| send(Bytes::new()))?;
+    while let Some(data) = export.packer.next_chunk()? {
+        if !send(data) {
             break;
         }
     }
