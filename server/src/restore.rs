@@ -122,6 +122,7 @@ fn restore_into(
     let unpacked = dir.snapshots().join("restore");
     fs::create_dir_all(&unpacked)?;
     archive::unpack(File::open(archive)?, &unpacked)?;
+    archive::check_store(&unpacked, || true)?;
     let mut state = StateDir::open(dir.state())?;
     state.stage(&SnapshotDir::open(unpacked.clone())?)?;
     state.advance()?;

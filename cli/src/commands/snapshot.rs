@@ -145,8 +145,8 @@ async fn receive(mut snapshot: Snapshot, file: &mut OutputFile, name: &Path) -> 
 pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     let name = args.file.display();
     let input = output_file::read(&args.file).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
-    let contents =
-        quorate_server::archive::verify(input).map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
+    let contents = quorate_server::archive::verify_with_store(input)
+        .map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
     let bytes: u64 = contents.files.iter().map(|(_, bytes)| bytes).sum();
     let cluster_id = contents.noted("cluster");
     let revision = contents.noted("revision").and_then(|revision| revision.parse::<i64>().ok());

@@ -694,15 +694,9 @@ async fn hashes_change_with_the_readable_history() {
 async fn unsupported_calls_name_an_alternative() {
     let server = TestServer::single().await;
     let mut maintenance = maintenance(&server);
-    let answers = [
-        maintenance.snapshot(pb::SnapshotRequest {}).await.map(drop),
-        maintenance.alarm(pb::AlarmRequest { action: 1, ..Default::default() }).await.map(drop),
-    ];
-    for answer in answers {
-        let status = answer.unwrap_err();
-        assert_eq!(status.code(), Code::Unimplemented, "{status}");
-        assert!(status.message().starts_with("quorate: ") && status.message().contains("; "), "{status}");
-    }
+    let status = maintenance.alarm(pb::AlarmRequest { action: 1, ..Default::default() }).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unimplemented, "{status}");
+    assert!(status.message().starts_with("quorate: ") && status.message().contains("; "), "{status}");
     server.stop().await;
 }
 

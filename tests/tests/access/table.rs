@@ -189,7 +189,7 @@ const ETCD_MAINTENANCE: &[Rpc] = &[
     rpc("Defragment", Cluster, ""),
     rpc("Hash", Cluster, ""),
     rpc("HashKV", Cluster, ""),
-    fails("Snapshot", Snapshot, "", Code::Unimplemented),
+    rpc("Snapshot", Snapshot, ""),
     fails("MoveLeader", Cluster, "targetID: 7", Code::FailedPrecondition),
     fails("Downgrade", Cluster, "version: '3.5'", Code::InvalidArgument),
 ];

@@ -4,7 +4,7 @@
 //! - The services only translate. The crate `quorate-state` decides what a request means, and what its caller may do.
 
 mod admin;
-mod archive_stream;
+pub(super) mod archive_stream;
 mod auth;
 mod batch;
 mod broken_streams;
