@@ -20,7 +20,7 @@ use crate::output::{Output, note};
 use findings::{Answer, Examined, Facts};
 
 pub const EXAMPLES: &str = "\
-Checks the quorum, disks, free space, clocks, versions, certificates, backups and watches. Exit code 0: nothing was \
+Checks the quorum, elections, disks, free space, clocks, versions, certificates, backups and watches. Exit code 0: nothing was \
 found; 1: something needs attention; 5: the cluster has no quorum. The disks are measured only for a caller with the \
 right `cluster`.
 

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A member that does not answer has a row too, which says so.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -17,8 +17,8 @@ use crate::output::{Output, byte_count};
 
 pub const EXAMPLES: &str = "\
 Finds all members through --endpoints, and asks each of them. Needs no quorum. Exit code 5 if no member answers, or no \
-member knows a leader. The digest is a checksum of all writes so far: members with the same applied index must have the \
-same digest.
+member knows a leader. Exit code 1 if the members belong to different clusters. The digest is a checksum of all writes so \
+far: members with the same applied index must have the same digest. With access control, it needs the right `cluster`.
 
 Examples:
   quorate status
@@ -41,10 +41,25 @@ pub struct Row {
 
 pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let connection = connection.within(connection.timeout.min(PATIENCE));
-    let rows = of_members(&connection.client()?, &connection, args.only_endpoints).await;
+    let client = connection.client()?;
+    let mut rows = of_members(&client, &connection, args.only_endpoints).await;
+    join_all(rows.iter_mut().map(|row| row.ask_for_digest(&client))).await;
     let printed = if output.is_json() { print_json(&rows, output) } else { print_table(&rows, output) };
     printed?;
-    verdict(&rows)
+    verdict(&rows)?;
+    let labels: Vec<String> = rows.iter().map(Row::label).collect();
+    let ids = rows.iter().zip(&labels).filter_map(|(row, name)| Some((name.as_str(), row.cluster_id()?)));
+    different_clusters(ids).map_or(Ok(()), |problem| Err(Failure::Failed(problem)))
+}
+
+/// Names the members of each cluster, if there are several. The id 0 is that of a member without a cluster.
+pub fn different_clusters<'a>(members: impl Iterator<Item = (&'a str, u64)>) -> Option<String> {
+    let mut by_id: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+    for (name, id) in members.filter(|(_, id)| *id != 0) {
+        by_id.entry(id).or_default().push(name);
+    }
+    let groups: Vec<String> = by_id.iter().map(|(id, names)| format!("{id:016x} ({})", names.join(", "))).collect();
+    (groups.len() > 1).then(|| format!("the members belong to different clusters: {}", groups.join(", ")))
 }
 
 /// Asks the endpoints, and all other members that they know. The rows are in the order of the names.
@@ -130,6 +145,26 @@ impl Row {
         if name.is_empty() { endpoint } else { name }
     }
 
+    fn cluster_id(&self) -> Option<u64> {
+        Some(self.status.as_ref().ok()?.header.cluster_id)
+    }
+
+    /// Adds a digest that access control has withheld. A client does not log in for a status, because a login needs a
+    /// quorum.
+    async fn ask_for_digest(&mut self, client: &Client) {
+        if let Ok(status) = &mut self.status
+            && Self::digest(status).is_none()
+            && status.leader.is_some()
+            && let Ok(found) = client.digest_of(&self.endpoint, None).await
+        {
+            (status.digest, status.digest_index) = (found.digest, found.log_index);
+        }
+    }
+
+    fn digest(status: &Status) -> Option<String> {
+        ((status.digest, status.digest_index) != (0, 0)).then(|| format!("{:016x}", status.digest))
+    }
+
     fn order(&self) -> (String, String) {
         let name = match &self.status {
             Ok(status) => status.member.name.clone(),
@@ -160,7 +195,7 @@ impl Row {
             status.header.raft_term.to_string(),
             status.header.revision.to_string(),
             status.applied_index.to_string(),
-            format!("{:016x}@{}", status.digest, status.digest_index),
+            Self::digest(status).map_or_else(|| "-".to_owned(), |digest| format!("{digest}@{}", status.digest_index)),
             byte_count(status.store_bytes),
             byte_count(status.disk_free_bytes),
             if status.alarms.is_empty() { "-".to_owned() } else { status.alarms.len().to_string() },
@@ -178,11 +213,12 @@ impl Row {
             "term": status.header.raft_term, "revision": status.header.revision.get(),
             "compact_revision": status.compact_revision.get(), "applied_index": status.applied_index,
             "committed_index": status.committed_index, "last_log_index": status.last_log_index,
-            "digest": format!("{:016x}", status.digest), "digest_index": status.digest_index,
+            "digest": Self::digest(status), "digest_index": status.digest_index,
             "store_bytes": status.store_bytes, "log_bytes": status.log_bytes,
             "disk_free_bytes": status.disk_free_bytes, "version": status.version,
             "state_version": status.state_version, "keys": status.keys, "leases": status.leases,
             "watches": status.watches, "alarms": status.alarms, "learner": status.learner,
+            "cluster_id": format!("{:016x}", status.header.cluster_id),
         })
     }
 }

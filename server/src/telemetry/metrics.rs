@@ -5,6 +5,7 @@
 //! - Labels have few values: methods, status codes and member ids. No client can create a new series.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::core::Collector;
@@ -22,6 +23,9 @@ const BUCKETS: [f64; 16] =
 const METHOD: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
 const METHOD_AND_CODE: [&str; 4] = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
 
+/// A change of the leader counts as recent for this time.
+const RECENT: Duration = Duration::from_mins(10);
+
 pub struct Metrics {
     registry: Registry,
     pub requests_started: IntCounterVec,
@@ -32,10 +36,11 @@ pub struct Metrics {
     pub client_sent_bytes: IntCounter,
     pub client_received_bytes: IntCounter,
     pub writes_failed: IntCounter,
-    pub leader_changes: IntCounter,
+    pub leader_changes: LeaderChanges,
     pub traces_dropped: IntCounter,
     pub backups_failed: IntCounter,
     pub newest_backup_seconds: IntGauge,
+    pub backup_interval_seconds: IntGauge,
     writes_pending: IntGauge,
     log_sync_seconds: Histogram,
     commit_seconds: Histogram,
@@ -45,6 +50,12 @@ pub struct Metrics {
     peer_received_bytes: IntCounterVec,
     peer_failures: IntCounterVec,
     newest: Mutex<NewestEntries>,
+}
+
+/// Counts new leaders, and remembers when the recent ones came.
+pub struct LeaderChanges {
+    total: IntCounter,
+    times: Mutex<VecDeque<Instant>>,
 }
 
 /// One sync for each entry in flight, and as many for the callers that are not answered yet.
@@ -86,10 +97,14 @@ impl Default for Metrics {
             client_sent_bytes: counter("quorate_client_sent_bytes_total", "Bytes sent to clients."),
             client_received_bytes: counter("quorate_client_received_bytes_total", "Bytes received from clients."),
             writes_failed: counter("quorate_writes_failed_total", "Writes without an outcome from the leader."),
-            leader_changes: counter("quorate_leader_changes_total", "New leaders that this member has seen."),
+            leader_changes: LeaderChanges {
+                total: counter("quorate_leader_changes_total", "New leaders that this member has seen."),
+                times: Mutex::default(),
+            },
             traces_dropped: counter("quorate_traces_dropped_total", "Traces that did not reach the collector."),
             backups_failed: counter("quorate_backups_failed_total", "Scheduled backups that have failed."),
             newest_backup_seconds: gauge("quorate_backup_timestamp_seconds", "Time of the newest backup, or 0."),
+            backup_interval_seconds: gauge("quorate_backup_interval_seconds", "Time between backups, or 0 for none."),
             writes_pending: gauge("quorate_writes_pending", "Writes of this member's clients that wait."),
             log_sync_seconds: histogram("quorate_log_sync_duration_seconds", "Time to write and fsync the log."),
             commit_seconds: histogram("quorate_commit_duration_seconds", "Time until a quorum has a log entry."),
@@ -165,6 +180,20 @@ impl Metrics {
     }
 }
 
+impl LeaderChanges {
+    pub fn inc_by(&self, changes: u64) {
+        self.total.inc_by(changes);
+        let mut times = self.times.lock();
+        times.retain(|at| at.elapsed() < RECENT);
+        times.extend((0..changes).map(|_| Instant::now()));
+    }
+
+    /// The changes of the last ten minutes.
+    pub fn recent(&self) -> u64 {
+        self.times.lock().iter().filter(|at| at.elapsed() < RECENT).count() as u64
+    }
+}
+
 fn label(member: u64) -> String {
     format!("{member:016x}")
 }
@@ -177,11 +206,20 @@ impl Drop for PendingGuard<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::time::advance;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_of_the_leader_is_recent_for_ten_minutes() {
+        let changes = Metrics::default().leader_changes;
+        changes.inc_by(2);
+        advance(Duration::from_mins(9)).await;
+        changes.inc_by(1);
+        assert_eq!(changes.recent(), 3);
+        advance(Duration::from_mins(2)).await;
+        assert_eq!((changes.recent(), changes.total.get()), (1, 3));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_stages_of_a_write_add_up_to_its_time() {

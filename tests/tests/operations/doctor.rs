@@ -57,6 +57,31 @@ async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_wa
     drop(unread);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_doctor_fail_for_members_of_two_clusters() {
+    let mut cluster = Cluster::prepare(2, &[]).await;
+    for member in 0..2 {
+        cluster.run_with(member, &cluster.places[member].arguments());
+        until("a leader", || async { cluster.status(member).await?.leader_id.checked_sub(1).ok_or(String::new()) })
+            .await;
+    }
+    for verb in ["status", DOCTOR] {
+        quorate(&cluster, verb).await.assert(1, "the members belong to different clusters: ");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_an_even_number_of_voters_and_frequent_elections() {
+    let cluster = Cluster::start(2).await;
+    until_doctor_says(&cluster, 1, "cluster: 2 members vote, which survives no more failures than 1").await;
+    until("many elections", || async {
+        quorate(&cluster, "member transfer").await;
+        let ran = quorate(&cluster, DOCTOR).await;
+        if ran.out.contains("times in the last ten minutes") { Ok(()) } else { Err(ran) }
+    })
+    .await;
+}
+
 fn write_certificate_of_three_days(dir: &Path, address: &str) {
     let (authority, mut certificate) = (Authority::new("CA"), wanted("n1", &[address.split_once(':').unwrap().0]));
     certificate.not_after = (std::time::SystemTime::now() + std::time::Duration::from_hours(72)).into();

@@ -7,12 +7,15 @@ use std::time::Duration;
 use quorate::{Error, Reason, Status};
 use serde_json::{Value as Json, json};
 
+use crate::commands::status::different_clusters;
 use crate::output::byte_count;
 
 /// A member that lacks this many log entries is behind. A healthy one lacks a few.
 const LAG_ENTRIES: u64 = 10_000;
 /// A store that has reached this share of its quota, in percent, is nearly full.
 const QUOTA_PERCENT: u64 = 80;
+/// This many new leaders within ten minutes are too many. A rolling restart of five members causes fewer.
+const LEADER_CHANGES: u64 = 7;
 
 pub struct Examined {
     pub name: String,
@@ -24,7 +27,11 @@ pub type Answer = Result<Facts, String>;
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
+    pub cluster_id: u64,
     pub has_leader: bool,
+    /// 0: the member does not say.
+    pub voters: u64,
+    pub recent_leader_changes: u64,
     pub version: String,
     pub applied_index: u64,
     pub store_bytes: u64,
@@ -43,7 +50,10 @@ pub struct Facts {
 impl From<Status> for Facts {
     fn from(status: Status) -> Self {
         Self {
+            cluster_id: status.header.cluster_id,
             has_leader: status.leader.is_some(),
+            voters: status.voters,
+            recent_leader_changes: status.recent_leader_changes,
             version: status.version,
             applied_index: status.applied_index,
             store_bytes: status.store_bytes,
@@ -88,16 +98,26 @@ pub fn is_about_the_caller(error: &Error) -> bool {
 pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration) -> Vec<Finding> {
     let answers: Vec<(&str, &Facts)> =
         members.iter().filter_map(|member| Some((member.name.as_str(), member.answer.as_ref().ok()?))).collect();
-    let whole = [quorum(members, &answers), versions(&answers), clocks(&answers, clock_difference)];
+    let whole = [
+        clusters(&answers),
+        quorum(members, &answers),
+        voters(&answers),
+        elections(&answers),
+        versions(&answers),
+        clocks(&answers, clock_difference),
+    ];
     let mut findings: Vec<Finding> = whole.into_iter().flatten().collect();
-    let newest = answers.iter().map(|(_, facts)| facts.applied_index).max().unwrap_or(0);
+    let newest = |cluster_id| {
+        let same_cluster = answers.iter().filter(|(_, facts)| facts.cluster_id == cluster_id);
+        same_cluster.map(|(_, facts)| facts.applied_index).max().unwrap_or(0)
+    };
     for Examined { name, answer } in members {
         let mut found =
             |kind, problem, advice| findings.push(Finding { kind, member: Some(name.clone()), problem, advice });
         match answer {
             Ok(facts) => {
                 disk(facts, slow_disk, &mut found);
-                service(facts, newest, &mut found);
+                service(facts, newest(facts.cluster_id), &mut found);
             }
             Err(reason) => {
                 let advice = "Check its address, its process and the network. If its disk is lost, remove it and let a new member join.";
@@ -121,6 +141,28 @@ fn quorum(members: &[Examined], answers: &[(&str, &Facts)]) -> Option<Finding> {
     // Without any answer, the cause may be a wrong endpoint.
     let is_lost = !answers.is_empty() && answers.iter().all(|(_, facts)| !facts.has_leader);
     is_lost.then_some(Finding { kind: "no_quorum", member: None, problem, advice })
+}
+
+fn clusters(answers: &[(&str, &Facts)]) -> Option<Finding> {
+    let problem = different_clusters(answers.iter().map(|(name, facts)| (*name, facts.cluster_id)))?;
+    let advice = "Each cluster has its own data and grants its own locks. Correct the endpoints. If these members should be \
+                  one cluster, save a snapshot of each, and stop all but the right one.";
+    Some(Finding { kind: "several_clusters", member: None, problem, advice })
+}
+
+fn voters(answers: &[(&str, &Facts)]) -> Option<Finding> {
+    // A member that is behind may know an older list.
+    let voters = answers.iter().map(|(_, facts)| facts).max_by_key(|facts| facts.applied_index)?.voters;
+    let problem = format!("{voters} members vote, which survives no more failures than {}", voters.checked_sub(1)?);
+    let advice = "Add or remove a member, so that the number is odd.";
+    voters.is_multiple_of(2).then_some(Finding { kind: "even_voters", member: None, problem, advice })
+}
+
+fn elections(answers: &[(&str, &Facts)]) -> Option<Finding> {
+    let changes = answers.iter().map(|(_, facts)| facts.recent_leader_changes).max()?;
+    let problem = format!("a new leader was elected {changes} times in the last ten minutes");
+    let advice = "Writes wait during each election. Check the disks and the network, or raise the election timeouts.";
+    (changes >= LEADER_CHANGES).then_some(Finding { kind: "frequent_elections", member: None, problem, advice })
 }
 
 fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
@@ -191,7 +233,10 @@ mod tests {
     /// The findings of three healthy members, after a change of the second one.
     fn after(change: impl FnOnce(&mut Facts)) -> Vec<String> {
         let healthy = Facts {
+            cluster_id: 0xa,
             has_leader: true,
+            voters: 3,
+            recent_leader_changes: 6,
             version: "0.2.0".to_owned(),
             applied_index: 20_000,
             disk_free_bytes: 10 << 30,
@@ -221,6 +266,17 @@ mod tests {
         assert_eq!(after(|n2| (n2.store_bytes, n2.quota_bytes) = (900 << 20, Some(1 << 30))), [quota]);
         assert_eq!(after(|n2| n2.applied_index = 5_000), ["n2: the member is 15000 log entries behind"]);
         assert_eq!(after(|n2| n2.slow_watches = 2), ["n2: watches that are behind and read stored history: 2"]);
+    }
+
+    #[test]
+    fn two_clusters_an_even_number_of_voters_and_many_elections_are_findings() {
+        let two = "cluster: the members belong to different clusters: 000000000000000a (n1, n3), 000000000000000b (n2)";
+        assert_eq!(after(|n2| (n2.cluster_id, n2.applied_index) = (0xb, 1)), [two]);
+        let even = "cluster: 4 members vote, which survives no more failures than 3";
+        assert_eq!(after(|n2| (n2.voters, n2.applied_index) = (4, 20_001)), [even]);
+        assert_eq!(after(|n2| (n2.voters, n2.applied_index) = (2, 19_999)), [""; 0], "an older list does not count");
+        let elections = "cluster: a new leader was elected 12 times in the last ten minutes";
+        assert_eq!(after(|n2| n2.recent_leader_changes = 12), [elections]);
     }
 
     #[test]

@@ -18,11 +18,12 @@ use tonic::body::Body;
 
 use super::{response, text, whole};
 use crate::api::convert::count;
+use crate::api::etcd::WIRE_VERSION;
 use crate::member::Member;
 use crate::tasks::Work;
 
 /// Our name, and etcd's name for the same values.
-const ETCD_NAMES: [(&str, &str); 29] = [
+const ETCD_NAMES: [(&str, &str); 26] = [
     ("quorate_has_leader", "etcd_server_has_leader"),
     ("quorate_is_leader", "etcd_server_is_leader"),
     ("quorate_is_learner", "etcd_server_is_learner"),
@@ -47,9 +48,6 @@ const ETCD_NAMES: [(&str, &str); 29] = [
     ("quorate_keys", "etcd_debugging_mvcc_keys_total"),
     ("quorate_watches", "etcd_debugging_mvcc_watcher_total"),
     ("quorate_slow_watches", "etcd_debugging_mvcc_slow_watcher_total"),
-    ("quorate_info", "etcd_server_id"),
-    ("quorate_info", "etcd_server_version"),
-    ("quorate_info", "etcd_cluster_version"),
     ("process_open_fds", "os_fd_used"),
     ("process_max_fds", "os_fd_limit"),
 ];
@@ -100,7 +98,16 @@ fn info(member: &Member) -> prometheus::Result<Vec<MetricFamily>> {
         .const_label("version", env!("CARGO_PKG_VERSION"))
         .const_label("member_id", member.identity.member_id.to_string())
         .const_label("cluster_id", format!("{:016x}", member.identity.cluster_id));
-    single(options, 1)
+    let mut families = single(options, 1)?;
+    let cluster_version = WIRE_VERSION.rsplit_once('.').map_or(WIRE_VERSION, |(release, _)| release);
+    for (name, label, value) in [
+        ("etcd_server_id", "server_id", format!("{:x}", member.identity.member_id.get())),
+        ("etcd_server_version", "server_version", WIRE_VERSION.to_owned()),
+        ("etcd_cluster_version", "cluster_version", cluster_version.to_owned()),
+    ] {
+        families.extend(single(Opts::new(name, "Always 1. The label is etcd's.").const_label(label, value), 1)?);
+    }
+    Ok(families)
 }
 
 /// The name, the help text and the value of a metric.
@@ -143,6 +150,7 @@ fn content(member: &Member) -> Vec<Reading> {
 fn resources(member: &Member) -> Vec<Reading> {
     let disk = member.consensus.disk();
     let mut readings = vec![
+        ("quorate_alarms", "Problems that quorate status names.", count(member.alarms().len() as u64)),
         ("quorate_watches", "Open watches.", count(member.hub.watches() as u64)),
         ("quorate_slow_watches", "Watches that read stored history.", count(member.hub.slow_watches() as u64)),
         ("quorate_store_bytes", "The size of the store.", count(member.consensus.store().bytes())),

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - `Status` needs no quorum, so it works when there is none.
 //! - A snapshot contains everything that was acknowledged before the call.
-//! - `Status` needs no credentials, so that a client can look for a member that works.
+//! - `Status` needs no credentials, so that a client can look for a member that works. Its digest needs the right
+//!   `cluster`: two digests in a row would let a stranger test guesses of the value that was written between them.
 
 use std::sync::Arc;
 
@@ -24,34 +25,17 @@ use crate::tasks::Work;
 
 pub struct AdminService(pub Arc<Member>);
 
-async fn status(member: &Member) -> Result<v1::StatusResponse> {
-    let read = member.read(Weight::Light, |view| {
-        let (digest, applied) = (view.digest(), view.applied().map_or(0, |applied| applied.index));
+async fn status(member: &Member, who: Principal) -> Result<v1::StatusResponse> {
+    let read = member.read(Weight::Light, move |view| {
+        let digest = view.may(&who, &Right::Cluster)?.is_ok().then(|| view.digest());
+        let applied = view.applied().map_or(0, |applied| applied.index);
         Ok((view.revision(), view.compact_revision(), digest, applied, view.state_version(), view.counts()))
     });
     let (revision, compacted, digest, applied, state_version, counts) = read.await?;
     let status = member.consensus.status();
     let own = status.members.iter().find(|record| record.id == member.identity.member_id).cloned();
     let learner = own.as_ref().is_some_and(|own| own.learner);
-    let mut alarms = Vec::new();
-    if *member.hub.contact_lost().borrow() {
-        alarms.push("no leader was heard of lately".to_owned());
-    }
-    if let Some(log_index) = member.consensus.diverged() {
-        alarms.push(format!("digests differ at log index {log_index} without a majority; writes are refused"));
-    }
     let disk = member.consensus.disk();
-    if disk.is_short() {
-        let cause = if disk.is_over_quota() { "the store is larger than quota-bytes" } else { "disk space is short" };
-        alarms.push(format!("{cause}; writes that grow the store are refused"));
-    }
-    alarms.extend(member.operations.backup_failure.lock().clone());
-    alarms.extend(member.consensus.distance_alarms());
-    alarms.extend(member.tls.alarms());
-    alarms.extend(member.tls.without_users().filter(|_| !member.authenticator.is_enabled()));
-    if let Some(reason) = member.tasks.failed().borrow().clone() {
-        alarms.push(reason);
-    }
     Ok(v1::StatusResponse {
         header: Some(member.header(revision)),
         member: own.map(convert::member),
@@ -60,8 +44,8 @@ async fn status(member: &Member) -> Result<v1::StatusResponse> {
         committed_index: status.committed_index,
         last_log_index: status.last_log_index,
         compact_revision: compacted.get(),
-        digest: digest.digest,
-        digest_index: digest.index,
+        digest: digest.map_or(0, |mark| mark.digest),
+        digest_index: digest.map_or(0, |mark| mark.index),
         store_bytes: member.consensus.store().bytes(),
         log_bytes: status.log_bytes,
         disk_free_bytes: member.disk_free_bytes(),
@@ -70,12 +54,14 @@ async fn status(member: &Member) -> Result<v1::StatusResponse> {
         keys: counts.keys,
         leases: counts.leases,
         watches: u64::try_from(member.hub.watches()).unwrap_or(u64::MAX),
-        alarms,
+        alarms: member.alarms(),
         learner,
         now_unix_ms: member.tasks.wall_ms(),
         slow_watches: member.hub.slow_watches() as u64,
         disk_reserve_bytes: disk.reserve_bytes(),
         quota_bytes: disk.quota_bytes().unwrap_or(0),
+        voters: status.members.iter().filter(|record| !record.learner).count() as u64,
+        recent_leader_changes: member.tasks.metrics.leader_changes.recent(),
     })
 }
 
@@ -113,8 +99,8 @@ impl AdminService {
 impl Admin for AdminService {
     type SnapshotStream = ReplyStream<v1::SnapshotChunk>;
 
-    async fn status(&self, _request: Request<v1::StatusRequest>) -> Reply<v1::StatusResponse> {
-        Ok(Response::new(status(&self.0).await?))
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Reply<v1::StatusResponse> {
+        Ok(Response::new(status(&self.0, caller(&request)).await?))
     }
 
     async fn digest(&self, request: Request<v1::DigestRequest>) -> Reply<v1::DigestResponse> {
