@@ -51,7 +51,8 @@ pub struct Status {
     pub last_log_index: u64,
     /// The oldest readable revision.
     pub compact_revision: Revision,
-    /// The running digest of the store.
+    /// The running digest of the store. With access control, it and its index are 0 unless the client has a token, a
+    /// certificate or a session with the right `cluster`.
     pub digest: u64,
     /// The log index of the digest.
     pub digest_index: u64,
@@ -83,6 +84,10 @@ pub struct Status {
     pub disk_reserve_bytes: u64,
     /// With a larger store, writes that grow it are refused.
     pub quota_bytes: Option<u64>,
+    /// The number of members with a vote. Older members report 0.
+    pub voters: u64,
+    /// The new leaders that the member has seen in the last ten minutes.
+    pub recent_leader_changes: u64,
 }
 
 /// The names of the settings whose values have changed; made by [`Client::reload`].
@@ -121,6 +126,8 @@ impl From<v1::StatusResponse> for Status {
             slow_watches: status.slow_watches,
             disk_reserve_bytes: status.disk_reserve_bytes,
             quota_bytes: Some(status.quota_bytes).filter(|bytes| *bytes != 0),
+            voters: status.voters,
+            recent_leader_changes: status.recent_leader_changes,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! here depends on the API of the request.
 
 mod access;
+mod alarms;
 mod closing;
 mod export;
 mod operations;
