@@ -7,6 +7,21 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} does not answer. Start it, or replace it."}
+      - alert: QuorateMemberMissing
+        expr: count by (job) (up) < max by (job) (quorate_voters)
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "A member with a vote is no target of Prometheus. Start it, or remove it from the cluster."}
+      - alert: QuorateNoMembers
+        expr: absent(quorate_info)
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "Prometheus reaches no member of any cluster. Check the members and the targets."}
+      - alert: QuorateSeveralClusters
+        expr: count by (job) (count by (job, cluster_id) (quorate_info{cluster_id!="0000000000000000"})) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The members belong to different clusters, which grant the same locks. Run quorate doctor."}
       - alert: QuorateNoQuorum
         expr: max by (job) (max_over_time(quorate_info[1d])) unless on (job) quorate_has_leader == 1
         for: 30s
@@ -26,6 +41,11 @@ groups:
         expr: quorate_diverged == 1
         labels: {severity: critical}
         annotations: {summary: "The members have different content, and writes are refused. Compare them with quorate status."}
+      - alert: QuorateAlarm
+        expr: quorate_alarms > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has an alarm. quorate status says what to do."}
       - alert: QuorateWritesFail
         expr: rate(quorate_writes_failed_total[5m]) > 1
         for: 10m
@@ -66,6 +86,11 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "Scheduled backups of {{ $labels.instance }} fail. quorate status says why."}
       - alert: QuorateBackupOld
-        expr: time() - (quorate_backup_timestamp_seconds > 0) > 25 * 3600
+        expr: time() - (quorate_backup_timestamp_seconds > 0) > (quorate_backup_interval_seconds > 0) + 3600
         labels: {severity: warning}
-        annotations: {summary: "The newest backup of {{ $labels.instance }} is more than a day old. Check its backup-dir."}
+        annotations: {summary: "The next backup of {{ $labels.instance }} is more than an hour late. Check its backup-dir."}
+      - alert: QuorateBackupMissing
+        expr: quorate_backup_interval_seconds > 0 and quorate_backup_timestamp_seconds == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has not finished its first backup. Check its backup-dir."}

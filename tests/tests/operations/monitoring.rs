@@ -61,6 +61,7 @@ async fn prometheus_accepts_the_rules_and_each_query_of_the_dashboard_has_data()
     Authority::new("CA").write_member(Path::new(&certificates), &hosts);
     cluster.run_all().await;
     run("promtool", &format!("check rules {}/alerts.yml", files.display())).await.assert(0, "SUCCESS");
+    run("promtool", &format!("test rules {}/alerts.test.yml", files.display())).await.assert(0, "SUCCESS");
     let (_process, prometheus) = start_prometheus(&cluster, &files.join("alerts.yml"));
 
     let dashboard: Json = serde_json::from_slice(&std::fs::read(files.join("dashboard.json")).unwrap()).unwrap();
@@ -85,6 +86,31 @@ async fn prometheus_accepts_the_rules_and_each_query_of_the_dashboard_has_data()
     cluster.kill(1);
     cluster.kill(2);
     until(alert, || has_data(&prometheus, alert)).await;
+
+    // A range query would go on to show the last value from the time when the members ran.
+    cluster.kill(0);
+    let panels = || dashboard["panels"].as_array().unwrap().iter();
+    for panel in panels().filter(|panel| panel["type"] != "timeseries") {
+        assert!(panel["targets"].as_array().unwrap().iter().all(|target| target["instant"] == true), "{panel}");
+    }
+    for (title, value) in [("Members with a leader", 0), ("Voters that are away", 3), ("Members", 0)] {
+        let query = panels().find(|panel| panel["title"] == title).unwrap()["targets"][0]["expr"].as_str().unwrap();
+        let query = format!("max({}) == {value}", query.replace("$job", "quorate"));
+        until(title, || has_data(&prometheus, &query)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcds_version_metrics_have_etcds_labels() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.status(0).await.unwrap().member.unwrap().id;
+    for series in [
+        r#"etcd_server_version{server_version="3.6.0"}"#,
+        r#"etcd_cluster_version{cluster_version="3.6"}"#,
+        &format!(r#"etcd_server_id{{server_id="{id:x}"}}"#),
+    ] {
+        assert_eq!(web(&cluster, 0).metric(series).await, Some(1.0), "{series}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
