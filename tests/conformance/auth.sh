@@ -5,7 +5,9 @@
 # carol. At the end, access control is enabled. The password of root is `pw`. The user ann has the password `a2`, and may
 # use the keys below /ann/.
 set -euo pipefail
-export ETCDCTL_API=3
+# A user of etcd may have another version earlier on the PATH. Version 3.7 warns about ETCDCTL_API.
+PATH="/usr/bin:$PATH"
+unset ETCDCTL_API
 export ETCDCTL_ENDPOINTS="https://${ENDPOINTS//,/,https://}"
 export ETCDCTL_CACERT="$CERTIFICATES/ca.crt"
 source "$(dirname "${BASH_SOURCE[0]}")/expect.sh"

@@ -3,7 +3,9 @@
 #
 # ENDPOINTS has the client addresses of all members, with commas. Any unexpected output makes the script fail.
 set -euo pipefail
-export ETCDCTL_API=3
+# A user of etcd may have another version earlier on the PATH. Version 3.7 warns about ETCDCTL_API.
+PATH="/usr/bin:$PATH"
+unset ETCDCTL_API
 export ETCDCTL_ENDPOINTS="$ENDPOINTS"
 work="$(mktemp -d)"
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT

@@ -36,7 +36,7 @@ impl Etcd {
         let (client, peer) = (format!("http://{}", at(address, 2379)), format!("http://{}", at(address, 2380)));
         let output = dir.path().join("output");
         let file = File::create(&output).expect("make the output file");
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(crate::foreign::program("etcd"));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
             command.env_remove(name);
         }

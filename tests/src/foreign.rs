@@ -32,6 +32,12 @@ pub async fn install() {
     assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
 }
 
+/// A program of the system's package, if there is one. A user of etcd may have another version earlier on the `PATH`, and
+/// the tests compare exact output.
+pub fn program(name: &str) -> PathBuf {
+    Some(Path::new("/usr/bin").join(name)).filter(|packaged| packaged.is_file()).unwrap_or_else(|| name.into())
+}
+
 /// Runs a program of `tests/conformance`, which must succeed. `certificates` is a folder for clients that use TLS.
 pub async fn succeeds(interpreter: &Path, name: &str, members: &[String], certificates: Option<&Path>) {
     let mut command = Command::new(interpreter);

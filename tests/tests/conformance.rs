@@ -251,8 +251,8 @@ struct Etcdctl {
 
 impl Etcdctl {
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
-        let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(",")).args(arguments);
+        let mut command = Command::new(foreign::program("etcdctl"));
+        command.env_remove("ETCDCTL_API").env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(",")).args(arguments);
         let mut process = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("start etcdctl");
         let lines = BufReader::new(process.stdout.take().expect("its output is piped")).lines();
         Self { process, lines }

@@ -179,7 +179,11 @@ async fn the_mirror_of_etcdctl_leads_back_to_etcd() {
     let (cluster, etcd) = (Cluster::start(1).await, Etcd::start().await);
     web(&cluster, 0).ok("PUT /v1/keys/before", "1").await;
     let arguments = ["--endpoints", &cluster.places[0].client, "make-mirror", etcd.endpoint()].map(str::to_owned);
-    let _mirror = Process::start_program("etcdctl".as_ref(), &arguments, &cluster.dir().join("mirror.log"));
+    let _mirror = Process::start_program(
+        &quorate_tests::foreign::program("etcdctl"),
+        &arguments,
+        &cluster.dir().join("mirror.log"),
+    );
     let arrives = async |keys: &str| {
         until("the mirror", || async {
             let found = etcdctl(etcd.endpoint(), "get --prefix --keys-only /").await.ok();
