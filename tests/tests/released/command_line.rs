@@ -9,6 +9,7 @@ use quorate_server::config::SETTINGS;
 use quorate_tests::address;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, without_settings};
+use quorate_tests::wait::until;
 use serde_json::Value;
 
 use crate::keeps_all_lines;
@@ -73,7 +74,7 @@ fn list(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
 
 /// Commands of a user, one after the other. `AWAY` is an address without a server. Add commands at the end, because the
 /// lists number them.
-const SESSION: [&str; 82] = [
+const SESSION: [&str; 114] = [
     "put /a 1",
     "put /a 2 --previous",
     "put /a 3 --if-absent",
@@ -156,6 +157,38 @@ const SESSION: [&str; 82] = [
     "compact --keep 1",
     "get /a --revision 2",
     "get /a --endpoints AWAY --timeout 300ms",
+    "doctor --slow-disk 1m",
+    "snapshot verify saved.qsnap",
+    "snapshot verify first.txn",
+    "snapshot restore saved.qsnap --data-dir undone --revision 1",
+    "reload",
+    "cert ca",
+    "cert member n1 --host 127.0.0.1",
+    "cert client alice",
+    "auth status",
+    "auth enable",
+    "user add root <<< 'correct horse 17'",
+    "user add alice --no-password",
+    "user add alice --no-password",
+    "role add orders",
+    "role grant orders read-write /orders/",
+    "role grant orders snapshot",
+    "role list",
+    "user grant alice orders",
+    "user grant alice missing",
+    "user list",
+    "auth can alice write /orders/7",
+    "auth can alice write /other",
+    "token create --role orders --note shop",
+    "token list",
+    "auth enable",
+    "get /a",
+    "auth status --user root --password-file password",
+    "auth disable --user root --password-file password",
+    "role revoke orders snapshot",
+    "user revoke alice orders",
+    "user delete alice",
+    "user delete alice",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,6 +198,10 @@ async fn exit_codes_and_output_stay() {
     std::fs::write(directory.join("first.txn"), "compare missing /first\nput /first yes\nget /a\nelse\nget /first\n")
         .unwrap();
     std::fs::write(directory.join("wrong.txn"), "compere /first\n").unwrap();
+    std::fs::write(directory.join("password"), "correct horse 17\n").unwrap();
+    // A cluster knows users a moment after its start.
+    until("state version 3", || async { cluster.status(0).await?.state_version.checked_sub(3).ok_or(String::new()) })
+        .await;
     // Some commands run `quorate` again.
     let programs = directory.join("programs");
     std::fs::create_dir(&programs).unwrap();

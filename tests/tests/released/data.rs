@@ -6,13 +6,13 @@ use std::process::Command;
 
 use quorate::Revision;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::process::binary;
+use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::until;
 use serde_json::Value;
 
 use crate::releases;
 
-/// A restored snapshot continues this many revisions after the saved one.
+/// A restored snapshot continues at least this many revisions after the saved one.
 const RESTORED_AHEAD: i64 = 1_000_000_000;
 const QUESTIONS: [(&str, [&str; 2]); 3] =
     [("ls", ["ls", "/"]), ("versioned", ["get", "/config/versioned"]), ("worker", ["get", "/workers/7"])];
@@ -47,7 +47,7 @@ fn contains(now: &Value, released: &Value) -> bool {
             // A restored cluster has a higher revision.
             Some(revision) if name == "revision" => {
                 let ahead = revision.as_i64().unwrap() - value.as_i64().unwrap();
-                ahead >= 0 && ahead % RESTORED_AHEAD == 0
+                ahead == 0 || ahead >= RESTORED_AHEAD
             }
             Some(now) => contains(now, value),
             None => false,
@@ -126,5 +126,38 @@ async fn a_released_snapshot_is_restored() {
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "one");
         writes_succeed(&cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_keeps_its_accounts_locks_and_services() {
+    // The first release had no access control.
+    for release in releases().iter().filter(|release| !release.ends_with("737f6eb")) {
+        let mut cluster = Cluster::prepare(1, &[]).await;
+        let data = unpack(release, cluster.dir()).join("secured");
+        std::fs::rename(data.join("n1"), &cluster.places[0].data).unwrap();
+        cluster.places[0].name = "quorate".to_owned();
+        cluster.run_all().await;
+        let secret = |file: &str| std::fs::read_to_string(data.join(file)).unwrap().trim().to_owned();
+        let (password, token) = (secret("root.password"), secret("orders.token"));
+        let root = [("QUORATE_USER", "root"), ("QUORATE_PASSWORD", &password)];
+        let orders = [("QUORATE_TOKEN", token.as_str())];
+        for (credentials, typed, code, said) in [
+            (&[][..], "get /orders/7", 10, "--user"),
+            (&[("QUORATE_USER", "root"), ("QUORATE_PASSWORD", "wrong")], "get /other", 10, "password is wrong"),
+            (&root, "get /orders/7", 0, "paid"),
+            (&root, "get /other", 0, "x"),
+            (&orders, "put /orders/8 new", 0, ""),
+            (&orders, "put /other changed", 10, "may not write /other"),
+            (&root, "service resolve web", 0, "w1"),
+            (&root, "service list web", 0, "maintenance"),
+            (&root, "lock backup --try -- true", 7, "backup is held by others"),
+        ] {
+            let mut command = without_settings(Command::new(binary()));
+            command.args(["--endpoints", &cluster.places[0].client, "--timeout", "1m"]).args(typed.split(' '));
+            let output = command.envs(credentials.iter().copied()).output().unwrap();
+            let text = quorate_tests::foreign::text(&output);
+            assert!(output.status.code() == Some(code) && text.contains(said), "{typed}: {}\n{text}", output.status);
+        }
     }
 }

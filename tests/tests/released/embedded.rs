@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use quorate::{Client, MemberId};
 use quorate_server::config::{
-    AutoCompaction, Config, ConfigError, Limits, SETTINGS, Setting, Settings, Source, Start, Timing,
+    AuditTarget, AutoCompaction, Backups, Config, ConfigError, HttpAccess, Limits, LogFormat, PortTls, RELOADABLE,
+    SETTINGS, Setting, Settings, Source, Start, Timing, Traces, UsageLimits,
 };
-use quorate_server::{Ephemeral, Server, StartError, ephemeral};
+use quorate_server::{Ephemeral, Reloaded, Server, StartError, ephemeral};
 
 #[tokio::test]
 async fn a_program_embeds_a_member() -> Result<(), StartError> {
@@ -89,4 +90,43 @@ async fn a_program_reads_settings_and_tells_errors_apart() {
     let config = Config { data_dir: dir.path().join("data"), listen, ..Config::default() };
     let refused = Server::start(config).await.err().unwrap();
     assert!(matches!(refused, StartError::Listen { .. }), "{refused}");
+}
+
+/// The structs have all fields of the release 9e8ea62: another one would break programs.
+#[tokio::test]
+async fn a_program_secures_a_member_and_reloads_its_settings() -> Result<(), StartError> {
+    let dir = tempfile::tempdir()?;
+    let limits = UsageLimits { requests: Some(1_000), bytes: None, watches: None, leases: None };
+    let config = Config {
+        data_dir: dir.path().join("data"),
+        listen: "127.0.0.1:0".to_owned(),
+        peer_listen: "127.0.0.1:0".to_owned(),
+        client_tls: None,
+        peer_tls: None,
+        session_ttl: Duration::from_hours(1),
+        connection_limits: limits,
+        user_limits: limits,
+        audit_log: AuditTarget::File(dir.path().join("audit")),
+        audit_reads: true,
+        log: "info".to_owned(),
+        log_format: LogFormat::Json,
+        quota_bytes: Some(1 << 30),
+        slow_request: None,
+        traces: None::<Traces>,
+        backups: Some(Backups { dir: dir.path().join("backups"), interval: Duration::from_hours(1), keep: 2 }),
+        http: HttpAccess { origins: Vec::new(), hosts: Vec::new() },
+        ..Config::default()
+    };
+    Server::check(&config)?;
+    let missing = Some(PortTls { dir: dir.path().join("missing"), optional: false, must_authenticate: true });
+    let refused = Server::check(&Config { peer_tls: missing, ..config.clone() }).unwrap_err();
+    assert!(matches!(refused, StartError::Certificates(_)), "{refused}");
+
+    let server = Server::start(config.clone()).await?;
+    let changed = Reloaded { applied: vec![RELOADABLE[0].to_owned()], need_restart: Vec::new() };
+    let expected = changed.clone();
+    server.on_reload(move || Ok((config.clone(), changed.clone())));
+    assert_eq!(server.reload(), Ok(expected));
+    server.stop().await;
+    Ok(())
 }
