@@ -50,7 +50,9 @@ async fn a_rolling_upgrade_fails_no_retryable_request() {
         // An old leader has two new followers.
         lead(&run, &cluster, old_leader).await;
         upgrade(&run, &mut cluster, second).await;
-        accounts_need_all_members(&cluster.places[second].client).await;
+        if !knows_accounts(&program) {
+            accounts_need_all_members(&cluster.places[second].client).await;
+        }
         upgrade(&run, &mut cluster, old_leader).await;
         end(run, &cluster).await;
     }
@@ -102,6 +104,10 @@ async fn a_rolling_change_to_tls_fails_no_retryable_request() {
     assert_eq!(client(&members).get("/written").await.unwrap().into_value().unwrap(), written.to_string().as_bytes());
     let plain = Client::builder().endpoints(&members).deadline(Duration::from_secs(5)).build().unwrap();
     assert!(plain.get("/written").await.is_err(), "a member still answers without TLS");
+}
+
+fn knows_accounts(program: &std::path::Path) -> bool {
+    std::process::Command::new(program).args(["role", "--help"]).output().unwrap().status.success()
 }
 
 /// The old leader cannot read a change of accounts, so the new member must refuse it, and say why.
