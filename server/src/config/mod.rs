@@ -48,6 +48,8 @@ pub struct Config {
     pub peer_advertise: Option<String>,
     /// How a member with an empty data directory starts.
     pub start: Start,
+    /// Whether a member with an empty data directory may begin a new cluster: `cluster-state` is `new`.
+    pub may_found: bool,
     /// The intervals of heartbeats and elections.
     pub timing: Timing,
     /// Limits for the requests of clients.

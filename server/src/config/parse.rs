@@ -28,6 +28,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     let [client_tls, peer_tls] = tls(settings)?;
     Ok(Config {
         start: start(settings, &name)?,
+        may_found: may_found(settings)?,
         name,
         data_dir: data_dir(settings)?,
         listen: settings.address("listen")?,
@@ -158,6 +159,14 @@ fn start(settings: &Settings, name: &str) -> Result<Start, ConfigError> {
             settings.origin("cluster"),
             settings.origin("join"),
         ))),
+    }
+}
+
+fn may_found(settings: &Settings) -> Result<bool, ConfigError> {
+    match settings.text("cluster-state").as_str() {
+        "new" => Ok(true),
+        "existing" => Ok(false),
+        _ => Err(settings.refuse("cluster-state", "write new or existing")),
     }
 }
 

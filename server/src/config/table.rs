@@ -52,6 +52,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "timeout",
     "output",
     "config",
+    "force-member",
     "color",
 ];
 
@@ -92,6 +93,12 @@ pub const SETTINGS: &[Setting] = &[
         "NAME=HOST:PORT,...",
         "",
         "All members of a new cluster with their peer addresses, this one among them. Read only while the data directory is empty.",
+    ),
+    text(
+        "cluster-state",
+        "STATE",
+        "new",
+        "new: empty members may begin a cluster; existing: an empty member only joins the running members of `cluster`. Set existing after the first start, so that members that have lost their disks never begin an empty cluster.",
     ),
     text(
         "join",

@@ -154,6 +154,7 @@ impl TestPeer {
                     peer_address: advertised.to_string(),
                     client_address: client.to_string(),
                     start,
+                    may_found: true,
                     timing,
                     tls,
                     tasks: members_tasks,
