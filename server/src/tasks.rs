@@ -85,6 +85,8 @@ table! {
     ComeBack,       "q-back",         Logged;
     /// After a restart, notices that all other listed members belong to another cluster.
     Strangers,      "q-strangers",    EndsMember;
+    /// Notes the commit index in the log when no append does, so that a restart without a quorum finds it.
+    CommitNote,     "q-commit",       Logged;
     /// Purges compacted history in small steps, on blocking threads.
     Purger,         "q-purge",        EndsMember;
     /// Frees disk space while it is short, on blocking threads.

@@ -67,6 +67,8 @@ struct Shared {
     tail: Mutex<Tail>,
     tail_bytes_max: u64,
     tasks: Tasks,
+    /// Weak, because the writer ends when the store is dropped.
+    queue: mpsc::WeakSender<Job>,
 }
 
 struct Job {
@@ -90,8 +92,9 @@ impl LogStore {
         let load = disk.load()?;
         let tail = Tail::new(&load, disk.bytes());
         let written_next = tail.next;
-        let shared = Arc::new(Shared { disk, tail: Mutex::new(tail), tail_bytes_max, tasks });
         let (sender, receiver) = mpsc::channel(QUEUE_JOBS_MAX);
+        let shared =
+            Arc::new(Shared { disk, tail: Mutex::new(tail), tail_bytes_max, tasks, queue: sender.downgrade() });
         let writer = LogWriter { shared: shared.clone(), queue: receiver, written_next };
         Ok((Self { reader: LogReader { shared }, queue: sender }, writer))
     }
@@ -121,6 +124,19 @@ impl LogReader {
     pub fn is_initialised(&self) -> bool {
         let tail = self.shared.tail.lock();
         tail.last.is_some() || tail.vote.is_some()
+    }
+
+    /// The last entry, also if it is purged.
+    pub fn last(&self) -> Option<LogId> {
+        self.shared.tail.lock().last
+    }
+
+    /// Lets the writer store the commit index, without a sync.
+    pub(crate) fn note_committed(&self) {
+        if let Some(queue) = self.shared.queue.upgrade().filter(|_| self.shared.tail.lock().committed_unwritten) {
+            // The jobs of a full queue store it too.
+            let _ = queue.try_send(Job { ops: Vec::new(), bytes: 0, waiting: Waiting::Nothing });
+        }
     }
 
     /// Bytes of the entries that are not purged.
