@@ -49,6 +49,8 @@ pub struct Status {
     pub committed_index: u64,
     /// The last index in the member's log.
     pub last_log_index: u64,
+    /// The term of that entry. Older members report 0.
+    pub last_log_term: u64,
     /// The oldest readable revision.
     pub compact_revision: Revision,
     /// The running digest of the store. With access control, it and its index are 0 unless the client has a token, a
@@ -109,6 +111,7 @@ impl From<v1::StatusResponse> for Status {
             applied_index: status.applied_index,
             committed_index: status.committed_index,
             last_log_index: status.last_log_index,
+            last_log_term: status.last_log_term,
             compact_revision: Revision(status.compact_revision),
             digest: status.digest,
             digest_index: status.digest_index,
@@ -239,7 +242,19 @@ impl Client {
     /// ```
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let options = CallOptions { deadline: Some(SNAPSHOT_DEADLINE), write_id: None };
-        self.run(SnapshotCall, options).await
+        self.run(SnapshotCall { serializable: false }, options).await
+    }
+
+    /// Like [`Client::snapshot`], but needs no quorum. The member sends the state that it has, which may be old.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// println!("this member is at revision {}", client.snapshot_serializable().await?.revision());
+    /// # Ok(()) }
+    /// ```
+    pub async fn snapshot_serializable(&self) -> Result<Snapshot> {
+        let options = CallOptions { deadline: Some(SNAPSHOT_DEADLINE), write_id: None };
+        self.run(SnapshotCall { serializable: true }, options).await
     }
 
     /// Reads from one endpoint. Repeats the request only after another login.
@@ -303,7 +318,9 @@ impl std::fmt::Debug for Snapshot {
 
 /// The start of a snapshot stream, as a call that may be retried.
 #[derive(Debug, Clone)]
-struct SnapshotCall;
+struct SnapshotCall {
+    serializable: bool,
+}
 
 impl Call for SnapshotCall {
     type Answer = Snapshot;
@@ -321,7 +338,7 @@ impl Call for SnapshotCall {
         Box::pin(async move {
             let mut chunks = endpoint
                 .admin()
-                .snapshot(v1::SnapshotRequest {})
+                .snapshot(v1::SnapshotRequest { serializable: self.serializable })
                 .await
                 .map_err(|status| endpoint.error(&status))?
                 .into_inner();

@@ -195,6 +195,7 @@ impl Row {
             status.header.raft_term.to_string(),
             status.header.revision.to_string(),
             status.applied_index.to_string(),
+            format!("{}/{}", status.last_log_term, status.last_log_index),
             Self::digest(status).map_or_else(|| "-".to_owned(), |digest| format!("{digest}@{}", status.digest_index)),
             byte_count(status.store_bytes),
             byte_count(status.disk_free_bytes),
@@ -213,6 +214,7 @@ impl Row {
             "term": status.header.raft_term, "revision": status.header.revision.get(),
             "compact_revision": status.compact_revision.get(), "applied_index": status.applied_index,
             "committed_index": status.committed_index, "last_log_index": status.last_log_index,
+            "last_log_term": status.last_log_term,
             "digest": Self::digest(status), "digest_index": status.digest_index,
             "store_bytes": status.store_bytes, "log_bytes": status.log_bytes,
             "disk_free_bytes": status.disk_free_bytes, "version": status.version,
@@ -224,8 +226,20 @@ impl Row {
 }
 
 fn print_table(rows: &[Row], output: Output) -> Result<(), Failure> {
-    let headers =
-        ["NAME", "ID", "ENDPOINT", "ROLE", "TERM", "REVISION", "APPLIED", "DIGEST@INDEX", "STORE", "FREE", "ALARMS"];
+    let headers = [
+        "NAME",
+        "ID",
+        "ENDPOINT",
+        "ROLE",
+        "TERM",
+        "REVISION",
+        "APPLIED",
+        "LOG",
+        "DIGEST@INDEX",
+        "STORE",
+        "FREE",
+        "ALARMS",
+    ];
     let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
     output.table(&headers, &cells)?;
     let answers = rows.iter().filter_map(|row| row.status.as_ref().ok());

@@ -536,7 +536,7 @@ async fn status_digest_snapshot_health_and_reflection_are_served() {
         Code::InvalidArgument,
         Kind::InvalidArgument,
     );
-    let mut chunks = admin.snapshot(v1::SnapshotRequest {}).await.unwrap().into_inner();
+    let mut chunks = admin.snapshot(v1::SnapshotRequest::default()).await.unwrap().into_inner();
     let mut bytes = Vec::new();
     let mut total = 0;
     while let Some(chunk) = chunks.message().await.unwrap() {

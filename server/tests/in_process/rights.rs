@@ -368,8 +368,9 @@ async fn the_cluster_has_rights_of_its_own() {
     let digest = async |services: Services| AdminClient::new(services).digest(v1::DigestRequest::default()).await;
     secured.nobody("digest", &digest).await;
     secured.only(OLGA, "digest", &digest).await;
-    let call =
-        async |services: Services| first(AdminClient::new(services).snapshot(v1::SnapshotRequest {}).await).await;
+    let call = async |services: Services| {
+        first(AdminClient::new(services).snapshot(v1::SnapshotRequest::default()).await).await
+    };
     secured.only(OLGA, "snapshot", call).await;
     secured.only(OLGA, "compact", async |services| KvClient::new(services).compact(compact).await).await;
     secured.nobody("compact", async |services| KvClient::new(services).compact(compact).await).await;

@@ -43,6 +43,7 @@ async fn status(member: &Member, who: Principal) -> Result<v1::StatusResponse> {
         applied_index: applied.max(status.applied_index),
         committed_index: status.committed_index,
         last_log_index: status.last_log_index,
+        last_log_term: member.consensus.last_log_id().map_or(0, |id| id.leader_id.term),
         compact_revision: compacted.get(),
         digest: digest.map_or(0, |mark| mark.digest),
         digest_index: digest.map_or(0, |mark| mark.index),
@@ -110,8 +111,12 @@ impl Admin for AdminService {
 
     async fn snapshot(&self, request: Request<v1::SnapshotRequest>) -> Reply<Self::SnapshotStream> {
         let deadline = deadline::of_request(request.metadata())?;
-        // This takes the read barrier that the snapshot needs, too.
-        self.0.authorise(&caller(&request), Right::Snapshot, deadline).await.map_err(Refusal::from)?;
+        if request.get_ref().serializable {
+            self.0.check(&caller(&request), vec![Right::Snapshot]).await.map_err(Refusal::from)?;
+        } else {
+            // This takes the read barrier that the snapshot needs, too.
+            self.0.authorise(&caller(&request), Right::Snapshot, deadline).await.map_err(Refusal::from)?;
+        }
         Ok(Response::new(Box::pin(archive_stream::open(Arc::clone(&self.0)))))
     }
 
