@@ -207,7 +207,7 @@ impl AccessError {
 pub enum Fault {
     #[error("the store failed: {0}")]
     Store(Arc<crate::store::StoreError>),
-    #[error("the store is damaged: {0}; rebuild this member from its peers")]
+    #[error("the store is damaged: {0}; keep its directory, and replace this member")]
     Corrupt(String),
     #[error("the store has format {found}, this program knows {known}; start it with a newer program")]
     NewerFormat { found: u32, known: u32 },

@@ -28,7 +28,7 @@ async fn term(cluster: &Cluster, i: usize) -> u64 {
 }
 
 const REMOVED: &str = "was removed from its cluster";
-const INSTRUCTIONS: &str = "empty its directory and start it with --join";
+const INSTRUCTIONS: &str = "move its directory aside and start it with --join";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_ends_and_causes_no_election() {

@@ -131,7 +131,7 @@ impl Comparison {
             Verdict::Minority { log_index, members } if members.contains(&self.consensus.id()) => {
                 self.tasks.fail(format!(
                     "{what} at log index {log_index} differs from the majority's: the data of this member, {}, is wrong; \
-                     remove the member, empty its directory and let it join again",
+                     remove the member, move its directory aside and let it join again",
                     self.consensus.id()
                 ));
                 None

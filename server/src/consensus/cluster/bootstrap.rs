@@ -277,7 +277,7 @@ pub async fn stop_when_removed(
     }
     data_dir.set_removed().map_err(|error| error.to_string())?;
     Err(format!(
-        "member {} was removed from its cluster and stops; to bring it back, empty its directory and start it with --join",
+        "member {} was removed from its cluster and stops; to bring it back, move its directory aside and start it with --join",
         local.id
     ))
 }

@@ -291,7 +291,7 @@ impl Consensus {
         }
         match metrics.membership_config.membership().get_node(&id) {
             None if self.raft().extension::<Departed>().0.lock().contains(&id) => {
-                Err(refused(format!("member {member} was removed; empty its directory, and start it with --join")))
+                Err(refused(format!("member {member} was removed; move its directory aside and start it with --join")))
             }
             None => {
                 // One entry adds the member and removes the awaited name, so that a name is claimed only once.

@@ -331,7 +331,7 @@ pub fn reason(status: &Status) -> String {
 /// The refusal for a member that was removed.
 pub fn removal(member: MemberId) -> Status {
     let mut status = Status::permission_denied(format!(
-        "member {member} was removed from this cluster; to bring it back, empty its directory and start it with --join"
+        "member {member} was removed from this cluster; to bring it back, move its directory aside and start it with --join"
     ));
     status.metadata_mut().insert(REMOVED, tonic::metadata::MetadataValue::from_static("1"));
     status

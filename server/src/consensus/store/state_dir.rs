@@ -28,8 +28,8 @@ const CURRENT: &str = "CURRENT";
 pub const EXPORT_PREFIX: &str = "export-";
 
 /// Part of error texts: what to do with a damaged member.
-pub const REJOIN_ADVICE: &str = "do not repair it by hand: remove this member from the cluster, then start it with an empty \
-    directory and --join (the only member of a cluster: restore a snapshot)";
+pub const REJOIN_ADVICE: &str = "do not repair it by hand: move the directory aside and keep it. If the others have a \
+    quorum, remove this member from the cluster, then start it with --join; otherwise restore a snapshot";
 
 /// Part of error texts: what to do when the disk is completely full.
 const NEEDS_SPACE: &str = "give the member more disk, or remove what else is on it, then start it again: it goes on \
