@@ -98,7 +98,9 @@ impl Reclaimer {
         self.snapshots.build(&self.store)?;
         let after = self.disk.look();
         let freed = after.saturating_sub(before);
-        tracing::info!(freed, free = after, "disk space is short: rewrote tables and made a new snapshot");
+        let cause =
+            if self.disk.is_over_quota() { "the store is larger than quota-bytes" } else { "disk space is short" };
+        tracing::info!(freed, free = after, "{cause}: rewrote tables and made a new snapshot");
         Ok(freed)
     }
 
