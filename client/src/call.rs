@@ -67,6 +67,9 @@ impl Client {
             match run.attempt(&endpoint, call.clone()).await {
                 Ok(answer) => {
                     shared.endpoints.succeeded(&endpoint);
+                    if let Some(id) = &run.id {
+                        shared.ids.saw_answer_to(id, C::log_index(&answer));
+                    }
                     shared.ids.saw_log_index(C::log_index(&answer));
                     return Ok(answer);
                 }

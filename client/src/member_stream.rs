@@ -91,6 +91,23 @@ impl<T> MemberStream<T> {
         same
     }
 
+    /// Like [`Self::continues`]. Another history closes the stream, and the error says where that history begins.
+    pub(crate) async fn check_history(&mut self, header: Option<&v1::Header>) -> Result<()> {
+        let before = self.cluster_id;
+        if self.continues(header) {
+            return Ok(());
+        }
+        // If this future is dropped, the next stream makes the same discovery.
+        let now = std::mem::replace(&mut self.cluster_id, before);
+        self.messages = None;
+        let oldest = match self.endpoint.clone() {
+            Some(endpoint) => self.replaced(&endpoint).await,
+            None => None,
+        };
+        self.cluster_id = now;
+        Err(Error::replaced(oldest.unwrap_or(Revision(1))))
+    }
+
     /// Asks a member that does not open the stream for its history. Returns its oldest revision if the history is
     /// another one.
     async fn replaced(&self, endpoint: &Endpoint) -> Option<Revision> {

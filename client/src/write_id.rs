@@ -108,6 +108,14 @@ impl WriteIds {
         }
     }
 
+    /// Records the log index of the answer to a write. In one cluster it is above the index that the id carries.
+    /// Otherwise the cluster was restored or emptied, and the old index would let it apply a forgotten write twice.
+    pub(crate) fn saw_answer_to(&self, id: &WriteId, log_index: u64) {
+        if (1..=id.0.seen_log_index).contains(&log_index) {
+            self.state.lock().seen_log_index = log_index;
+        }
+    }
+
     /// Whether a member must be asked for its log index before the next new id.
     pub(crate) fn is_stale(&self) -> bool {
         self.is_stale_at(Instant::now())
@@ -157,6 +165,16 @@ mod tests {
         ids.saw_log_index(800);
         assert_eq!(id.wire().seen_log_index, 7);
         assert_eq!(ids.next().wire().seen_log_index, 900);
+    }
+
+    #[test]
+    fn the_log_index_of_a_replaced_cluster_is_forgotten() {
+        let ids = Arc::new(WriteIds::new());
+        ids.saw_log_index(900);
+        ids.saw_answer_to(&ids.next(), 901);
+        assert_eq!(ids.next().wire().seen_log_index, 900);
+        ids.saw_answer_to(&ids.next(), 7);
+        assert_eq!(ids.next().wire().seen_log_index, 7);
     }
 
     #[test]

@@ -169,9 +169,7 @@ impl WatchFollower {
             return Err(first.end.map_or_else(early, |end| ended(&end, address)));
         }
         self.stream.succeeded(endpoints);
-        if !self.stream.continues(first.header.as_ref()) {
-            return Err(Error::replaced(Revision(1)));
-        }
+        self.stream.check_history(first.header.as_ref()).await?;
         let revision = first.header.as_ref().map_or(0, |header| header.revision);
         if self.assembler.next() == 0 {
             self.assembler.begin_after(revision);
