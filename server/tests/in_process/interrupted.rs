@@ -228,7 +228,7 @@ async fn force_new_cluster_can_be_repeated_after_a_crash_between_any_steps() {
     copy_dir(&before, &after).unwrap();
     let name = one.name.clone();
     let config = |dir: &Path| Config { data_dir: dir.to_owned(), name: name.clone(), ..Config::default() };
-    let first = force_new_cluster(&config(&after)).unwrap();
+    let first = force_new_cluster(&config(&after), None).unwrap();
     assert!(first.revision.get() > 1_000_000_000);
 
     // The parts that each step has changed, in order. All other parts are as before.
@@ -251,7 +251,7 @@ async fn force_new_cluster_can_be_repeated_after_a_crash_between_any_steps() {
                 std::fs::copy(from, to).unwrap();
             }
         }
-        let again = force_new_cluster(&config(&crashed)).unwrap();
+        let again = force_new_cluster(&config(&crashed), None).unwrap();
         assert_eq!(again.member, id);
         assert!(again.revision >= first.revision, "{done:?}: {again:?}");
         one.dir = crashed;

@@ -191,7 +191,7 @@ fn a_restored_cluster_has_its_users_but_no_session_keys() {
     let machine = machine(vec![session_key, user]);
     let view = || View::new(machine.store().snapshot()).unwrap();
     assert_eq!(view().session_keys().unwrap(), [(MemberId::new(7).unwrap(), Bytes::from("p"))]);
-    rebase(machine.store(), &RebaseOptions { revision_step: 1, membership: Bytes::new() }).unwrap();
+    rebase(machine.store(), &RebaseOptions { revision_step: 1, now_ms: 0, membership: Bytes::new() }).unwrap();
     assert!(view().session_keys().unwrap().is_empty());
     assert_eq!((view().users().unwrap().len(), view().auth()), (1, machine.auth()));
 }

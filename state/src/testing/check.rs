@@ -127,7 +127,7 @@ fn scrub<S: Store>(store: &S) -> u64 {
 
 /// A restored store has the same keys at a much higher revision, and all history before is compacted.
 fn check_rebased(store: &MemoryStore, model: &Model) {
-    let options = RebaseOptions { revision_step: 1000, membership: Bytes::from("new") };
+    let options = RebaseOptions { revision_step: 1000, now_ms: 0, membership: Bytes::from("new") };
     let Ok(rebased) = rebase(store, &options) else { panic!("a store with entries cannot be rebased") };
     let revision = Revision(model.state.revision.0 + 1000);
     same("rebased to", rebased.revision, revision);

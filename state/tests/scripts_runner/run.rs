@@ -121,8 +121,11 @@ impl Session {
                 }
             }
             "rebase" => {
-                let options =
-                    RebaseOptions { revision_step: number(&words.next().unwrap()), membership: Bytes::from("new") };
+                let options = RebaseOptions {
+                    revision_step: number(&words.next().unwrap()),
+                    now_ms: 0,
+                    membership: Bytes::from("new"),
+                };
                 writeln!(out, "{:?}", rebase(&self.store, &options).unwrap()).unwrap();
                 self.reopen();
             }

@@ -117,7 +117,8 @@ async fn a_released_snapshot_is_restored() {
         let mut cluster = Cluster::prepare(1, &[]).await;
         let data = unpack(&release, cluster.dir());
         let restored = Command::new(binary())
-            .args(["snapshot", "restore"])
+            // With a floor, the clock of this machine may be behind the one that made the snapshot.
+            .args(["snapshot", "restore", "--revision-above", "0"])
             .arg(data.join("one/backup.qsnap"))
             .args(cluster.places[0].arguments())
             .output()
