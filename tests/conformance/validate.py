@@ -43,9 +43,10 @@ def kubernetes(file: Path) -> None:
         kubernetes_validate.validate(each, "1.35", strict=True)
     (members,) = (each for each in objects if each["kind"] == "StatefulSet")
     variables = members["spec"]["template"]["spec"]["containers"][0]["env"]
+    (settings,) = (each["data"] for each in objects if each["kind"] == "ConfigMap")
     for number in range(members["spec"]["replicas"]):
         pod = f"{members['metadata']['name']}-{number}"
-        print_member(file, {each["name"]: each.get("value", pod) for each in variables})
+        print_member(file, settings | {each["name"]: each.get("value", pod) for each in variables})
 
 
 CHECKS = {"openapi": openapi, "otlp": otlp, "compose": compose, "kubernetes": kubernetes}
