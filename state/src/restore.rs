@@ -1,7 +1,12 @@
 //! Prepares a store for a new cluster, after the restore of a snapshot or the loss of a majority.
 //!
+//! The new revision comes from the clock, because a store cannot know what happened after its snapshot: the same one
+//! may have been restored before. A cluster makes fewer than a million revisions a second. So the microseconds since
+//! 1970 are above all its revisions. They stay below 2⁵³ until the year 2255, so readers of JSON keep every digit.
+//!
 //! Invariants:
-//! - The revision rises far enough that no fencing token or revision of a client is used again.
+//! - With a right clock, each restore begins above all earlier ones. A fixed step on top of a revision from the clock
+//!   would break this, because two restores could take the same step.
 //! - All history is compacted, so a read at an old revision of a client is refused and not answered wrongly.
 //! - Leases have their full time again. The applied position stays. All changes are in one atomic write.
 //! - Users, roles and API tokens stay. The sessions of the old cluster are void, because their public keys are deleted.
@@ -16,13 +21,47 @@ use crate::outcome::Fault;
 use crate::store::{Store, WriteBatch, visit_prefix};
 use crate::view::LeaseRecord;
 
-/// By default, the revision rises by this much.
-pub const REVISION_STEP: i64 = 1_000_000_000;
+/// The revision rises at least by this much if the clock is behind the store. The number is a guess.
+const BLIND_STEP: i64 = 1_000_000_000;
+const REVISIONS_PER_MS: i64 = 1_000;
+
+/// How far the revision of a store must rise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rise {
+    pub revision_step: i64,
+    /// The clock is this far behind the last write of the store. So an earlier restore may have begun higher.
+    pub clock_behind_ms: Option<i64>,
+    /// The clock is too far behind to give the revision, so each restore of this store takes the same step.
+    pub is_blind: bool,
+}
+
+impl Rise {
+    /// The rise at the time `now_ms`, to a revision above `floor`.
+    pub fn of<S: Store>(store: &S, now_ms: i64, floor: Revision) -> Result<Self, Fault> {
+        let head = check_format(store)?;
+        Ok(Self::from_last_write(head.revision, head.stamp_ms, now_ms, floor))
+    }
+
+    fn from_last_write(revision: Revision, written_ms: i64, now_ms: i64, floor: Revision) -> Self {
+        let by_clock = now_ms.saturating_mul(REVISIONS_PER_MS).saturating_sub(revision.0);
+        let elapsed_ms = now_ms.saturating_sub(written_ms);
+        // A floor may have put the store ahead of the clock. It then stays as far ahead as at its last write.
+        let by_store = if elapsed_ms < 0 { BLIND_STEP } else { elapsed_ms.saturating_mul(REVISIONS_PER_MS) };
+        let by_floor = floor.0.saturating_add(1).saturating_sub(revision.0);
+        Self {
+            revision_step: by_clock.max(by_store).max(by_floor),
+            clock_behind_ms: (elapsed_ms < 0).then_some(elapsed_ms.saturating_neg()),
+            is_blind: elapsed_ms < 0 && by_clock <= BLIND_STEP,
+        }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RebaseOptions {
     /// The revision rises by this much, and at least by 1.
     pub revision_step: i64,
+    /// The time in ms since 1970. The new revision counts as a write at this time.
+    pub now_ms: i64,
     /// The members of the new cluster, encoded by consensus.
     pub membership: Bytes,
 }
@@ -43,6 +82,7 @@ pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, F
     let applied = head.applied.ok_or_else(|| Fault::Corrupt("an empty store cannot be restored".into()))?;
     let revision = head.revision.0.checked_add(options.revision_step.max(1)).map(Revision);
     head.revision = revision.ok_or_else(|| Fault::Corrupt("no revision is left".into()))?;
+    head.stamp_ms = head.stamp_ms.max(options.now_ms);
     let mut batch = WriteBatch::default();
     let leases = refresh_leases(store, &mut batch)?;
     for prefix in [keys::DIGEST_PREFIX, keys::SCRUB_PREFIX] {
@@ -77,4 +117,42 @@ fn refresh_leases<S: Store>(store: &S, batch: &mut WriteBatch) -> Result<u64, Fa
         Ok(true)
     })?;
     Ok(leases)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: i64 = 1_800_000_000_000;
+    const NOW: i64 = NOW_MS * 1_000;
+
+    fn begins_at(revision: i64, written_ms: i64, now_ms: i64, floor: i64) -> i64 {
+        revision + Rise::from_last_write(Revision(revision), written_ms, now_ms, Revision(floor)).revision_step
+    }
+
+    #[test]
+    fn a_restore_begins_at_the_clock_whatever_the_snapshot() {
+        // The last snapshot is of a cluster that was restored a minute ago.
+        for revision in [7, 1_000_000_007, NOW - 60_000_000 + 7] {
+            assert_eq!(begins_at(revision, NOW_MS - 50_000, NOW_MS, 0), NOW);
+            assert_eq!(begins_at(revision, NOW_MS - 50_000, NOW_MS + 1, 0), NOW + 1_000);
+        }
+    }
+
+    #[test]
+    fn a_floor_above_the_clock_is_kept_by_later_restores() {
+        assert_eq!(begins_at(7, NOW_MS, NOW_MS, 8), NOW);
+        assert_eq!(begins_at(7, NOW_MS, NOW_MS, 2 * NOW), 2 * NOW + 1);
+        assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 5, 0), 2 * NOW + 5_000);
+        assert_eq!(begins_at(2 * NOW, NOW_MS, NOW_MS + 6, 0), 2 * NOW + 6_000);
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_is_noticed() {
+        let rise = |revision, now_ms| Rise::from_last_write(Revision(revision), NOW_MS, now_ms, Revision::ZERO);
+        let behind = Rise { revision_step: NOW - 9_007, clock_behind_ms: Some(9), is_blind: false };
+        assert_eq!(rise(7, NOW_MS - 9), behind);
+        assert_eq!(rise(NOW, NOW_MS - 9), Rise { revision_step: BLIND_STEP, is_blind: true, ..behind });
+        assert_eq!(rise(7, 0), Rise { revision_step: BLIND_STEP, clock_behind_ms: Some(NOW_MS), is_blind: true });
+    }
 }
