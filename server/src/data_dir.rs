@@ -1,11 +1,12 @@
 //! The data directory of a member: its lock, its layout, and the identity of the member.
 //!
 //! ```text
-//! ```text
 //! FORMAT      version of this layout
 //! identity    member id, cluster id, name
 //! session-key signs the sessions of users; if it is deleted, a new one is made at the next start
 //! founding    this member's answers to members that want to form a cluster; removed after the first start
+//! restored    empty; the data comes from a snapshot, and has never been served
+//! forced      empty; `--force-new-cluster` has had its turn
 //! log/        Raft log and vote
 //! state/      the state machine
 //! snapshots/  snapshots made, received, and being received
@@ -19,6 +20,9 @@
 //!   fsynced.
 //! - Content that this version does not understand is refused and left untouched.
 //! - Only the owner may read the subdirectories of a new member. They have all values, and hashes of passwords.
+//! - No message advises deleting a directory, because a member cannot know that it is not the last copy.
+
+mod marks;
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -30,7 +34,10 @@ use quorate_proto::{ClusterId, MemberId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::chance;
-use crate::consensus::store::state_dir::{create_dir_durably, read_if_exists, remove_if_exists, write_atomically};
+use crate::consensus::store::state_dir::{
+    REJOIN_ADVICE, create_dir_durably, read_if_exists, remove_if_exists, write_atomically,
+};
+pub(crate) use marks::Mark;
 
 /// The version of the layout that this program writes.
 pub const FORMAT: u32 = 1;
@@ -75,15 +82,18 @@ pub enum DataDirError {
         path.display()
     )]
     Foreign { path: PathBuf, found: String },
+    #[error(
+        "{} would be a new, empty member inside the data directory {}; if that was restored for this member, name it \
+         with --data-dir, or restore into the inner one",
+        path.display(),
+        outer.display()
+    )]
+    Nested { path: PathBuf, outer: PathBuf },
     /// Written by a newer program.
     #[error("{} has format {found}, this program knows {FORMAT}; start it with a newer program", path.display())]
     Newer { path: PathBuf, found: u32 },
     /// A file is missing or has wrong content.
-    #[error(
-        "{}: {what}; do not repair it by hand: remove this member from the cluster, then start it with an empty \
-         directory and --join (the only member of a cluster: restore a snapshot)",
-        path.display()
-    )]
+    #[error("{}: {what}; {REJOIN_ADVICE}", path.display())]
     Damaged { path: PathBuf, what: String },
     #[error(
         "{} belongs to member {found:?} ({id}), not to {asked:?}; check --data-dir and --name",
@@ -97,8 +107,8 @@ pub enum DataDirError {
         asked: String,
     },
     #[error(
-        "{} belongs to cluster {found}, not to {asked}; check --data-dir and the addresses of the other members, or \
-         choose an empty directory",
+        "{} belongs to cluster {found}, not to {asked}; check --data-dir and the addresses of the other members. Keep this \
+         directory: if they have lost theirs, it is the last copy. To join their cluster, choose an empty directory",
         path.display()
     )]
     OtherCluster {
@@ -108,7 +118,7 @@ pub enum DataDirError {
         asked: ClusterId,
     },
     #[error(
-        "{}: member {id} was removed from its cluster; to bring it back, empty the directory and start it with --join",
+        "{}: member {id} was removed from its cluster; to bring it back, move its directory aside and start it with --join",
         path.display()
     )]
     Removed { path: PathBuf, id: MemberId },
@@ -132,10 +142,12 @@ impl DataDir {
         if name.is_empty() || name.chars().count() > 64 || name.contains(['\n', '\r']) {
             return Err(DataDirError::Name { name: name.to_owned() });
         }
+        refuse_nested(path)?;
         create_dir_durably(path).map_err(io_error(path))?;
         refuse_foreign(path)?;
         let lock = take_lock(path)?;
         check_format(path)?;
+        marks::finish_setting_aside(path)?;
         let identity = match read_identity(path)? {
             Some(identity) => identity,
             None => mint(path, name)?,
@@ -160,6 +172,11 @@ impl DataDir {
         read_identity(path).map_or(true, |identity| identity.is_some_and(|identity| identity.cluster.is_some()))
     }
 
+    /// The identity in a directory, which need not be locked. `None` if it is missing or damaged.
+    pub fn identity_in(path: &Path) -> Option<StoredIdentity> {
+        read_identity(path).ok().flatten()
+    }
+
     pub fn identity(&self) -> StoredIdentity {
         self.identity.lock().clone()
     }
@@ -180,7 +197,7 @@ impl DataDir {
     /// Gives the member a new cluster id, whatever cluster it belonged to. Only for `restore` and
     /// `--force-new-cluster`. The change is durable when this returns.
     pub(crate) fn begin_cluster(&self) -> Result<ClusterId, DataDirError> {
-        let cluster = chance::id(ClusterId::new);
+        let cluster = chance::id(|number| ClusterId::new(number >> 1));
         let mut identity = self.identity.lock();
         let next = StoredIdentity { cluster: Some(cluster), ..identity.clone() };
         self.replace_identity(&mut identity, next)?;
@@ -239,6 +256,11 @@ impl DataDir {
     }
 }
 
+/// Whether an id comes from [`DataDir::begin_cluster`]. The id of a founded cluster has its highest bit set.
+pub(crate) fn is_recovered(cluster_id: u64) -> bool {
+    cluster_id >> 63 == 0
+}
+
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_owned();
     |error| DataDirError::Io { path, error }
@@ -246,6 +268,17 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
 
 fn damaged(path: PathBuf, what: impl Into<String>) -> DataDirError {
     DataDirError::Damaged { path, what: what.into() }
+}
+
+/// Refuses a new member directly inside another one. The operator has then restored one level too high, and an empty
+/// cluster would serve in place of the restored one.
+fn refuse_nested(path: &Path) -> Result<(), DataDirError> {
+    let path = std::path::absolute(path).map_err(io_error(path))?;
+    let outer = path.parent().filter(|outer| DataDir::identity_in(outer).is_some()).map(Path::to_owned);
+    match outer {
+        Some(outer) if !path.join(FORMAT_FILE).exists() => Err(DataDirError::Nested { path, outer }),
+        _ => Ok(()),
+    }
 }
 
 /// Called before anything is created. A directory without `FORMAT` must be empty. Entries of the system do not count,

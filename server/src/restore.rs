@@ -2,23 +2,28 @@
 //! loss of a majority. Both work on a data directory that no process uses.
 //!
 //! Invariants:
-//! - The new cluster has its own id and a revision far above the old one. History is compacted and leases get their
-//!   full time. So no token, revision or cache of a client goes back.
+//! - The new cluster has its own id, and a revision from the clock. History is compacted and leases get their full
+//!   time. So no token, revision or cache of a client goes back.
 //! - The log continues after the last applied position, in a term that is not lower.
 //! - An interrupted restore leaves no directory from which a member would start.
+
+mod forced;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_proto::{MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
-use quorate_state::restore::{REVISION_STEP, RebaseOptions, Rebased, rebase};
+use quorate_state::restore::{RebaseOptions, Rebased, Rise, rebase};
 pub use quorate_state::rewind::{Point, Rewound};
 use quorate_state::rewind::{RewindError, rewind};
+use quorate_state::store::Store as _;
 use quorate_state::store::StoreError;
+use quorate_state::view::View;
 use rocksdb::Cache;
 
 use crate::archive::{self, ArchiveError};
@@ -30,12 +35,16 @@ use crate::consensus::store::rocks::RocksStore;
 use crate::consensus::store::snapshot::meta_of;
 use crate::consensus::store::state_dir::StateDir;
 use crate::consensus::types::{LogId, Membership, Node, SnapshotDir, Vote, log_id};
-use crate::data_dir::{DataDir, DataDirError, FORMAT_FILE, entries, is_system_entry};
+use crate::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, entries, is_system_entry};
+use crate::security::pem::Unusable;
 use crate::security::sessions::forget_key;
+pub use forced::{Force, Forced, force_once, started_without_force};
 
 /// A log is replayed in steps of this many bytes.
 const REPLAY_BYTES: u64 = 8 << 20;
 const CACHE_BYTES: usize = 32 << 20;
+/// Clocks of two machines may differ by this much. A clock that is further behind a snapshot is wrong.
+const CLOCK_SKEW_MS: i64 = 60_000;
 /// The subdirectory of an incomplete restore. The name is not hidden, so that a member refuses to start beside it.
 const RESTORING: &str = "restoring";
 
@@ -45,8 +54,15 @@ pub enum RestoreError {
     /// The data directory is in use, damaged, or not empty.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    #[error("{} is not empty; name a directory that is empty or does not exist", .0.display())]
+    #[error("{} is not empty; move it aside and keep it, or name a new directory", .0.display())]
     NotEmpty(PathBuf),
+    #[error(
+        "the clock of this machine is {behind_ms} ms behind the last write of the snapshot, so fencing tokens could go \
+         back; set the clock, or name the highest revision that a client can have seen with --revision-above"
+    )]
+    Clock { behind_ms: i64 },
+    #[error(transparent)]
+    Certificates(#[from] Unusable),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error(transparent)]
@@ -77,16 +93,29 @@ pub struct Restored {
     pub leases: u64,
     /// Where the restore has stopped, if it was asked to.
     pub rewound: Option<Rewound>,
+    /// The clock is this far behind the last write of the data. So an earlier restore may have begun higher.
+    pub clock_behind_ms: Option<i64>,
+    pub has_access_control: bool,
+}
+
+/// How a snapshot is restored.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoreOptions {
+    /// The clock, from which the new revision comes: [`now_ms`].
+    pub now_ms: i64,
+    /// Changes after this point are undone.
+    pub until: Option<Point>,
+    /// The new revision is above this one.
+    pub revision_above: Option<Revision>,
 }
 
 /// Unpacks a snapshot archive into an empty data directory, as a new cluster of one member. The data directory may be
 /// the root of a file system. So the new content is made in a subdirectory and moved when it is complete.
-/// With `until`, changes after this point are undone.
 pub fn restore(
     archive: &Path,
     data_dir: &Path,
     first_member: Node,
-    until: Option<Point>,
+    options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
     if data_dir.exists() && entries(data_dir)?.iter().any(|name| name != RESTORING && !is_system_entry(name)) {
         return Err(RestoreError::NotEmpty(data_dir.to_owned()));
@@ -100,7 +129,7 @@ pub fn restore(
     }
     // The next restore would remove the rest too, but a member would refuse to start beside it.
     let restored =
-        restore_into(archive, &made, first_member, until).inspect_err(|_| drop(fs::remove_dir_all(&made)))?;
+        restore_into(archive, &made, first_member, options).inspect_err(|_| drop(fs::remove_dir_all(&made)))?;
     // A member refuses to start from parts without this file, so it moves last.
     let parts = entries(&made)?.into_iter().filter(|name| name != FORMAT_FILE);
     for name in parts.chain([FORMAT_FILE.to_owned()]) {
@@ -116,7 +145,7 @@ fn restore_into(
     archive: &Path,
     data_dir: &Path,
     first_member: Node,
-    until: Option<Point>,
+    options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
     let dir = DataDir::open(data_dir, &first_member.name)?;
     let unpacked = dir.snapshots().join("restore");
@@ -129,20 +158,21 @@ fn restore_into(
     fs::remove_dir_all(&unpacked)?;
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
     let log = RocksLogDisk::open(&dir.log())?;
-    let rewound = until.map(|point| rewind(&store, point)).transpose()?;
-    Ok(Restored { rewound, ..begin_cluster(&dir, &store, &log, first_member)? })
+    let rewound = options.until.map(|point| rewind(&store, point)).transpose()?;
+    let rise = Rise::of(&store, options.now_ms, Revision::ZERO)?;
+    let too_far = rise.clock_behind_ms.filter(|behind_ms| rise.is_blind || *behind_ms > CLOCK_SKEW_MS);
+    if let (Some(behind_ms), None) = (too_far, options.revision_above) {
+        return Err(RestoreError::Clock { behind_ms });
+    }
+    let restored = begin_cluster(&dir, &store, &log, first_member, options)?;
+    dir.set(Mark::Restored)?;
+    Ok(Restored { rewound, ..restored })
 }
 
 /// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
-/// been acknowledged.
-pub fn force_new_cluster(config: &Config) -> Result<Restored, RestoreError> {
-    if !config.data_dir.is_dir() {
-        return Err(RestoreError::Nothing(config.data_dir.clone()));
-    }
-    let dir = DataDir::open(&config.data_dir, &config.name)?;
-    if dir.identity().cluster.is_none() {
-        return Err(RestoreError::Nothing(config.data_dir.clone()));
-    }
+/// been acknowledged. [`force_once`] first checks that this splits no cluster.
+pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> Result<Restored, RestoreError> {
+    let dir = open_member(config)?;
     let state = StateDir::open(dir.state())?;
     let store = RocksStore::open(&state.path(), &Cache::new_lru_cache(CACHE_BYTES))?;
     let log = RocksLogDisk::open(&dir.log())?;
@@ -156,7 +186,27 @@ pub fn force_new_cluster(config: &Config) -> Result<Restored, RestoreError> {
         peer_address: config.peer_listen.clone(),
         client_address: config.listen.clone(),
     };
-    begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured))
+    // A clock that is behind is no reason to refuse: this data is not used twice, and is newer than any backup of it.
+    let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above };
+    let restored = begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured), options)?;
+    Mark::Restored.clear(dir.path())?;
+    // This comes last, so that the same command finishes an interrupted attempt.
+    dir.set(Mark::Forced)?;
+    Ok(restored)
+}
+
+/// Opens the directory of a member that has belonged to a cluster.
+fn open_member(config: &Config) -> Result<DataDir, RestoreError> {
+    if !DataDir::has_cluster(&config.data_dir) {
+        return Err(RestoreError::Nothing(config.data_dir.clone()));
+    }
+    Ok(DataDir::open(&config.data_dir, &config.name)?)
+}
+
+/// The clock of this machine, in ms since 1970.
+pub fn now_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
+    i64::try_from(now).unwrap_or(i64::MAX)
 }
 
 /// Applies the entries of the log that are not applied yet.
@@ -174,7 +224,13 @@ fn replay(machine: &mut Machine<&RocksStore>, log: &RocksLogDisk) -> Result<(), 
 }
 
 /// Turns the store into the state of a new cluster. The log continues after it.
-fn begin_cluster(dir: &DataDir, store: &RocksStore, log: &RocksLogDisk, node: Node) -> Result<Restored, RestoreError> {
+fn begin_cluster(
+    dir: &DataDir,
+    store: &RocksStore,
+    log: &RocksLogDisk,
+    node: Node,
+    options: RestoreOptions,
+) -> Result<Restored, RestoreError> {
     let member = dir.identity().member;
     // This comes first: if the process is interrupted later, members of the old cluster ignore this member, and the
     // command can be repeated.
@@ -186,13 +242,15 @@ fn begin_cluster(dir: &DataDir, store: &RocksStore, log: &RocksLogDisk, node: No
     let nodes = BTreeMap::from([(member.get(), node)]);
     let membership = Membership::new(vec![BTreeSet::from([member.get()])], nodes)
         .map_err(|error| Fault::Corrupt(error.to_string()))?;
-    let rebased = rebase(
-        store,
-        &RebaseOptions { revision_step: REVISION_STEP, membership: codec::encode_membership(&membership) },
-    )?;
+    let (now_ms, membership) = (options.now_ms, codec::encode_membership(&membership));
+    let Rise { revision_step, clock_behind_ms, .. } =
+        Rise::of(store, now_ms, options.revision_above.unwrap_or(Revision::ZERO))?;
+    let rebased = rebase(store, &RebaseOptions { revision_step, now_ms, membership })?;
     store.flush(true)?;
     continue_log(log, &rebased)?;
-    Ok(Restored { member, revision: rebased.revision, leases: rebased.leases, rewound: None })
+    let has_access_control = View::new(store.snapshot())?.auth().enabled;
+    let Rebased { revision, leases, .. } = rebased;
+    Ok(Restored { member, revision, leases, rewound: None, clock_behind_ms, has_access_control })
 }
 
 /// Removes the content of a directory.

@@ -2,8 +2,8 @@
 //! below it follow the same order. [`Server::stop`] ends the parts in the opposite order.
 //!
 //! Invariants:
-//! - The client port opens only when this member belongs to a cluster and has applied all entries that were committed
-//!   before the start.
+//! - The client port opens only when this member belongs to a cluster. If it has a quorum, it first applies all entries
+//!   that were committed before the start. Without one, it serves from its own disk, like a member that is cut off.
 //! - If a part fails that the member cannot do without, the whole member fails. [`Server::failed`] gives the reason.
 
 use std::io;
@@ -14,15 +14,17 @@ use std::time::Duration;
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::versions::STATE_VERSION;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::addresses::{Addresses, UnknownAddress};
 use crate::api::{self, dns};
 use crate::backups;
 use crate::client_port::{ClientPort, Services};
-use crate::config::{Backups, Config};
+use crate::config::{Backups, Config, Start};
 use crate::consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
 use crate::consensus::cluster::disk_space::DiskSpace;
+use crate::consensus::cluster::meeting::MAY_NOT_FOUND;
+use crate::consensus::cluster::meeting::restored::Data;
 use crate::consensus::start::assemble::{Assembled, Assembly};
 use crate::consensus::store::read_cache::Caches;
 use crate::consensus::store::snapshotter::SnapshotRules;
@@ -42,8 +44,6 @@ use crate::sync::latest;
 use crate::tasks::{MemberRuntime, Task, Tasks};
 use crate::watch::Hub;
 
-/// The start fails if the committed entries are not applied within this time.
-const RECOVERY_TIMEOUT: Duration = Duration::from_mins(10);
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that stops waits this long until all accepted requests are answered.
@@ -64,9 +64,33 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a member and returns once it serves clients. An empty member first joins its cluster, and waits for the
-    /// other members as long as it takes. Drop the future to give up.
+    /// Starts a member and returns once it serves clients and has caught up with its cluster. It waits for the other
+    /// members as long as it takes. Drop the future to give up.
     pub async fn start(config: Config) -> Result<Self, StartError> {
+        let server = Self::open(config).await?;
+        server.caught_up().await?;
+        Ok(server)
+    }
+
+    /// Like [`Server::start`], but a member that has data also returns when it finds no quorum. It then answers the
+    /// calls that need none: status, probes, metrics and serializable reads.
+    pub async fn open(config: Config) -> Result<Self, StartError> {
+        loop {
+            if let Some(server) = Box::pin(Self::open_once(config.clone())).await? {
+                return Ok(server);
+            }
+        }
+    }
+
+    /// Waits until this member has found a quorum, and has applied the entries that were committed before.
+    pub fn caught_up(&self) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
+        // A borrowed `Server` would keep programs from spawning `start`.
+        let (tasks, consensus) = (self.tasks.clone(), Arc::clone(&self.member.consensus));
+        async move { unless_failed(&tasks, async { consensus.caught_up().await.map_err(StartError::Recovery) }).await }
+    }
+
+    /// `None`: the member has set its restored data aside, and must be opened again.
+    async fn open_once(config: Config) -> Result<Option<Self>, StartError> {
         let mut tls = MemberTls::open(&config)?;
         let tasks = Tasks::default();
         let calls = Calls::open(&config, Arc::clone(&tasks.metrics))?;
@@ -90,7 +114,11 @@ impl Server {
         hub.begin(Revision(consensus.applied_now().revision));
         let election_max = config.timing.election_max;
         api::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), election_max, &tasks, runtime.handle());
-        enter_cluster(bootstrap, &consensus, &tasks).await?;
+        if unless_failed(&tasks, enter_cluster(bootstrap, &consensus, &hub)).await? == Data::SetAside {
+            consensus.stop().await;
+            tasks.ended().await;
+            return Ok(None);
+        }
 
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: config.auto_compaction };
         jobs.start(&tasks, runtime.handle());
@@ -111,7 +139,7 @@ impl Server {
         let client_port = ClientPort::open(ports.clients, services, config.door_threads, runtime.handle())?;
         let (id, clients) = (identity.member_id, client_port.address());
         tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
-        Ok(Self {
+        Ok(Some(Self {
             peer_address,
             dns_address,
             client_port,
@@ -121,7 +149,7 @@ impl Server {
             tasks,
             _runtime: runtime,
             _data_dir: data_dir,
-        })
+        }))
     }
 
     /// Makes those checks of [`Server::start`] that change nothing: of the certificates, and of a new member's addresses.
@@ -222,9 +250,13 @@ impl Reloadable {
     }
 }
 
-/// Refuses a new member whose address the others could not use, before its data directory is created.
+/// Refuses a new member that may not begin its cluster, or whose address the others could not use. Its data directory is
+/// not created yet.
 fn check_new_member(config: &Config) -> Result<(), StartError> {
     if !DataDir::has_cluster(&config.data_dir) {
+        if config.start == Start::Single && !config.may_found {
+            return Err(BootstrapError::Refused(format!("{}: {MAY_NOT_FOUND}", config.data_dir.display())).into());
+        }
         let (clients, peers) = (resolve(&config.listen)?, resolve(&config.peer_listen)?);
         Addresses::new(config, clients[0], peers[0]).check(config)?;
     }
@@ -290,6 +322,7 @@ fn assembly(
         peer_address: addresses.peer,
         client_address: addresses.client,
         start: config.start.clone(),
+        may_found: config.may_found,
         timing: config.timing,
         tls: tls.clone(),
         tasks: tasks.clone(),
@@ -302,23 +335,38 @@ fn assembly(
     })
 }
 
-/// Waits until this member belongs to its cluster and has applied the committed entries.
-async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, tasks: &Tasks) -> Result<(), StartError> {
-    let entered = async {
-        bootstrap.run().await?;
-        consensus.recovered(Instant::now() + RECOVERY_TIMEOUT).await.map_err(StartError::Recovery)
-    };
+/// Waits until this member belongs to its cluster, and has applied the committed entries or has found no quorum.
+async fn enter_cluster(bootstrap: Bootstrap, consensus: &Consensus, hub: &Hub) -> Result<Data, StartError> {
+    // An empty store would answer that no key exists, and that access control is disabled.
+    let has_data = consensus.applied_now().next_index > 0;
+    if bootstrap.settle_restore().await? == Data::SetAside {
+        return Ok(Data::SetAside);
+    }
+    bootstrap.run().await?;
+    let mut contact_lost = hub.contact_lost();
+    tokio::select! {
+        biased;
+        caught_up = consensus.caught_up() => caught_up.map_err(StartError::Recovery)?,
+        _ = contact_lost.wait_for(|lost| *lost), if has_data => {
+            tracing::warn!("this member has found no quorum yet, and serves from its own disk meanwhile");
+        }
+    }
+    Ok(Data::Kept)
+}
+
+/// Runs a step of the start, until a part of the member fails.
+async fn unless_failed<T>(tasks: &Tasks, step: impl Future<Output = Result<T, StartError>>) -> Result<T, StartError> {
     tokio::select! {
         biased;
         // A member that fails, or learns that it was removed, stops waiting for the others.
         reason = failure(tasks) => Err(StartError::Failed(reason)),
-        entered = entered => match entered {
+        done = step => match done {
             Err(error @ (StartError::Recovery(_) | StartError::Bootstrap(BootstrapError::Consensus(_)))) => {
                 // The cause may be a part that has failed and has not reported its reason yet.
                 let reason = timeout(REASON_TIMEOUT, failure(tasks)).await;
                 Err(reason.map_or(error, StartError::Failed))
             }
-            entered => entered,
+            done => done,
         },
     }
 }

@@ -13,11 +13,15 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
+use quorate::Revision;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
+use quorate_server::data_dir::DataDir;
+use quorate_server::restore::{Force, Forced, force_once, started_without_force};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::commands::snapshot::{clock_warning, revision_floor};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::prompt;
@@ -28,7 +32,8 @@ pub const EXAMPLES: &str = "\
 Every setting is also a variable (--peer-listen is QUORATE_PEER_LISTEN) and an entry of the TOML file of --config \
 (peer-listen = \"127.0.0.1:2380\"). A flag wins over a variable, and a variable over the file. Durations and sizes may \
 have units: 5s, 24h, 64MiB. Unknown and contradictory settings are refused. On SIGTERM and Ctrl-C, the member transfers \
-leadership and stops (exit code 0). On SIGHUP, it reads its settings again.
+leadership and stops (exit code 0). On SIGHUP, it reads its settings again. A member that was removed from its \
+cluster ends with exit code 3.
 
 Examples:
   quorate serve                                   a single durable member on 127.0.0.1:2379
@@ -57,12 +62,18 @@ struct OwnArgs {
     /// Check the settings and certificates, print each setting with its source, and do not start
     #[arg(long, conflicts_with = "force_new_cluster")]
     check: bool,
-    /// After the loss of a majority: continue as a cluster of one, with the data of this member. Asks first
+    /// After the loss of a majority: continue as a cluster of one, with the data of this member. Asks first, and acts once
     #[arg(long)]
     force_new_cluster: bool,
     /// Do not ask before --force-new-cluster
     #[arg(long, requires = "force_new_cluster")]
     yes: bool,
+    /// Like --force-new-cluster --yes, but only at the member with this id. For members that share their settings
+    #[arg(long, value_name = "ID", env = "QUORATE_FORCE_MEMBER", hide_env_values = true)]
+    force_member: Option<String>,
+    /// The forced cluster begins above this revision, if the clock gives a lower one
+    #[arg(long, value_name = "REVISION", value_parser = revision_floor)]
+    revision_above: Option<Revision>,
 }
 
 impl FromArgMatches for ServeArgs {
@@ -128,10 +139,8 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     if args.own.check {
         return check(&settings, &config, output);
     }
-    let force_new_cluster = args.own.force_new_cluster;
-    if force_new_cluster && !args.own.yes {
-        confirm_new_cluster(&config)?;
-    }
+    let force = force(&args.own, &config)?;
+    let data_dir = config.data_dir.clone();
     let (filter, repeats) = log::start(&config)?;
     let reloader = Reloader::new(args, &settings, filter);
     quorate_server::open_files::raise_limit();
@@ -141,11 +150,18 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::io("cannot start", &error))?;
-    runtime.block_on(async {
+    let served = runtime.block_on(async {
         tokio::select! {
-            served = serve(config, force_new_cluster, reloader) => served,
+            served = serve(config, force, reloader) => served,
             never = repeats.report() => match never {},
         }
+    });
+    served.map_err(|failure| match failure {
+        // A code of its own, so that a supervisor does not restart the member for ever.
+        Failure::Failed(reason) if DataDir::identity_in(&data_dir).is_some_and(|own| own.removed) => {
+            Failure::NotFound(reason)
+        }
+        failure => failure,
     })
 }
 
@@ -208,6 +224,44 @@ fn is_set_by_kubernetes(name: &str) -> bool {
         || name.contains("_SERVICE_PORT")
 }
 
+/// Whether the flags ask this member for a new cluster. Asks the operator if they do not say yes.
+fn force(args: &OwnArgs, config: &Config) -> Result<Option<Force>, Failure> {
+    let named = args.force_member.as_deref().map(str::trim).filter(|id| !id.is_empty()).map(|id| {
+        let usage = || format!("--force-member: {id:?} is no member id; `quorate status` shows the ids");
+        u64::from_str_radix(id, 16).map_err(|_| Failure::Usage(usage()))
+    });
+    let named = named.transpose()?;
+    if args.revision_above.is_some() && !args.force_new_cluster && named.is_none() {
+        return Err(Failure::Usage("--revision-above needs --force-new-cluster or --force-member".to_owned()));
+    }
+    let is_confirmed = args.force_new_cluster && !args.yes;
+    if is_confirmed {
+        confirm_new_cluster(config)?;
+    }
+    let is_named = |id: u64| DataDir::identity_in(&config.data_dir).is_some_and(|own| own.member.get() == id);
+    let is_asked = named.map_or(args.force_new_cluster, is_named);
+    Ok(is_asked.then_some(Force { is_confirmed, revision_above: args.revision_above }))
+}
+
+async fn force_new_cluster(config: &Config, force: Force) -> Result<(), Failure> {
+    const AGAIN: &str = "Remove the flag. It acts again after one start without it.";
+    let forced = force_once(config, force).await;
+    match forced.map_err(|error| Failure::Failed(format!("cannot start a new cluster: {error}")))? {
+        Forced::Now(new) => {
+            tracing::warn!(member = %new.member, revision = %new.revision, "this member is now a new cluster of one");
+            if let Some(warning) = clock_warning(&new) {
+                tracing::warn!("{warning}");
+            }
+        }
+        Forced::Before => tracing::warn!("no new cluster is forced, because the flag acts only once. {AGAIN}"),
+        Forced::Needless(names) => {
+            let answering = names.join(",");
+            tracing::warn!(answering, "no new cluster is forced, because the majority is not lost. {AGAIN}");
+        }
+    }
+    Ok(())
+}
+
 fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
     let question = format!(
         "This member becomes a new cluster of one, with the data in {}.\n\
@@ -221,24 +275,25 @@ fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
 }
 
 /// Runs until a signal stops the member, or until the member fails.
-async fn serve(config: Config, force_new_cluster: bool, reloader: Reloader) -> Result<(), Failure> {
+async fn serve(config: Config, force: Option<Force>, reloader: Reloader) -> Result<(), Failure> {
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
-    if force_new_cluster {
-        let new = quorate_server::restore::force_new_cluster(&config);
-        let new = new.map_err(|error| Failure::Failed(format!("cannot start a new cluster: {error}")))?;
-        tracing::warn!(member = %new.member, revision = %new.revision, "this member is now a new cluster of one");
+    if let Some(force) = force {
+        force_new_cluster(&config, force).await?;
     }
+    let data_dir = config.data_dir.clone();
     let server = tokio::select! {
         biased;
         () = stop_signal(&mut signals, None) => return Ok(()),
-        started = Server::start(config) => started.map_err(|error| Failure::Failed(error.to_string()))?,
+        opened = Server::open(config) => opened.map_err(|error| Failure::Failed(error.to_string()))?,
     };
+    if force.is_none() {
+        started_without_force(&data_dir).map_err(|error| Failure::Failed(error.to_string()))?;
+    }
     server.on_reload(move || reloader.read());
-    systemd::notify("READY=1");
     let failed = tokio::select! {
         biased;
         () = stop_signal(&mut signals, Some(&server)) => None,
-        reason = server.failed() => Some(reason),
+        reason = ready_until_failed(&server) => Some(reason),
     };
     systemd::notify("STOPPING=1");
     // A second signal ends the member at once.
@@ -247,6 +302,15 @@ async fn serve(config: Config, force_new_cluster: bool, reloader: Reloader) -> R
         () = stop_signal(&mut signals, None) => return Err(Failure::Interrupted),
     }
     failed.map_or(Ok(()), |reason| Err(Failure::Failed(reason)))
+}
+
+/// Reports to systemd once the member has a quorum, because a rolling restart goes on then. Gives the reason of a failure.
+async fn ready_until_failed(server: &Server) -> String {
+    if let Err(error) = server.caught_up().await {
+        return error.to_string();
+    }
+    systemd::notify("READY=1");
+    server.failed().await
 }
 
 /// Waits until a signal stops the member. Safe to cancel. `server` is `None` while the member starts or stops.

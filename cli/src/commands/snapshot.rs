@@ -11,7 +11,7 @@ use futures::StreamExt;
 use prost_types::Timestamp;
 use quorate::{Client, Revision, Snapshot};
 use quorate_server::addresses::is_usable;
-use quorate_server::restore::Point;
+use quorate_server::restore::{Point, RestoreOptions, Restored, now_ms};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -43,9 +43,10 @@ pub enum SnapshotCommand {
 }
 
 const RESTORE_EXAMPLES: &str = "\
-The new cluster has one member and a new identity. Its revisions continue 10^9 above those of the snapshot, so that no \
-client sees a token or revision twice. The history before is compacted. Leases get their full time to live. Then start \
-the member, and let others join:
+The new cluster has a new identity. Its revisions continue at the microseconds since 1970, so that no client sees a \
+token or revision twice; the clock of this machine must be right. The history before is compacted. Leases get their full \
+time to live, so locks that were released after the snapshot are held again. Start the member with its usual settings. \
+The other members of its --cluster then follow it, whether they are empty or restored too. Or let them join:
 
 Examples:
   quorate snapshot restore backup.quorate --data-dir d1 --name n1
@@ -60,6 +61,9 @@ pub struct SaveArgs {
     /// Replace the file if it exists
     #[arg(long)]
     pub overwrite: bool,
+    /// Save the state that the member has, without a quorum. Acknowledged writes may be missing
+    #[arg(long)]
+    pub serializable: bool,
 }
 
 #[derive(Debug, Args)]
@@ -92,6 +96,25 @@ pub struct RestoreArgs {
     /// The same for the last put up to this time, such as 2027-01-31T12:00:00Z or "2027-01-31 13:00:00+01:00"
     #[arg(long, value_name = "TIME", value_parser = unix_ms, conflicts_with = "revision")]
     pub time: Option<i64>,
+    /// Begin above this revision, if the clock gives a lower one: the highest token that a client can have seen
+    #[arg(long, value_name = "REVISION", value_parser = revision_floor)]
+    pub revision_above: Option<Revision>,
+}
+
+/// Parses `--revision-above`. Half of all revisions stay for the new cluster.
+pub fn revision_floor(text: &str) -> Result<Revision, String> {
+    const FLOOR_MAX: i64 = 1 << 62;
+    let floor = text.trim().parse().ok().filter(|floor| (0..=FLOOR_MAX).contains(floor));
+    floor.map(Revision).ok_or_else(|| format!("write a number from 0 to {FLOOR_MAX}"))
+}
+
+/// The warning for a new cluster whose revision comes from a clock that is behind.
+pub fn clock_warning(restored: &Restored) -> Option<String> {
+    Some(format!(
+        "the clock of this machine is {} ms behind the last write of the data; if a client can have seen a revision above \
+         {}, set the clock or add --revision-above, and do this again",
+        restored.clock_behind_ms?, restored.revision
+    ))
 }
 
 /// Parses a time. Without a zone, the user and the program might mean different hours.
@@ -112,9 +135,14 @@ pub async fn save(args: SaveArgs, client: &Client, output: Output) -> Result<(),
         ));
     }
     let mut file = OutputFile::open(&args.file, args.overwrite)?;
-    // A snapshot may take long to begin. This call fails early if there is no quorum, and needs no right to keys.
-    client.members().await?;
-    let snapshot = client.snapshot().await?;
+    // A snapshot may take long to begin. The call before it fails early, and needs no right to keys.
+    let snapshot = if args.serializable {
+        client.members_serializable().await?;
+        client.snapshot_serializable().await?
+    } else {
+        client.members().await?;
+        client.snapshot().await?
+    };
     let revision = snapshot.revision().get();
     let bytes = receive(snapshot, &mut file, &args.file).await?;
     file.finish()?;
@@ -166,22 +194,21 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let copy = copy_of_stream(args).map_err(|error| failure(error.to_string()))?;
     let file = copy.as_ref().map_or(args.file.as_path(), |copy| copy.path());
     let until = args.revision.map(|revision| Point::Revision(Revision(revision))).or(args.time.map(Point::Time));
-    let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, until);
-    let rewound = restored.map_err(|error| failure(error.to_string()))?.rewound;
-    if let Some(rewound) = rewound.filter(|_| !output.is_json()) {
-        note(&format!("the keys have their values of revision {}", rewound.revision));
-        if rewound.has_no_later_put {
-            note("the snapshot has no put after this time; if it was saved earlier, a newer one has more");
-        }
-        if rewound.keys_of_ended_leases > 0 {
-            note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));
-        }
+    let options = RestoreOptions { now_ms: now_ms(), until, revision_above: args.revision_above };
+    let restored = quorate_server::restore::restore(file, &args.data_dir, first_member, options);
+    let restored = restored.map_err(|error| failure(error.to_string()))?;
+    if !output.is_json() {
+        explain(&restored);
     }
+    let (data_dir, command) = (args.data_dir.display(), serve_command(args, restored.has_access_control));
     output.either(
-        || format!("{} restored; start the member with: {}", args.data_dir.display(), serve_command(args)),
+        || format!("{data_dir} restored; start the member with its usual settings, or with: {command}"),
         || {
-            let mut document = json!({"data_dir": args.data_dir.display().to_string(), "name": args.name});
-            if let Some(rewound) = rewound {
+            let mut document = json!({
+                "data_dir": data_dir.to_string(), "name": args.name, "revision": restored.revision.get(),
+                "leases": restored.leases, "clock_behind_ms": restored.clock_behind_ms,
+            });
+            if let Some(rewound) = restored.rewound {
                 document["stopped_at_revision"] = rewound.revision.get().into();
                 document["keys_of_ended_leases"] = rewound.keys_of_ended_leases.into();
             }
@@ -190,17 +217,46 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     )
 }
 
+/// Says what an operator must know before the restored cluster serves.
+fn explain(restored: &Restored) {
+    note(&format!("the new cluster begins at revision {}", restored.revision));
+    if let Some(warning) = clock_warning(restored) {
+        note(&warning);
+    }
+    if let Some(rewound) = restored.rewound {
+        note(&format!("the keys have their values of revision {}", rewound.revision));
+        if rewound.has_no_later_put {
+            note("the snapshot has no put after this time; if it was saved earlier, a newer one has more");
+        }
+        if rewound.keys_of_ended_leases > 0 {
+            note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));
+        }
+    }
+    if restored.leases > 0 {
+        note(
+            "the leases of the snapshot live again, and their locks are held with the old tokens, even if they were \
+             released later; only a resource that checks tokens refuses such a holder",
+        );
+    }
+    if restored.has_access_control {
+        note(
+            "access control is enabled, but a snapshot has no settings: without tls-dir, the member serves without TLS",
+        );
+    }
+}
+
 /// The command that starts the restored member. Without `--advertise`, the member list would keep `0.0.0.0`.
-fn serve_command(RestoreArgs { data_dir, name, listen, peer_listen, .. }: &RestoreArgs) -> String {
+fn serve_command(RestoreArgs { data_dir, name, listen, peer_listen, .. }: &RestoreArgs, needs_tls: bool) -> String {
     let announced = |flag: &str, address: &str| match address.rsplit_once(':') {
         Some((_, port)) if !is_usable(address) => format!(" --{flag} HOST:{port}"),
         _ => String::new(),
     };
     format!(
-        "quorate serve --name {name} --data-dir {} --listen {listen} --peer-listen {peer_listen}{}{}",
+        "quorate serve --name {name} --data-dir {} --listen {listen} --peer-listen {peer_listen}{}{}{}",
         data_dir.display(),
         announced("advertise", listen),
-        announced("peer-advertise", peer_listen)
+        announced("peer-advertise", peer_listen),
+        if needs_tls { " --tls-dir DIR" } else { "" }
     )
 }
 
@@ -209,8 +265,8 @@ fn copy_of_stream(args: &RestoreArgs) -> std::io::Result<Option<NamedTempFile>> 
     if args.file.as_os_str() != "-" && std::fs::metadata(&args.file)?.is_file() {
         return Ok(None);
     }
-    // The copy goes to the file system of the data directory, which must have space for the content anyway.
-    let beside = args.data_dir.ancestors().skip(1).find(|directory| directory.is_dir());
+    // The restore needs space and the right to write in this directory anyway. The hidden name counts as no content.
+    let beside = args.data_dir.ancestors().find(|directory| directory.is_dir());
     let mut copy = tempfile::Builder::new().prefix(".quorate-").tempfile_in(beside.unwrap_or(Path::new(".")))?;
     std::io::copy(&mut output_file::read(&args.file)?, &mut copy)?;
     Ok(Some(copy))

@@ -72,6 +72,29 @@ fn a_directory_with_other_files_is_refused_and_left_alone() {
 }
 
 #[test]
+fn a_new_member_inside_another_one_is_refused() {
+    let (dir, _) = used();
+    let inner = dir.path().join("quorate-data");
+    let error = refused(&inner, "a");
+    assert!(error.contains("inside the data directory") && !inner.exists(), "{error}");
+}
+
+#[test]
+fn a_member_is_set_aside_whole_also_after_a_crash() {
+    let parts = ["identity", "log", "state", "snapshots"];
+    for moved in 0..=parts.len() {
+        let (dir, old) = used();
+        DataDir::open(dir.path(), "a").unwrap().set_aside().unwrap();
+        for part in &parts[..moved] {
+            std::fs::rename(dir.path().join(part), dir.path().join("set-aside.new").join(part)).unwrap();
+        }
+        assert_ne!(DataDir::open(dir.path(), "a").unwrap().identity().member, old.member);
+        let aside = entries(dir.path()).unwrap().into_iter().find(|name| name.starts_with("set-aside-")).unwrap();
+        assert_eq!(DataDir::open(&dir.path().join(aside), "a").unwrap().identity(), old);
+    }
+}
+
+#[test]
 fn the_root_of_a_file_system_and_a_first_start_cut_short_are_empty() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("lost+found")).unwrap();
@@ -190,7 +213,7 @@ fn a_removed_member_does_not_start_again() {
     DataDir::open(dir.path(), "a").unwrap().set_removed().unwrap();
     let error = refused(dir.path(), "a");
     assert!(error.contains(&identity.member.to_string()), "{error}");
-    assert!(error.contains("empty the directory and start it with --join"), "{error}");
+    assert!(error.contains("move its directory aside and start it with --join"), "{error}");
 }
 
 #[test]

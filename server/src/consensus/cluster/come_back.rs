@@ -62,7 +62,7 @@ impl Bootstrap {
     }
 
     /// The record that the cluster should have. An address that the settings do not name stays as it is.
-    fn own_node_or(&self, known: &Node) -> Node {
+    pub(super) fn own_node_or(&self, known: &Node) -> Node {
         let mut own = self.own_node();
         for (address, known) in
             [(&mut own.peer_address, &known.peer_address), (&mut own.client_address, &known.client_address)]
@@ -98,7 +98,7 @@ impl Bootstrap {
     }
 
     /// Changes the record through the leader, which has found this member.
-    async fn record(&self, own: Node) -> Result<(), ConsensusError> {
+    pub(super) async fn record(&self, own: Node) -> Result<(), ConsensusError> {
         let Node { name, peer_address, client_address } = own;
         let member = MemberRecord { id: self.local().id, name, peer_address, client_address, learner: false };
         let state_version_max = self.local().state_version_max;
@@ -106,7 +106,7 @@ impl Bootstrap {
     }
 
     /// The cluster's record of this member, and those of the others. `None`: Raft has ended.
-    async fn known(&self) -> Option<(Node, Vec<Node>)> {
+    pub(super) async fn known(&self) -> Option<(Node, Vec<Node>)> {
         let id = self.local().id.get();
         let mut metrics = self.consensus.raft().metrics();
         let now = metrics.wait_for(|now| now.membership_config.membership().get_node(&id).is_some()).await.ok()?;

@@ -13,7 +13,7 @@
 //! - A member that belongs to a cluster makes no more pledges, and a directory belongs to one cluster for ever.
 //!
 //! This relies on the directories. If a member is emptied while another one is away, the empty members look like new
-//! ones. They begin a new cluster, unless the one that is away holds the majority.
+//! ones. They begin a new cluster, unless the one that is away holds the majority, or `cluster-state` forbids it.
 //!
 //! Example: `a`, `b` and `c` are listed, and `c` is down. `a` asks `b` for a promise in ballot (1, a), then to accept
 //! `a`. `b` accepts and `a` crashes. `c` appears and asks `b` for a promise in ballot (2, c). `b` answers that it has
@@ -26,9 +26,41 @@ use parking_lot::Mutex;
 use quorate_proto::MemberId;
 use quorate_proto::peer::{self, FoundRequest, FoundResponse};
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 
 use crate::config::Start;
 use crate::data_dir::{DataDir, DataDirError};
+
+/// Metadata of a refused `hello`, with the kind of [`Starting`].
+const STARTING: &str = "quorate-starting";
+
+/// Why a running member cannot say yet to which cluster it belongs. It may have data, so no cluster is founded meanwhile.
+///
+/// It says so by a refusal, because older programs take every answer without members for that of an empty member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Starting {
+    /// It opens its databases.
+    Opening,
+    /// It was restored, and waits for its turn.
+    Restored,
+}
+
+impl Starting {
+    pub(crate) fn refusal(self) -> Status {
+        let (kind, message) = match self {
+            Self::Opening => ("opening", "it is starting"),
+            Self::Restored => ("restored", "it is starting from a restored snapshot"),
+        };
+        let mut refusal = Status::unavailable(message);
+        refusal.metadata_mut().insert(STARTING, MetadataValue::from_static(kind));
+        refusal
+    }
+
+    pub(crate) fn of(refusal: &Status) -> Option<Self> {
+        let kind = refusal.metadata().get(STARTING)?;
+        Some(if kind.as_bytes() == b"restored" { Self::Restored } else { Self::Opening })
+    }
+}
 
 /// Identifies one attempt to choose a founder. A higher ballot replaces a lower one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -100,11 +132,13 @@ pub struct Acceptor {
     names: Vec<String>,
     /// `None`, except during the member's first start with `--cluster`.
     pledge: Mutex<Option<Pledge>>,
+    /// Whether this member may take part in founding a cluster.
+    pub(crate) may_found: bool,
 }
 
 impl Acceptor {
     /// Reads the pledge of an earlier start.
-    pub fn open(data_dir: Arc<DataDir>, start: &Start) -> Result<Self, DataDirError> {
+    pub fn open(data_dir: Arc<DataDir>, start: &Start, may_found: bool) -> Result<Self, DataDirError> {
         let mut names: Vec<String> = match start {
             Start::Cluster(listed) => listed.iter().map(|(name, _)| name.clone()).collect(),
             Start::Single | Start::Join(_) => Vec::new(),
@@ -115,7 +149,7 @@ impl Acceptor {
         if let Some(note) = note.as_ref().filter(binds).filter(|note| note.names != names) {
             return Err(DataDirError::OtherList { path: data_dir.path().to_owned(), names: note.names.join(", ") });
         }
-        Ok(Self { names, pledge: Mutex::new(note.map(|note| note.pledge)), data_dir })
+        Ok(Self { names, pledge: Mutex::new(note.map(|note| note.pledge)), data_dir, may_found })
     }
 
     /// Whether the first start of this member is in progress.
@@ -148,6 +182,9 @@ impl Acceptor {
     fn answer(&self, names: &[String], ballot: Ballot, founder: Option<MemberId>) -> Result<Pledge, Status> {
         if self.names.is_empty() {
             return Err(Status::invalid_argument("it was started without --cluster"));
+        }
+        if !self.may_found {
+            return Err(Status::failed_precondition("its cluster-state is existing"));
         }
         if names != self.names {
             let (own, other) = (self.names.join(", "), names.join(", "));

@@ -6,8 +6,12 @@
 //! begins.
 //!
 //! Invariants:
-//! - An empty member never replaces another one. It claims a name that is still free, or refuses to start.
+//! - An empty member never replaces another one. It claims a name that is still free, or refuses to start. With
+//!   `cluster-state = existing` it founds nothing, and joins once its name is free.
+//! - No cluster is founded while a listed member says that it is starting.
 //! - The first start ends, and clients are served, once a majority of the listed names has votes.
+
+pub(crate) mod restored;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +26,7 @@ use tonic::{Code, Status};
 use crate::chance;
 use crate::config::Start;
 use crate::consensus::cluster::bootstrap::{ATTEMPT, Bootstrap, BootstrapError, derive_cluster, refused};
-use crate::consensus::cluster::founding::{choose, read_pledge};
+use crate::consensus::cluster::founding::{Starting, choose, read_pledge};
 use crate::consensus::cluster::membership::MembershipLock;
 use crate::consensus::peers::links::{answer_max, answered, reason};
 use crate::consensus::types::Node;
@@ -30,12 +34,19 @@ use crate::data_dir::DataDirError;
 
 /// Pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Pause after a refused join. It lasts until an operator has removed the old member, and the leader logs each attempt.
+const JOIN_PAUSE: Duration = Duration::from_secs(1);
 /// A majority waits this long for the other members. Each one that comes later costs some changes of membership.
 const GRACE: Duration = Duration::from_secs(2);
 /// Members propose a founder in the order of their ids, this long after each other.
 const TURN: Duration = Duration::from_secs(1);
 /// A member that catches up slowly serves clients without a vote after this time.
 const VOTE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Why an empty member begins no cluster.
+pub(crate) const MAY_NOT_FOUND: &str = "this member is empty and cluster-state is existing, so it begins no cluster; bring \
+    back a member that has the data, or restore a snapshot. For a new, empty cluster, set cluster-state to new (the \
+    Debian units set it in /etc/quorate/*.env)";
 
 /// A listed member that belongs to no running cluster yet.
 struct Newcomer {
@@ -51,6 +62,10 @@ struct Replies {
     known_by: Option<ClusterId>,
     /// The address of a member whose running cluster awaits this one.
     awaited_at: Option<String>,
+    /// The addresses of members whose running cluster does not know this one, which may join it.
+    running_at: Vec<String>,
+    /// A listed member is starting, and may have data.
+    is_any_starting: bool,
     /// The empty members, which wait too.
     newcomers: BTreeMap<MemberId, Newcomer>,
     /// Why other addresses gave no reply.
@@ -73,19 +88,26 @@ impl Bootstrap {
             if let Some(cluster) = seen.known_by {
                 return self.belong(cluster);
             }
-            let is_majority = seen.newcomers.len() + 1 > listed.len() / 2;
+            let is_majority = seen.newcomers.len() + 1 > listed.len() / 2 && !seen.is_any_starting;
             majority_since = majority_since.filter(|_| is_majority).or(is_majority.then(Instant::now));
-            if let Some(address) = &seen.awaited_at {
-                match self.claim(address, self.own_node(), false).await {
+            let joins = seen.awaited_at.is_none() && !seen.running_at.is_empty();
+            // Any of them, because one may be cut off, or be left over from an earlier cluster.
+            if let Some(address) = seen.awaited_at.as_ref().or(seen.running_at.iter().min_by_key(|_| chance::draw())) {
+                match self.claim(address, self.own_node(), joins).await {
                     Ok(cluster) => {
                         tracing::info!(%cluster, "added to the cluster as a learner");
                         return self.belong(cluster);
                     }
                     Err(status) => seen.missing.push(format!("{address}: {}", status.message())),
                 }
+            } else if !self.acceptor.may_found && self.local().cluster().is_none() {
+                seen.missing.push(MAY_NOT_FOUND.to_owned());
             } else if by_older_rule || seen.newcomers.values().any(|newcomer| !newcomer.founds_by_majority) {
                 if seen.missing.is_empty() {
-                    return self.begin_with(seen.newcomers).await;
+                    match self.all_founders(std::mem::take(&mut seen.newcomers)) {
+                        Ok(members) => return self.begin(members).await,
+                        Err(obstacle) => seen.missing.push(obstacle),
+                    }
                 }
             } else if majority_since.is_some_and(|since| self.is_due(&seen, since)) {
                 round = round.max(self.acceptor.begin()?);
@@ -102,7 +124,7 @@ impl Bootstrap {
                 logged = missing;
             }
             // The random part keeps two members from disturbing each other again and again.
-            sleep(PAUSE + Duration::from_millis(chance::draw() % 50)).await;
+            sleep(if joins { JOIN_PAUSE } else { PAUSE } + Duration::from_millis(chance::draw() % 50)).await;
         }
     }
 
@@ -120,7 +142,10 @@ impl Bootstrap {
             match answer {
                 Ok(answer) => self.classify(name, address, answer, &mut seen)?,
                 Err(status) if status.code() == Code::InvalidArgument => return refused(status.message().to_owned()),
-                Err(status) => seen.missing.push(format!("{name} at {address}: {}", reason(&status))),
+                Err(status) => {
+                    seen.is_any_starting |= Starting::of(&status).is_some();
+                    seen.missing.push(format!("{name} at {address}: {}", reason(&status)));
+                }
             }
             if seen.known_by.is_some() {
                 break;
@@ -244,22 +269,22 @@ impl Bootstrap {
         if awaited.is_empty() { Ok(()) } else { Ok(self.consensus.await_members(awaited).await?) }
     }
 
-    /// Begins by the older rule. All members have answered, and none may belong to another cluster than their common
-    /// one.
-    async fn begin_with(&self, newcomers: BTreeMap<MemberId, Newcomer>) -> Result<(), BootstrapError> {
+    /// The members that begin by the older rule. All have answered. The error names one that belongs to another cluster
+    /// than their common one: an older program answers like that while it opens its databases.
+    fn all_founders(&self, newcomers: BTreeMap<MemberId, Newcomer>) -> Result<BTreeMap<MemberId, Node>, String> {
         let own = Newcomer { node: self.own_node(), cluster: self.local().cluster(), founds_by_majority: false };
         let members: BTreeMap<MemberId, Newcomer> = newcomers.into_iter().chain([(self.local().id, own)]).collect();
         let cluster = derive_cluster(members.keys().copied());
         for newcomer in members.values() {
             if let Some(other) = newcomer.cluster.filter(|other| *other != cluster) {
-                return refused(format!(
-                    "member {:?} belongs to cluster {other}, which never began: one of its members has lost its \
-                     directory since; empty the directories of all members and start them again",
+                return Err(format!(
+                    "{} belongs to cluster {other}, and is starting or has no log of it yet; if this lasts although \
+                     that cluster never had data, give it a new directory",
                     newcomer.node.name
                 ));
             }
         }
-        self.begin(members.into_iter().map(|(id, newcomer)| (id, newcomer.node)).collect()).await
+        Ok(members.into_iter().map(|(id, newcomer)| (id, newcomer.node)).collect())
     }
 
     /// Adds an answer to the replies, or refuses it.
@@ -294,6 +319,7 @@ impl Bootstrap {
                 return Err(DataDirError::OtherCluster { path: self.data_dir.path().to_owned(), found, asked }.into());
             }
             (Some(_), _) if is_awaited => seen.awaited_at = Some(address.to_owned()),
+            (Some(_), _) if !self.acceptor.may_found => seen.running_at.push(address.to_owned()),
             _ => {
                 return refused(format!(
                     "this member is empty (its id is {own}, new), but {name:?} at {address} belongs to a running \

@@ -4,6 +4,7 @@
 //! - Every call except the first contacts (`hello`, `found`, `claim`) is checked for cluster, sender and receiver.
 //! - Calls that arrive before Raft is built, or while the member stops, are refused as unavailable. None is dropped
 //!   silently.
+//! - A member that has data never answers `hello` like an empty one.
 
 use std::convert::Infallible;
 use std::io;
@@ -26,7 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::consensus::Consensus;
 use crate::consensus::apply::applier::Raft;
-use crate::consensus::cluster::founding::Acceptor;
+use crate::consensus::cluster::founding::{Acceptor, Starting};
 use crate::consensus::leader_call::server;
 use crate::consensus::leader_call::stream::LeaderStream;
 use crate::consensus::log::codec::encode_vote;
@@ -34,6 +35,7 @@ use crate::consensus::peers::links::{CONNECTION_WINDOW_BYTES, Links, LocalMember
 use crate::consensus::peers::rpc_codec as codec;
 use crate::consensus::peers::snapshot_send::{Received, Receiver, invalid};
 use crate::consensus::types::TypeConfig;
+use crate::data_dir::{DataDir, Mark};
 use crate::inbound::{GuardedPeers, has_greeted};
 use crate::open_files::{Caller, has_room};
 use crate::security::socket::{Remote, Socket};
@@ -51,21 +53,23 @@ pub struct PeerService {
     leader_stream: Arc<LeaderStream>,
     receiver: Arc<Receiver>,
     acceptor: Arc<Acceptor>,
+    data_dir: Arc<DataDir>,
     tasks: Tasks,
     consensus: OnceLock<Consensus>,
 }
 
 impl PeerService {
-    /// Answers only `hello` and `found` until [`PeerService::open`].
+    /// Answers only `found` until [`PeerService::open`].
     pub fn new(
         links: Arc<Links>,
         leader_stream: Arc<LeaderStream>,
         receiver: Arc<Receiver>,
         acceptor: Arc<Acceptor>,
+        data_dir: Arc<DataDir>,
         tasks: Tasks,
     ) -> Self {
         let local = links.local.clone();
-        Self { local, links, leader_stream, receiver, acceptor, tasks, consensus: OnceLock::new() }
+        Self { local, links, leader_stream, receiver, acceptor, data_dir, tasks, consensus: OnceLock::new() }
     }
 
     /// Accepts messages for Raft from now on.
@@ -97,6 +101,17 @@ impl PeerService {
         consensus.ok_or_else(|| {
             Status::unavailable(format!("member {} is not running (starting or stopping)", self.local.id))
         })
+    }
+
+    /// Why this member cannot say yet whether it has a cluster.
+    fn starting(&self) -> Option<Starting> {
+        if self.data_dir.has(Mark::Restored) {
+            return Some(Starting::Restored);
+        }
+        // Raft reports the members of its log only once it runs.
+        let is_known =
+            |consensus: &Consensus| consensus.last_log_id().is_none() || !consensus.status().members.is_empty();
+        (!self.consensus.get().is_some_and(is_known)).then_some(Starting::Opening)
     }
 
     /// Checks a call for Raft, and takes it apart.
@@ -135,6 +150,9 @@ impl Peer for PeerService {
     type ForwardStream = BoxStream<'static, Result<ForwardResponse, Status>>;
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
+        if let Some(starting) = self.starting() {
+            return Err(starting.refusal());
+        }
         let asker = request.into_inner();
         let local = &self.local;
         let is_open = self.acceptor.is_open();

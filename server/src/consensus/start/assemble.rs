@@ -2,7 +2,7 @@
 //! tasks around it.
 //!
 //! Invariants:
-//! - The peer port answers `hello` before anything else runs, because the others must find an empty member.
+//! - The peer port serves before the databases are opened, because the others must learn that this member is starting.
 //! - The databases are opened before the cluster id is set. So a member of a cluster always has a log.
 
 use std::io;
@@ -45,6 +45,8 @@ pub struct Assembly {
     pub client_address: String,
     /// How an empty member begins.
     pub start: Start,
+    /// Whether an empty member may take part in founding a cluster.
+    pub may_found: bool,
     pub timing: Timing,
     pub tls: MemberTls,
     pub tasks: Tasks,
@@ -82,9 +84,10 @@ impl Assembly {
         let (verdicts, verdicts_seen) = latest::channel(Verdicts::default());
         let leader_stream = Arc::new(LeaderStream::new(links.clone()));
         let ends = leader_stream.ends();
-        let acceptor = Arc::new(Acceptor::open(self.data_dir.clone(), &self.start)?);
-        let receiver = Receiver::new(self.data_dir.snapshots());
-        let service = PeerService::new(links.clone(), leader_stream.clone(), receiver, acceptor.clone(), tasks.clone());
+        let acceptor = Arc::new(Acceptor::open(self.data_dir.clone(), &self.start, self.may_found)?);
+        let (receiver, dir) = (Receiver::new(self.data_dir.snapshots()), self.data_dir.clone());
+        let service =
+            PeerService::new(links.clone(), leader_stream.clone(), receiver, acceptor.clone(), dir, tasks.clone());
         let service = Arc::new(service);
         tasks.spawn(Task::PeerPort, &runtime, service.clone().serve(self.peer_listener));
 
@@ -118,6 +121,7 @@ impl Assembly {
         let raise = VersionRaise { consensus: consensus.clone(), links: links.clone() };
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, raise.run());
         tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), links.clone()));
+        tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
         let bootstrap = Bootstrap {
             consensus: consensus.clone(),

@@ -8,6 +8,7 @@ pub(crate) mod observer;
 pub(crate) mod raft_runtime;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -39,12 +40,15 @@ use crate::consensus::store::reclaim::Reclaimer;
 use crate::consensus::store::snapshot::Snapshots;
 use crate::consensus::store::snapshotter::{SnapshotRules, Snapshotter};
 use crate::consensus::store::state_dir::{StateDir, with_advice};
-use crate::consensus::types::{Node, SnapshotDir, TypeConfig};
+use crate::consensus::types::{LogId, Node, RaftMetrics, SnapshotDir, TypeConfig};
 use crate::consensus::{ApplySink, Leadership, apply};
 use crate::data_dir::DataDirError;
 use crate::error::ConsensusError;
 use crate::sync::latest;
 use crate::tasks::{Task, Tasks};
+
+/// The commit index reaches the log this long after an entry is applied. Under load, appends carry it earlier.
+const COMMIT_NOTE_PAUSE: Duration = Duration::from_millis(20);
 
 /// The parts that consensus needs. The simulation has its own network, log and peers.
 pub struct Params<N> {
@@ -181,6 +185,34 @@ impl Consensus {
         let left = deadline.saturating_duration_since(Instant::now());
         let done = self.parts.raft.wait_for_recovery(Some(left)).await;
         done.map(drop).map_err(|error| no_quorum(error.to_string()))
+    }
+
+    /// Like [`Consensus::recovered`], without a deadline. Entries that arrive meanwhile do not prolong the wait.
+    pub(crate) async fn caught_up(&self) -> Result<(), ConsensusError> {
+        let end = self.last_log_id().map(|id| id.index);
+        let committed = |now: &RaftMetrics| now.cluster_committed.as_ref().map(|id| id.index);
+        // A leader may replace the end of the log by fewer entries.
+        let covers_log = |now: &RaftMetrics| committed(now).is_some() && committed(now) >= end.min(now.last_log_index);
+        let wait = self.parts.raft.wait(None);
+        let now = wait.metrics(covers_log, "a commit index").await.map_err(|error| no_quorum(error.to_string()))?;
+        let applied = wait.applied_index_at_least(committed(&now), "the committed entries").await;
+        applied.map(drop).map_err(|error| no_quorum(error.to_string()))
+    }
+
+    /// The last entry of the log, committed or not. After the loss of a majority, it decides which member goes on.
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.parts.log.last()
+    }
+
+    /// A restarted member applies its log up to the noted commit index, and needs a quorum for the rest. Only appends
+    /// carry that note. So without this task, a killed member would lack the last write before a pause.
+    pub(crate) async fn note_commits(self) -> Result<(), Infallible> {
+        let mut applied = self.applied();
+        while applied.changed().await.is_ok() {
+            tokio::time::sleep(COMMIT_NOTE_PAUSE).await;
+            self.parts.log.note_committed();
+        }
+        Ok(())
     }
 
     /// Hands over leadership (within 2 s) and ends openraft. The caller then stops and awaits all tasks.
