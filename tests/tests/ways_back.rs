@@ -3,6 +3,11 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+#[path = "ways_back/disasters.rs"]
+mod disasters;
+#[path = "ways_back/rehearsal.rs"]
+mod rehearsal;
+
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -73,6 +78,8 @@ impl Held {
             }
         };
         assert_eq!(error.reason(), Some(Reason::Compacted), "{error}");
+        let oldest = self.client.status().await.unwrap().compact_revision;
+        assert!(error.to_string().contains(&format!("begins at {oldest}")), "{error}");
     }
 }
 
