@@ -1,5 +1,19 @@
 # Three members. Programs in the namespace connect to quorate:2379. deploy/Dockerfile says how to build the image, and
-# docs/install.md how to add TLS.
+# docs/install.md how to start the cluster for the first time, and how to scale, repair and secure it.
+#
+# The settings are not in the pod template, because a change of the template restarts all pods. A pod reads them when it
+# starts.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate
+data:
+  QUORATE_CLUSTER: quorate-0=quorate-0.quorate-members:2380,quorate-1=quorate-1.quorate-members:2380,quorate-2=quorate-2.quorate-members:2380
+  # Pods that have lost their volumes must not begin an empty cluster.
+  QUORATE_CLUSTER_STATE: existing
+  QUORATE_DATA_DIR: /var/lib/quorate/data
+  QUORATE_LOG_FORMAT: json
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -70,14 +84,14 @@ spec:
             - name: QUORATE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            - name: QUORATE_CLUSTER
-              value: quorate-0=quorate-0.quorate-members:2380,quorate-1=quorate-1.quorate-members:2380,quorate-2=quorate-2.quorate-members:2380
-            - name: QUORATE_LOG_FORMAT
-              value: json
+          envFrom:
+            - configMapRef: {name: quorate}
+            # Exists only for the first start and for a forced cluster. Its values win.
+            - configMapRef: {name: quorate-once, optional: true}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
-          # A member answers only once it has entered its cluster. It may wait a day for a majority.
+          # An empty member answers only once it has entered its cluster. It may wait a day for that.
           startupProbe:
             httpGet: {path: /livez, port: client}
             periodSeconds: 2

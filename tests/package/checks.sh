@@ -12,8 +12,26 @@ has 'needs TLS' curl -s http://127.0.0.2:2379/v1/keys/
 eventually has ',"3"\]' curl -s 127.0.0.1:9090/api/v1/query --data-urlencode 'query=sum(quorate_has_leader)'
 has QuorateNoQuorum curl -s 127.0.0.1:9090/api/v1/rules
 eventually has 'n3-.*qsnap' ls /var/backups/quorate
-quorate snapshot verify /var/backups/quorate/n3-*.qsnap
+for backup in /var/backups/quorate/n3-*.qsnap; do quorate snapshot verify "$backup"; done
 systemd-analyze security --threshold 20 quorate@n1 | tail -n 1
+
+# The guide's restore has made one cluster of three, and the checks above found it closed.
+voters() { [ "$(quorate member list --output json | grep -Eo '"role": *"(leader|voter)"' | wc -l)" = 3 ]; }
+eventually voters
+has '"revision": *[0-9]\{16\}' quorate put /restored yes --output json
+
+# A removed member is not restarted. Without its directory it joins again, because its unit says that the cluster exists.
+quorate member remove n3
+eventually has '^failed$' systemctl show --property ActiveState --value quorate@n3
+has '^3$' systemctl show --property ExecMainStatus --value quorate@n3
+mv /var/lib/quorate/n3/quorate-data /var/lib/quorate/n3/removed
+systemctl start quorate@n3
+eventually voters
+
+# A restore needs no right outside its directory. A member refuses to begin below a restored one.
+install -d -o quorate -g quorate /srv/high
+runuser -u quorate -- quorate snapshot restore - --data-dir /srv/high <backup.qsnap
+has 'inside the data directory' timeout 1m runuser -u quorate -- sh -c 'cd /srv/high && quorate serve --listen 127.0.0.9:2379 2>&1'
 
 # A reload keeps the process. A wrong file fails the reload, and the member goes on.
 before="$(pid quorate@n1)"
@@ -36,7 +54,12 @@ systemctl start quorate
 has '"etcdserver"' curl -s 127.0.0.1:2379/version
 has 'slow\\-request\\-ms' zcat /usr/share/man/man1/quorate-serve.1.gz
 has QUORATE_COMPLETE cat /usr/share/bash-completion/completions/quorate
+systemctl stop quorate
+mv /var/lib/quorate/quorate/quorate-data /var/lib/quorate/quorate/lost
+fails systemctl start quorate
+eventually has 'cluster-state is existing' journalctl --unit quorate
 dpkg --purge quorate
+[ -z "$(find /etc/systemd/system /etc/quorate -name 'quorate*.service' -o -name '*.env')" ]
 fails systemctl is-active --quiet quorate
 [ -d /var/lib/quorate/n1 ]
 tar --extract --file quorate-*.tar.gz
