@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::pki_types::UnixTime;
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, SignatureScheme};
 
 use super::{Loaded, MemberTls, SecurePort};
-use crate::security::folder::{Port, provider};
+use crate::security::folder::Port;
 
 #[derive(Debug)]
 struct Presented(Option<Arc<CertifiedKey>>);
@@ -44,9 +43,7 @@ impl SecurePort {
 }
 
 fn accepts(port: &Loaded, presented: &CertifiedKey) -> bool {
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&port.certificates.authorities), provider());
-    let (Ok(verifier), Some((own, others))) = (verifier.build(), presented.cert.split_first()) else { return false };
-    verifier.verify_client_cert(own, others, UnixTime::now()).is_ok()
+    port.certificates.authorities.verify_client(&presented.cert, UnixTime::now()).is_ok()
 }
 
 impl ResolvesClientCert for Presented {
