@@ -77,7 +77,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "A client of {{ $labels.instance }} reads its events too slowly."}
       - alert: QuorateCertificateExpires
-        expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400 unless quorate_alarms == 0
         labels: {severity: warning}
         annotations: {summary: "A certificate of {{ $labels.instance }} expires within 14 days. Replace it."}
       - alert: QuorateBackupFails
