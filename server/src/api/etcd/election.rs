@@ -42,6 +42,11 @@ fn leadership(leader: Option<LeaderKey>) -> Result<LeaderKey> {
     leader.ok_or_else(|| unknown("\"leader\" field must be provided"))
 }
 
+/// Refuses a name that no key can begin with, because each read would copy it several times.
+fn checked(name: &[u8]) -> Result<&[u8]> {
+    if name.len() > Key::BYTES_MAX { Err(super::errors::TOO_LARGE) } else { Ok(name) }
+}
+
 async fn campaign(locks: &Locks, who: Principal, call: Call, request: CampaignRequest) -> Result<CampaignResponse> {
     let handle = locks.election(&who, &request.name);
     let (lease, wanted) = wanted(&handle.name, request.lease, request.value, true)?;
@@ -77,7 +82,7 @@ async fn resign(member: &Member, who: Principal, request: ResignRequest, end: In
 
 async fn leader(locks: &Locks, who: Principal, request: LeaderRequest, end: Instant) -> Result<LeaderResponse> {
     locks.member.barrier(end).await?;
-    match locks.election(&who, &request.name).leader().await? {
+    match locks.election(&who, checked(&request.name)?).leader().await? {
         (Some(kv), revision) => Ok(response(&locks.member, revision, kv)),
         (None, _) => Err(unknown("election: no leader")),
     }
@@ -97,7 +102,7 @@ async fn observe(
     metadata: &MetadataMap,
 ) -> Result<Leaders, Status> {
     let end = deadline_of(metadata)?;
-    let handle = locks.election(&who, &request.name);
+    let handle = locks.election(&who, checked(&request.name)?);
     let begun = Observer::begin(handle, None, wants_leader(metadata), end).await;
     let (observer, first) = begun.map_err(|error| without_code(&locks.member, refusal(error, NOT_LEADER)))?;
     let member = Arc::clone(&locks.member);

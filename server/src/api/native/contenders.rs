@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::{LeaseId, Revision};
+use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::Owner;
 use tokio::time::Instant;
 use tonic::Request;
@@ -28,6 +28,8 @@ pub fn name(name: &Bytes) -> Result<()> {
     if name.ends_with(b"/") {
         return Err(Refusal::invalid("name ends with `/`; leave that out"));
     }
+    // A longer name has no contenders, and each read would copy it several times.
+    Key::new(name.clone())?;
     Ok(())
 }
 
