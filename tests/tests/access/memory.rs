@@ -20,8 +20,8 @@ use crate::wire::{Wire, one};
 const MIB: usize = 1 << 20;
 /// The member may map this much more than at its start. Beyond that, an allocation fails and ends it.
 const CAP_BYTES: u64 = 1 << 30;
-/// Its resident memory may grow by this much. The allocator keeps freed pages for some seconds.
-const GROWTH_BYTES_MAX: u64 = 320 << 20;
+/// The messages for one RPC may raise its resident memory by this much: eight times the largest request of a client.
+const GROWTH_BYTES_MAX: u64 = 128 << 20;
 /// The largest messages of the peer port, of `Kv`, and of the other services. A service gets the first that it takes.
 const LARGEST: [usize; 3] = [63 * MIB, 16 * MIB, 4 * MIB - 1_024];
 /// Just below the limits for a client without credentials, for the items of a message, and for those of a batch.
@@ -81,21 +81,23 @@ fn lists(message: &MessageDescriptor, levels: usize) -> Vec<Vec<u32>> {
     found
 }
 
-/// Sets the cap. Returns the resident bytes that the member must not exceed.
-fn cap(member: &Process) -> u64 {
+fn cap(member: &Process) {
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.id())).unwrap();
     let mapped = status.lines().find_map(|line| line.strip_prefix("VmData:")).unwrap();
     let most = Some(mapped.trim_end_matches("kB").trim().parse::<u64>().unwrap() * 1_024 + CAP_BYTES);
     let pid = Pid::from_raw(member.id().try_into().unwrap());
     prlimit(pid, Resource::Data, Rlimit { current: most, maximum: most }).unwrap();
-    member.resident_bytes_max() + GROWTH_BYTES_MAX
 }
 
-#[track_caller]
-fn assert_bounded(member: &mut Process, resident_max: u64, after: &str) {
-    assert_eq!(member.ended(), None, "the member has ended after {after}");
-    let resident = member.resident_bytes_max();
-    assert!(resident <= resident_max, "the member has {} MiB after {after}", resident >> 20);
+/// Returns a complaint if the member takes too much memory for these requests.
+async fn measure(member: &mut Process, what: &str, requests: impl Future<Output = ()>) -> Option<String> {
+    // Resets the highest resident memory.
+    std::fs::write(format!("/proc/{}/clear_refs", member.id()), "5").unwrap();
+    let before = member.resident_bytes();
+    requests.await;
+    assert_eq!(member.ended(), None, "the member has ended after {what}");
+    let growth = member.resident_bytes_max().saturating_sub(before);
+    (growth > GROWTH_BYTES_MAX).then(|| format!("{what}: {} MiB", growth >> 20))
 }
 
 /// Sends a message, which must be answered or refused. False: it is larger than the service takes.
@@ -110,9 +112,9 @@ async fn send(wire: &Wire, method: &MethodDescriptor, message: Vec<u8>, token: O
 async fn no_message_of_any_rpc_takes_much_memory() {
     let mut secured = Secured::start(&[]).await;
     let peers = Wire::new(Endpoint::new(format!("http://{}", secured.cluster.places[0].peer)).unwrap().connect_lazy());
-    let resident_max = cap(secured.cluster.process(0));
+    cap(secured.cluster.process(0));
     let (clients, root) = (secured.wire.clone(), secured.root.clone());
-    let mut lists = 0;
+    let (mut lists, mut wrong) = (0, Vec::new());
     for service in clients.services.services() {
         let (wire, largest, tokens) = match service.package_name() {
             BETWEEN_MEMBERS => (&peers, &LARGEST[..], &[None][..]),
@@ -123,20 +125,23 @@ async fn no_message_of_any_rpc_takes_much_memory() {
                 let has_items = matches!(filling, Filling::Items(_));
                 lists += usize::from(has_items);
                 for token in tokens {
-                    for bytes in largest {
-                        if send(wire, &method, filling.message(*bytes), *token).await {
-                            break;
+                    let requests = async {
+                        for bytes in largest {
+                            if send(wire, &method, filling.message(*bytes), *token).await {
+                                break;
+                            }
                         }
-                    }
-                    for bytes in SMALLER.into_iter().filter(|_| has_items) {
-                        send(wire, &method, filling.message(bytes), *token).await;
-                    }
-                    let after = format!("{} with {filling:?}, credentials: {}", method.full_name(), token.is_some());
-                    assert_bounded(secured.cluster.process(0), resident_max, &after);
+                        for bytes in SMALLER.into_iter().filter(|_| has_items) {
+                            send(wire, &method, filling.message(bytes), *token).await;
+                        }
+                    };
+                    let what = format!("{} with {filling:?}, credentials: {}", method.full_name(), token.is_some());
+                    wrong.extend(measure(secured.cluster.process(0), &what, requests).await);
                 }
             }
         }
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
     assert!(lists > 30, "only {lists} lists were found");
     secured.put("/a", "the member still serves").await;
 }
@@ -144,17 +149,19 @@ async fn no_message_of_any_rpc_takes_much_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_json_request_takes_much_memory() {
     let mut secured = Secured::start(&[]).await;
-    let resident_max = cap(secured.cluster.process(0));
+    cap(secured.cluster.process(0));
     let stranger = Web::new(&secured.cluster.places[0].client);
     let root = stranger.with_header("authorization", &secured.root);
     for (path, list, refusal) in
         [("/v1/kv/txn", "then", "32768 items"), ("/v3/kv/txn", "success", "too many operations")]
     {
         let (line, body) = (format!("POST {path}"), |items| format!("{{\"{list}\":[{}{{}}]}}", "{},".repeat(items)));
-        assert!(root.text(&line, body(49_000)).await.1.contains(refusal));
-        assert_eq!(root.text(&line, body(5 * MIB)).await.0, if path.starts_with("/v1") { 413 } else { 400 });
-        // The member may close the connection before the whole body is sent.
-        assert!(stranger.send(&line, body(5 * MIB)).await.ok().is_none_or(|reply| reply.status >= 400));
-        assert_bounded(secured.cluster.process(0), resident_max, path);
+        let requests = async {
+            assert!(root.text(&line, body(49_000)).await.1.contains(refusal));
+            assert_eq!(root.text(&line, body(5 * MIB)).await.0, if path.starts_with("/v1") { 413 } else { 400 });
+            // The member may close the connection before the whole body is sent.
+            assert!(stranger.send(&line, body(5 * MIB)).await.ok().is_none_or(|reply| reply.status >= 400));
+        };
+        assert_eq!(measure(secured.cluster.process(0), path, requests).await, None);
     }
 }
