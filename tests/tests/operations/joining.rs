@@ -94,15 +94,22 @@ async fn under_access_control_a_join_needs_a_certificate_or_an_announced_address
 
 #[tokio::test(flavor = "multi_thread")]
 async fn under_access_control_a_listed_name_is_claimed_only_from_its_address() {
-    let mut cluster = Cluster::prepare(3, &[]).await;
+    let mut cluster = Cluster::prepare(2, &[]).await;
+    // A restored cluster has access control before its listed members have come.
+    start(&mut cluster, 0, "");
+    let (root, file) = (secure(&cluster).await, cluster.dir().join("snapshot").display().to_string());
+    quorate(&cluster, &format!("{root} snapshot save {file}")).await.ok();
+    cluster.stop(0);
+    std::fs::remove_dir_all(&cluster.places[0].data).unwrap();
+    run(binary(), &format!("snapshot restore {file} {}", cluster.places[0].arguments().join(" "))).await.ok();
     cluster.run(0);
-    cluster.run(1);
-    let _root = secure(&cluster).await;
-    let listed = std::mem::replace(&mut cluster.places[2].peer, quorate_tests::address::free().to_string());
+    cluster.wait_for_leader().await;
+
+    let listed = std::mem::replace(&mut cluster.places[1].peer, quorate_tests::address::free().to_string());
     let join = format!("--join {}", cluster.places[0].client);
-    start(&mut cluster, 2, &join);
-    assert!(cluster.ended(2).await.contains("a new member needs a member's certificate"));
-    cluster.places[2].peer = listed;
+    start(&mut cluster, 1, &join);
+    assert!(cluster.ended(1).await.contains("a new member needs a member's certificate"));
+    cluster.places[1].peer = listed;
     cluster.run_all().await;
 }
 
