@@ -290,6 +290,24 @@ mod tests {
         assert!(parse("http://db.example", true).unwrap_err().to_string().contains("plain text"));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_cannot_serve_is_connected_again_once() {
+        let client = crate::Client::builder().endpoints(["127.0.0.1:1"]).build().unwrap();
+        let endpoints = &client.state().endpoints;
+        let replaces = |endpoint: &Arc<Endpoint>, reason| {
+            let before = endpoints.pick();
+            endpoints.failed(endpoint, &Error::refused(reason, crate::Happened::No, "", ""));
+            !Arc::ptr_eq(&before, &endpoints.pick())
+        };
+        let first = endpoints.pick();
+        assert!(!replaces(&first, Reason::PermissionDenied));
+        assert!(replaces(&first, Reason::NoQuorum));
+        assert!(!replaces(&first, Reason::NoQuorum), "another call on the old connection has failed");
+        assert!(!replaces(&endpoints.pick(), Reason::Deadline), "the new one may still be connecting");
+        tokio::time::advance(RECONNECT_AGE).await;
+        assert!(replaces(&endpoints.pick(), Reason::Deadline));
+    }
+
     fn choice(count: usize) -> Choice {
         Choice { current: 0, health: vec![EndpointHealth::default(); count] }
     }

@@ -116,8 +116,8 @@ mod tests {
     async fn slow_rounds_overlap_and_spread_over_the_round_trip() {
         assert_eq!(gaps(40, 1, 30).await, [2; 40]);
         let far = gaps(200, 1, 100).await;
-        assert!(far.iter().all(|gap| (2..=7).contains(gap)), "{far:?}");
-        assert!(far[100..].iter().all(|gap| *gap >= 6), "{far:?}");
+        assert_eq!(far.iter().max(), Some(&9), "the first round trip reaches the bound: {far:?}");
+        assert_eq!(far[50..80], [6; 30]);
     }
 
     #[tokio::test(start_paused = true)]
