@@ -5,8 +5,8 @@
 //! identity    member id, cluster id, name
 //! session-key signs the sessions of users; if it is deleted, a new one is made at the next start
 //! founding    this member's answers to members that want to form a cluster; removed after the first start
-//! restored    empty; the data comes from a snapshot, and has never been served
-//! forced      empty; `--force-new-cluster` has had its turn
+//! restored    marks data that comes from a snapshot, and has never been served
+//! forced      marks that `--force-new-cluster` has had its turn
 //! log/        Raft log and vote
 //! state/      the state machine
 //! snapshots/  snapshots made, received, and being received
