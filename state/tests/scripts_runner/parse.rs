@@ -311,7 +311,7 @@ fn account_change(object: &str, words: &mut Words) -> AccountChange {
 pub fn command(words: &mut Words) -> Option<Command> {
     let name = words.peek()?.clone();
     let known = "put delete delete-tree delete-range txn copy move grant revoke expire checkpoint compact version scrub \
-                 auth user role token session-key";
+                 refused auth user role token session-key";
     if !known.split(' ').any(|known| known == name) {
         return None;
     }
