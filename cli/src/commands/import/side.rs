@@ -31,9 +31,6 @@ const ADVICE_FOR_ETCD: &[(&str, &str)] = &[
     ("is from another CA", "name etcd's CA, or its self-signed certificate, with --from-ca"),
     ("the certificate of a CA", "name this certificate with --from-ca"),
     ("the server speaks TLS", "name etcd's CA with --from-ca"),
-    ("broken pipe", "if etcd uses TLS, name its CA with --from-ca"),
-    ("onnection reset", "if etcd uses TLS, name its CA with --from-ca"),
-    ("connection closed", "if etcd uses TLS, name its CA with --from-ca"),
     ("plain text", "if etcd does not use TLS, leave out --from-ca, --from-cert and https://"),
     ("client certificate", "name a valid one with --from-cert and --from-key"),
     ("is not for", "write such a name in --from"),
@@ -42,7 +39,7 @@ const ADVICE_FOR_ETCD: &[(&str, &str)] = &[
         "etcd's --auto-tls makes such keys. Run `etcd grpc-proxy start --endpoints https://HOST:PORT --cacert FILE` \
          on this machine, and import with --from 127.0.0.1:23790",
     ),
-    ("onnection refused", "check --from"),
+    ("Connection refused", "check --from"),
     ("has been compacted", "let etcd keep its history for longer than the import takes (--auto-compaction-retention)"),
 ];
 const ADVICE_FOR_QUORATE: &[(&str, &str)] = &[
@@ -163,6 +160,7 @@ impl Side {
             Product::Quorate => ("Quorate", ADVICE_FOR_QUORATE, "--user"),
         };
         let cause = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
+        let is_broken = cause.is_some();
         let cause = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
         let side = format!("{product} at {}", self.address);
         let texts = ["user name is empty", "invalid user ID or password", "permission denied"];
@@ -172,6 +170,10 @@ impl Side {
         }
         Failure::Failed(match advice.iter().find(|(part, _)| cause.contains(part)) {
             Some((_, advice)) => format!("{side}: {}; {advice}", cause.split(';').next().unwrap_or_default()),
+            // An etcd with TLS closes a connection in plain text without a word.
+            None if self.product == Product::Etcd && is_broken => {
+                format!("{side}: {cause}; check --from, and if etcd uses TLS, name its CA with --from-ca")
+            }
             None => format!("{side}: {cause}"),
         })
     }
