@@ -128,7 +128,8 @@ async fn a_tilde_that_no_shell_has_replaced_is_the_home_directory() {
     assert!(home.path().join("certs/ca.crt").exists());
     run(&["put", "/ca", "@~/certs/ca.crt"]);
     assert!(run(&["get", "/ca"]).starts_with("-----BEGIN"));
-    assert!(run(&["--ca=~/certs/ca.crt", "get", "/ca"]).contains("the server speaks plain text"));
+    let refused = run(&["--ca=~/certs/ca.key", "get", "/ca"]);
+    assert!(refused.contains("/certs/ca.key has no certificate"), "{refused}");
     std::fs::write(home.path().join("q.toml"), "data-dir = \"~/x\"\naudit-log = \"~/audit\"\n").unwrap();
     let settings = run(&["serve", "--config=~/q.toml", "--check"]);
     for file in ["x", "audit"] {

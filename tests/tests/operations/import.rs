@@ -148,7 +148,12 @@ async fn an_import_reads_an_etcd_with_a_self_signed_certificate_or_names_the_way
              --initial-cluster e=http://{peer}"
         );
         let etcd = start(name, flags);
-        etcdctl(&format!("https://{client}"), &format!("--insecure-skip-tls-verify put /{name} 1")).await.ok();
+        etcdctl(
+            &format!("https://{client}"),
+            &format!("--insecure-transport=false --insecure-skip-tls-verify put /{name} 1"),
+        )
+        .await
+        .ok();
         (etcd, client)
     };
     let import = async |flags: String| quorate(&cluster, &format!("import etcd --overwrite --from {flags}")).await;
