@@ -82,7 +82,7 @@ async fn items_cannot_hide_behind_bytes_that_are_no_message() {
 
 #[tokio::test(start_paused = true)]
 async fn a_message_must_keep_arriving_but_a_stream_may_be_silent() {
-    let message = framed(&txn(2));
+    let message = framed(&txn(4));
     let slowly = |size| {
         let late = chunks(&message, size).then(|chunk| async {
             sleep(Duration::from_secs(15)).await;
