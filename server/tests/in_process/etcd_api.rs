@@ -718,7 +718,8 @@ async fn calls_that_require_a_leader_fail_at_once_without_one() {
     tokio::time::timeout(patient, lost.wait_for(|lost| *lost)).await.expect("the member loses its leader").unwrap();
     assert_refused(renewed.message().await, Code::Unavailable, "etcdserver: no leader");
     drop(renewals);
-    let mut locks = v3lockpb::lock_client::LockClient::new(first.channel());
+    let mut locks = v3lockpb::lock_client::LockClient::new(first.new_channel());
+    let mut kv = pb::kv_client::KvClient::new(first.new_channel());
     let unlock = v3lockpb::UnlockRequest { key: "l/1".into() };
     assert_refused(locks.unlock(with_leader(unlock)).await, Code::Unavailable, "etcdserver: no leader");
     assert_refused(kv.range(with_leader(range("a", ""))).await, Code::Unavailable, "etcdserver: no leader");

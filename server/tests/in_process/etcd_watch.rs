@@ -306,7 +306,7 @@ async fn a_lost_leader_ends_only_the_streams_that_require_one() {
         .await
         .expect("the member finds its leader again")
         .unwrap();
-    kv(first).put(put("a", "2")).await.unwrap();
+    pb::kv_client::KvClient::new(first.new_channel()).put(put("a", "2")).await.unwrap();
     assert_eq!(events(&patient.next().await), ["PUT a=2@3"]);
     cluster.stop().await;
 }

@@ -98,6 +98,11 @@ impl TestServer {
         self.channel.clone()
     }
 
+    /// Another connection. A member that loses its leader sends GOAWAY, and tonic may fail one more call on the old one.
+    pub fn new_channel(&self) -> Channel {
+        Endpoint::new(format!("http://{}", self.client_port.address())).unwrap().connect_lazy()
+    }
+
     pub fn kv(&self) -> v1::kv_client::KvClient<Channel> {
         v1::kv_client::KvClient::new(self.channel()).max_encoding_message_size(32 << 20)
     }
