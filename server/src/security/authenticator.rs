@@ -24,12 +24,12 @@ use quorate_state::view::{ReadError, View};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
-use self::while_disabled::RefusedCallers;
 use super::api_tokens;
 use super::call;
 use super::caller::Credentials;
 use super::passwords::Passwords;
 use super::recent::Recent;
+use super::refused_callers::RefusedCallers;
 use super::sessions::{PROLONGED_PREFIX, Session, SessionKey, SignedSession};
 use crate::consensus::Consensus;
 use crate::consensus::store::rocks::RocksStore;

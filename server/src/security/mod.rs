@@ -7,6 +7,7 @@
 //! | `layer`, `authenticator`, `caller` | find out who sends each request at the client port |
 //! | `passwords`, `sessions`, `api_tokens`, `recent` | check credentials, and remember the results |
 //! | `admission`, `call`, `limits`, `lease_counts` | count what each connection and each user uses, and refuse more |
+//! | `refused_callers` | lists the callers that access control would refuse, before it is enabled |
 //! | `audit` | writes the audit log |
 //!
 //! Invariants:
@@ -28,6 +29,7 @@ pub mod passwords;
 pub mod pem;
 pub mod plain;
 mod recent;
+mod refused_callers;
 pub mod revocation;
 pub mod sessions;
 pub mod socket;

@@ -1,13 +1,6 @@
 //! Credentials while access control is disabled. They refuse nothing yet, but they prepare for the moment when it is
 //! enabled: open calls have their principal, and an operator can ask which callers would be refused.
-//!
-//! Invariants:
-//! - The list of callers is bounded, is only in memory, and has no secret.
-//! - A caller stays in the list while its connection is open, because a stream makes no further call.
 
-use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use http::Request;
@@ -20,76 +13,7 @@ use super::Authenticator;
 use crate::connection::Connection;
 use crate::security::call::{self, Call};
 use crate::security::caller::Credentials;
-use crate::security::recent::Recent;
 use crate::security::sessions::{Session, end_of};
-
-/// A caller is listed for ten minutes after its last call.
-const LISTED_MS: i64 = 10 * 60_000;
-/// One host with one kind of call is one caller. An operator would not read more.
-const CALLERS_MAX: usize = 1_024;
-/// The open connections that are kept for each caller. One of them is enough to keep it in the list.
-const CONNECTIONS_MAX: usize = 16;
-/// A member has at most 10 000 connections.
-const LOGINS_MAX: usize = 20_000;
-/// Paths and reasons are cut after this many characters.
-const TEXT_MAX: usize = 500;
-
-/// The callers that access control would refuse.
-pub(super) struct RefusedCallers {
-    /// By their host, and a hash of the call and of the sender.
-    callers: BTreeMap<(IpAddr, u64), Noted>,
-    /// The connections on which a right password has arrived. Their clients log in again when they are refused.
-    logins: Recent<SocketAddr, ()>,
-}
-
-struct Noted {
-    caller: RefusedCaller,
-    /// By the port of the client.
-    connections: BTreeMap<u16, Connection>,
-}
-
-impl Default for RefusedCallers {
-    fn default() -> Self {
-        Self { callers: BTreeMap::new(), logins: Recent::new(LOGINS_MAX) }
-    }
-}
-
-impl RefusedCallers {
-    /// Notes a call. `sender` tells the programs of one host apart, as far as their credentials do.
-    fn note(&mut self, call: &Call, sender: &str, now_ms: i64, reason: &str, connection: Option<&Connection>) {
-        let Some(from) = call.address() else { return };
-        let mut hasher = DefaultHasher::new();
-        (call.path(), sender).hash(&mut hasher);
-        let key = (from.ip(), hasher.finish());
-        if self.callers.len() >= CALLERS_MAX && !self.callers.contains_key(&key) {
-            self.forget_old(now_ms);
-            if self.callers.len() >= CALLERS_MAX {
-                return;
-            }
-        }
-        let cut = |text: &str| -> String { text.chars().take(TEXT_MAX).collect() };
-        let noted = self.callers.entry(key).or_insert_with(|| {
-            let (address, call, reason) = (from.ip().to_string(), cut(call.path()), cut(reason));
-            Noted { caller: RefusedCaller { address, call, reason, last_ms: 0 }, connections: BTreeMap::new() }
-        });
-        noted.caller.last_ms = now_ms;
-        if let Some(connection) =
-            connection.filter(|_| noted.connections.get(&from.port()).is_none_or(Connection::is_broken))
-        {
-            noted.connections.retain(|_, known| !known.is_broken());
-            if noted.connections.len() < CONNECTIONS_MAX {
-                noted.connections.insert(from.port(), connection.clone());
-            }
-        }
-    }
-
-    fn forget_old(&mut self, now_ms: i64) {
-        self.callers.retain(|_, noted| {
-            let is_recent = now_ms.saturating_sub(noted.caller.last_ms) < LISTED_MS;
-            is_recent || noted.connections.values().any(|connection| !connection.is_broken())
-        });
-    }
-}
 
 impl Authenticator {
     /// The sender of a request, if its credentials will be valid. Otherwise a request that needs a login is noted.
@@ -145,8 +69,6 @@ impl Authenticator {
 
     /// The recent callers that access control would refuse, in order of their hosts.
     pub fn would_refuse(&self) -> Vec<RefusedCaller> {
-        let mut refused = self.would_refuse.lock();
-        refused.forget_old(self.tasks.wall_ms());
-        refused.callers.values().map(|noted| noted.caller.clone()).collect()
+        self.would_refuse.lock().list(self.tasks.wall_ms())
     }
 }
