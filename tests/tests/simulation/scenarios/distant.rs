@@ -9,7 +9,7 @@ use super::roles;
 use crate::clients::key;
 use crate::net::NetworkQuality;
 use crate::trace::Keep;
-use crate::world::{Plan, Watches, World, run_as};
+use crate::world::{Plan, Settings, Watches, World, run_as};
 
 const PATIENCE: Duration = Duration::from_secs(4);
 /// The gap between rounds, and the syncs of the simulated disks.
@@ -23,7 +23,7 @@ async fn slowest_ms(world: &World, one_way_ms: u64, writes: bool) -> u64 {
         sleep(Duration::from_millis(caller * one_way_ms / 4)).await;
         let began = Instant::now();
         if writes {
-            client.put(&key(0)).await;
+            client.etcd_put(&key(0)).await;
         } else {
             client.get(&key(0), false).await;
         }
@@ -45,7 +45,8 @@ fn a_call_does_not_wait_for_the_round_before_it() {
             keep: Keep::Tail,
             bug: None,
         };
-        let report = run_as(plan, None, async |world| {
+        let settings = Settings { window_bytes: 1 << 20, read_ms_max: 0, think_ms: 0 };
+        let report = run_as(plan, Some(settings), async |world| {
             world.settle().await;
             let term = |world: &World| world.running.values().map(|process| process.consensus.term()).max();
             let before = term(world);
