@@ -454,7 +454,7 @@ async fn writes_of_concurrent_callers_survive_a_crash() {
         let begun = Instant::now();
         let back = cluster.start(id).await;
         let opened = begun.elapsed();
-        back.consensus.recovered(soon()).await.unwrap();
+        tokio::time::timeout_at(soon(), back.consensus.caught_up()).await.unwrap().unwrap();
         println!("restart: open {opened:?}, recovered {:?}", begun.elapsed());
         for caller in 0..CALLERS {
             let last = back.get(&format!("/k/{caller}/{}", EACH - 1), soon()).await.unwrap();

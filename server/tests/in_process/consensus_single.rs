@@ -72,7 +72,7 @@ async fn acknowledged_writes_survive_restarts_and_crashes() {
             cluster.stop(1).await;
         }
         let member = cluster.start(1).await;
-        member.consensus.recovered(soon()).await.unwrap();
+        tokio::time::timeout_at(soon(), member.consensus.caught_up()).await.unwrap().unwrap();
         for round in 0..=round {
             for n in 0..50 {
                 assert_eq!(member.local(&format!("/{round}/{n}")).as_deref(), Some("v"), "/{round}/{n}");

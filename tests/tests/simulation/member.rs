@@ -223,7 +223,7 @@ impl Machine {
         let (consensus, locks) = (Arc::clone(consensus), locks.clone());
         let (net, trace) = (Arc::clone(&environment.net), environment.trace.clone());
         tokio::spawn(async move {
-            if consensus.recovered(Instant::now() + Duration::from_mins(10)).await.is_ok() && net.runs(process_id) {
+            if consensus.caught_up().await.is_ok() && net.runs(process_id) {
                 let discovery = Discovery::start(&locks.member, Networks::default()).unwrap();
                 let routes = api::native::routes(&locks, &discovery);
                 trace.note(format!("{} serves", process_id.member));

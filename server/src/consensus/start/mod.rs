@@ -19,7 +19,6 @@ use openraft::{Config, RaftNetworkFactory, SnapshotPolicy};
 use parking_lot::Mutex;
 use quorate_proto::MemberId;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
 use crate::config::Timing;
 use crate::consensus::apply::applier::Raft;
@@ -180,15 +179,8 @@ impl Consensus {
     }
 
     /// Waits until the entries that were committed before a restart are applied again. Before that, local reads may go
-    /// back in time.
-    pub async fn recovered(&self, deadline: Instant) -> Result<(), ConsensusError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let done = self.parts.raft.wait_for_recovery(Some(left)).await;
-        done.map(drop).map_err(|error| no_quorum(error.to_string()))
-    }
-
-    /// Like [`Consensus::recovered`], without a deadline. Entries that arrive meanwhile do not prolong the wait.
-    pub(crate) async fn caught_up(&self) -> Result<(), ConsensusError> {
+    /// back in time. Entries that arrive meanwhile do not prolong the wait.
+    pub async fn caught_up(&self) -> Result<(), ConsensusError> {
         let end = self.last_log_id().map(|id| id.index);
         let committed = |now: &RaftMetrics| now.cluster_committed.as_ref().map(|id| id.index);
         // A leader may replace the end of the log by fewer entries.
