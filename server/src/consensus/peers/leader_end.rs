@@ -133,7 +133,7 @@ impl LeaderEndDetector {
         }
         let address = &suspect.end.address;
         // The refusal of a distant host takes longer than a heartbeat.
-        let patience = self.timing.election_min;
+        let patience = 2 * self.timing.heartbeat;
         if !self.is_still_suspect(&suspect) || !is_refused(address, patience).await {
             return None;
         }
