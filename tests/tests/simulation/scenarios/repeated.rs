@@ -14,11 +14,13 @@ use crate::world::World;
 const DELAY: Duration = Duration::from_secs(8);
 /// Longer than the scenario takes.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// As on a real stream. The follower keeps hearing its leader, whose heartbeats would otherwise wait for answers.
+const APPEND_PATIENCE: Duration = Duration::from_secs(2);
 
 pub async fn run(world: &mut World) {
     let (leader, others) = roles(world);
     let (follower, net) = (others[0], &world.environment.net);
-    net.hold([(follower, leader)], PATIENCE);
+    net.hold([(follower, leader)], APPEND_PATIENCE);
     let mut writer = world.client(1001).at(follower, PATIENCE);
     let writing = tokio::spawn(async move { writer.etcd_put(&key(0)).await });
     sleep(DELAY).await;
