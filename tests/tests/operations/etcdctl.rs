@@ -3,7 +3,7 @@
 use quorate_tests::cluster::Cluster;
 use quorate_tests::{address, foreign};
 
-use crate::{etcdctl, quorate, web};
+use crate::{etcdctl, web};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
@@ -71,8 +71,13 @@ async fn a_voter_returns_although_an_update_has_given_it_a_wrong_address() {
         if ran.code == 0 { Ok(()) } else { Err(ran) }
     })
     .await;
+    cluster.run(2);
+    quorate_tests::wait::until("the right address in the list", || async {
+        let ran = etcdctl(&cluster.places[0].client, "member list").await;
+        if ran.out.contains(&cluster.places[2].peer) { Ok(()) } else { Err(ran) }
+    })
+    .await;
     cluster.run_all().await;
-    quorate(&cluster, "member list").await.assert(0, &cluster.places[2].peer);
 }
 
 #[tokio::test(flavor = "multi_thread")]
