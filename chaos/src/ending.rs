@@ -64,7 +64,8 @@ pub(crate) async fn agree(recorder: &Recorder, client: &Client) -> Result<(), Fi
         let statuses: Vec<&Status> = members.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
         let same = statuses.windows(2).all(|pair| pair[0].digest_index == pair[1].digest_index);
         if same && statuses.len() == members.len() {
-            let digests = statuses.iter().map(|status| Digest {
+            // A user without the right `cluster` gets no digests.
+            let digests = statuses.iter().filter(|status| status.digest_index != 0).map(|status| Digest {
                 member: status.member.name.clone(),
                 index: status.digest_index,
                 digest: status.digest,

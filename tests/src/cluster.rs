@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::address::{at, loopback};
 use crate::netns::Network;
 use crate::process::{Process, binary};
-use crate::wait::until;
+use crate::wait::{PATIENCE, until};
 
 /// The addresses and the directory of a member, which may run or not.
 pub struct Place {
@@ -219,7 +219,9 @@ impl Cluster {
     pub async fn status(&self, i: usize) -> Result<StatusResponse, String> {
         let endpoint = format!("http://{}", self.places[i].client);
         let mut admin = AdminClient::connect(endpoint).await.map_err(|error| error.to_string())?;
-        let answer = admin.status(StatusRequest {}).await.map_err(|status| status.to_string())?;
+        // The port of a starting member accepts connections before it serves them.
+        let answer = tokio::time::timeout(PATIENCE, admin.status(StatusRequest {})).await;
+        let answer = answer.map_err(|_| "no answer")?.map_err(|status| status.to_string())?;
         Ok(answer.into_inner())
     }
 
@@ -259,6 +261,7 @@ impl Cluster {
             if seen.iter().all(|(index, _, _)| *index == seen[0].0) { Ok(seen) } else { Err(format!("{seen:x?}")) }
         })
         .await;
+        assert_ne!(digests[0].0, 0, "with access control, callers without credentials get no digest");
         assert!(digests.iter().all(|one| *one == digests[0]), "digests differ: {digests:x?}");
     }
 }

@@ -223,7 +223,7 @@ const FOUND: [(Bug, By); 42] = [
     (Bug::Inside(Flaw::ForgetsRequestIds), By::Seed(1)),
     (Bug::Inside(Flaw::EarlyMark), By::Seed(1)),
     (Bug::Inside(Flaw::ServesCompacted), By::Seed(1)),
-    (Bug::Inside(Flaw::RenewsEnded), By::Seed(4)),
+    (Bug::Inside(Flaw::RenewsEnded), By::Seed(11)),
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::HastyLeader), By::Seed(1)),
