@@ -26,6 +26,9 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// One attempt may take this part of the call's time.
 pub(crate) const ATTEMPT_PART: f64 = 0.4;
+/// No attempt starts with less time than this, or than a tenth of the call's time. Members refuse that long before a
+/// deadline. A later attempt would be cut off, and leave the outcome unknown.
+const LAST_ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
 /// The message of an attempt without an answer.
 pub(crate) const TIMED_OUT: &str = "the attempt timed out";
@@ -157,8 +160,12 @@ impl Run<'_> {
             None => backoff(self.attempts, BACKOFF_MAX),
         };
         self.attempts = self.attempts.saturating_add(1);
-        self.last = Some(error);
-        tokio::time::sleep(pause.min(left)).await;
+        // An attempt that the deadline has cut off says less than the refusal before it.
+        if !left.is_zero() || error.reason().is_some() || self.last.is_none() {
+            self.last = Some(error);
+        }
+        let has_time = pause + (self.after / 10).min(LAST_ATTEMPT_MIN) < left;
+        tokio::time::sleep(if has_time { pause } else { left }).await;
         if Instant::now() < self.deadline {
             return Ok(());
         }

@@ -155,6 +155,14 @@ async fn a_later_refusal_does_not_undo_the_doubt() {
 }
 
 #[tokio::test]
+async fn an_attempt_that_is_cut_off_does_not_hide_the_cause() {
+    let no_quorum = || Reply::Refuse(refusal(WireKind::NoQuorum, WireHappened::No, 0));
+    let fake = Script::default().on_item(move |nth, _| if nth == 0 { no_quorum() } else { Reply::Hang }).start();
+    let error = fake.client().put("/a", "1").deadline(Duration::from_secs(2)).await.unwrap_err();
+    assert_eq!((error.reason(), error.happened()), (Some(Reason::NoQuorum), Happened::Unknown), "{error}");
+}
+
+#[tokio::test]
 async fn a_transaction_that_only_reads_has_no_id() {
     let fake = Script::default().start();
     let client = fake.client();
