@@ -3,7 +3,7 @@
 
 use prost::Message;
 use quorate_proto::v1;
-use quorate_proto::{Key, Revision};
+use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
 
@@ -91,7 +91,7 @@ fn contend(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Op
             let value = asked.document.encode();
             assert_eq!(LockDocument::of(Kind::Lock, &value).as_ref(), Some(&asked.document));
             assert_eq!(asked.document.mode(), asked.mode);
-            assert!(is_contender(&asked.name, &asked.key, &value));
+            assert!(is_contender(&asked.name, &asked.key, asked.lease, &value));
             store.apply(None, &Command::Put(Put::new(asked.key, value, asked.owner)));
         }
         9 => passed(message, |request: v1::ReleaseRequest| {
@@ -103,10 +103,10 @@ fn contend(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Op
         .map(drop)?,
         10 => drop(passed(message, |request: v1::ForceReleaseRequest| lock::contender_to_release(&request))?),
         11 => {
-            let (name, (put, _)) = passed(message, |request: v1::CampaignRequest| {
+            let (name, (put, lease)) = passed(message, |request: v1::CampaignRequest| {
                 Ok((Name::new(&request.name), election::candidate(request, limits)?))
             })?;
-            assert!(is_contender(&name, &put.key, put.value.as_ref()?));
+            assert!(is_contender(&name, &put.key, lease, put.value.as_ref()?));
             store.apply(None, &Command::Put(put));
         }
         _ => {
@@ -119,8 +119,8 @@ fn contend(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Op
 }
 
 /// Whether a reader of the keys below the name recognises this contender.
-fn is_contender(name: &Name, key: &Key, value: &[u8]) -> bool {
-    name.contender(Kind::Lock, key, &meta(), value).is_some()
+fn is_contender(name: &Name, key: &Key, lease: LeaseId, value: &[u8]) -> bool {
+    name.contender(Kind::Lock, key, &Meta { lease: Some(lease), ..meta() }, value).is_some()
 }
 
 fn meta() -> Meta {
