@@ -1,7 +1,5 @@
 //! Compares the machine with the model on random logs, with purges, crashes and failing disks.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
-
 use proptest::prelude::*;
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::outcome::Fault;

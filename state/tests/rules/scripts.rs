@@ -4,13 +4,8 @@
 //! expected output below. `> wrote <command>` shows every key that the command wrote. `parse.rs` lists the commands.
 //! With `QUORATE_REWRITE_SCRIPTS=1` the expected output is replaced by the current one.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
-
-#[path = "scripts_runner/parse.rs"]
 mod parse;
-#[path = "scripts_runner/print.rs"]
 mod print;
-#[path = "scripts_runner/run.rs"]
 mod run;
 
 use std::collections::BTreeSet;
@@ -66,7 +61,7 @@ macro_rules! marks {
                     cov_mark::check!($mark);
                     with_marks(rest, action)
                 })*
-                Some((unknown, _)) => panic!("the mark {unknown} is not in the list of tests/scripts.rs"),
+                Some((unknown, _)) => panic!("the mark {unknown} is not in the list of tests/rules/scripts.rs"),
             }
         }
     };

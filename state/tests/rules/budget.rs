@@ -1,7 +1,5 @@
 //! Counts how often commands read and write the store, because every member does so for every write.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test")]
-
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;

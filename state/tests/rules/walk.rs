@@ -1,7 +1,5 @@
 //! Shows how to use the machine: put, overwrite, transaction, lease, history, directories.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test")]
-
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};

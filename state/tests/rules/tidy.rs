@@ -1,8 +1,6 @@
 //! Checks rules of docs/architecture.md in the whole workspace: file headers, file sizes, forgotten notes, files
 //! without a module, and paths in documents.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
-
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 

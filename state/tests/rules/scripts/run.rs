@@ -24,8 +24,8 @@ use quorate_state::store::{Pinned, Read, Write as StoreWrite};
 use quorate_state::testing::{CrashStore, dump, open_with_window};
 use quorate_state::view::{ListQuery, ReadError, View};
 
-use crate::parse::{self, Words, bytes, number};
-use crate::print;
+use super::parse::{self, Words, bytes, number};
+use super::print;
 
 pub struct Session {
     store: Arc<CrashStore>,

@@ -1,0 +1,9 @@
+//! The rules of the state machine, and the rules for the files of the workspace. No test here starts a member.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
+
+mod budget;
+mod properties;
+mod scripts;
+mod tidy;
+mod walk;
