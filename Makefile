@@ -73,7 +73,7 @@ fuzz: setup
 simulate: setup
 	@scripts/announce-build
 	$(if $(SEED),QUORATE_SEED=$(SEED),QUORATE_SEEDS=$(SEEDS)) $(if $(SCENARIO),QUORATE_SCENARIO=$(SCENARIO)) \
-	$(if $(SEED),$(CARGO) test --workspace,scripts/optimised test --profile simulate --package quorate-tests) \
+	$(if $(SEED),$(CARGO) test --workspace,scripts/optimised test --profile simulate --package quorate-server) \
 	--locked --test simulation -- --nocapture $(if $(SCENARIO),scenarios_break,random_faults_break)
 
 flaws: setup

@@ -12,7 +12,6 @@
 mod api;
 mod command_line;
 mod data;
-mod embedded;
 mod protocols;
 
 use std::collections::BTreeSet;

@@ -3,8 +3,6 @@
 //! Invariants:
 //! - Each test has a member of its own, so that no other test changes its revisions.
 
-#![expect(clippy::unwrap_used, reason = "the functions that tests share are tests too")]
-
 use std::time::Duration;
 
 use futures::future::join_all;

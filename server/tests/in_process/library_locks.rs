@@ -3,8 +3,6 @@
 //! Invariants:
 //! - Each test has a member of its own.
 
-#![expect(clippy::unwrap_used, reason = "the functions that tests share are tests too")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
