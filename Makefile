@@ -62,7 +62,7 @@ foreign:
 
 SEEDS ?= 1000
 differential: build foreign
-	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test differential -- --nocapture as_etcd_does
+	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --nocapture as_etcd_does
 
 SECONDS ?= 60
 fuzz: setup

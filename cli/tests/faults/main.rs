@@ -1,0 +1,28 @@
+//! Faults of members: foreign or damaged directories, full and broken disks, torn logs, removed members, and restarts
+//! with many keys. Some tests check whole histories of clients while members are killed, paused, cut off or restarted.
+//! `QUORATE_SEED=7` repeats a schedule of these.
+//!
+//! Invariants:
+//! - After every fault, all acknowledged writes must exist.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
+
+mod clients;
+mod cluster;
+mod cut;
+mod disks;
+mod dropped;
+mod histories;
+mod killed;
+mod leader_end;
+mod locks;
+mod many;
+mod members;
+mod moved;
+mod paused;
+mod pods;
+mod refused;
+mod repeated;
+mod rolling;
+mod tampered;
+mod torn;

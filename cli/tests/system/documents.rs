@@ -1,0 +1,124 @@
+//! Runs every command of the README and of `docs/*.md`, which are in blocks that begin with ```` ```sh ````.
+//!
+//! The blocks of a document run in one shell, in their order, as if a reader pasted them. Documents other than the README
+//! begin with its cluster of three members. If a text is about a failure, this test causes the failure first.
+//!
+//! Invariants:
+//! - Commands run unchanged, except that another loopback address replaces 127.0.0.1.
+//! - An error message names the document, the line and the command.
+
+use std::fmt::Write as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::support;
+
+/// The section of the README whose commands run before those of other documents.
+const CLUSTER: &str = "## Three members";
+/// Creates the programs that the documents assume.
+const PROGRAMS: &str = "for each in backup.sh orders; do printf '#!/bin/sh\\n' > $each; chmod +x $each; done";
+/// Failures that this test causes before the commands below a heading. The first three jobs are the members of [`CLUSTER`].
+const FAILURES: &[(&str, &str)] = &[
+    ("## A member lost its disk", "{ kill -KILL %3; wait %3 || true; rm -r d3; } 2> /dev/null"),
+    ("## Full disks", "quorate put /what/is/not/needed/any-more x"),
+    // A cluster knows users some seconds after its start. Readers are slower than this test.
+    ("### 2. Users and tokens", "until quorate role add x 2> /dev/null; do sleep 0.1; done; quorate role delete x"),
+    ("## The majority is lost", "{ kill -KILL $(jobs -p); wait $(jobs -p) || true; } 2> /dev/null"),
+];
+/// Ends the script at the first failing command, and prints the command.
+const JUDGE: &str = r#"
+set -E
+fail() { echo "FAILED line $(($1 - FIRST_LINE + 1)): $2"; exit 1; }
+trap 'fail $LINENO "$BASH_COMMAND"' ERR
+"#;
+const BACKGROUND: &str = r#"
+for job in $(jobs -p); do
+    if ! kill -0 $job 2> /dev/null; then wait $job || fail $FIRST_LINE "a command in the background"; fi
+done
+echo PASSED
+"#;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+}
+
+/// The commands of a text, each in its original line.
+fn commands(text: &str) -> String {
+    let mut script = String::new();
+    let mut in_block = false;
+    for line in text.lines() {
+        let failure = FAILURES.iter().find(|(heading, _)| *heading == line);
+        match line {
+            "```sh" => in_block = true,
+            "```" => in_block = false,
+            // These commands build and test the workspace.
+            _ if line.starts_with("make ") => {}
+            _ if in_block => script.push_str(line),
+            _ => script.push_str(failure.map_or("", |(_, commands)| *commands)),
+        }
+        script.push('\n');
+    }
+    script
+}
+
+/// Runs all commands of a document.
+fn run(document: &Path, prelude: &str) -> Result<(), String> {
+    let text = commands(&std::fs::read_to_string(document).unwrap());
+    if text.trim().is_empty() {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let address = quorate_tests::address::loopback().to_string();
+    let before = format!("{PROGRAMS}\n{prelude}\n{JUDGE}");
+    let first_line = before.lines().count() + 2;
+    let script = format!("FIRST_LINE={first_line}\n{before}\n{text}{BACKGROUND}").replace("127.0.0.1", &address);
+    std::fs::write(dir.path().join("script"), script).unwrap();
+    let binaries = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
+    let output = std::fs::File::create(dir.path().join("output")).unwrap();
+    let mut command = support::without_settings(Command::new("bash"));
+    command
+        .args(["script"])
+        .current_dir(dir.path())
+        .env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()))
+        .env("QUORATE_ENDPOINTS", format!("{address}:2379"))
+        .env("QUORATE_TIMEOUT", "1m")
+        .envs([("QUORATE_LISTEN", format!("{address}:2379")), ("QUORATE_PEER_LISTEN", format!("{address}:2380"))])
+        .stdin(Stdio::null())
+        .stdout(output.try_clone().unwrap())
+        .stderr(output)
+        .process_group(0);
+    let mut shell = command.spawn().unwrap();
+    let status = shell.wait().unwrap();
+    // Ends background processes.
+    let _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);
+    let said = std::fs::read_to_string(dir.path().join("output")).unwrap();
+    if status.success() && said.lines().any(|line| line == "PASSED") {
+        return Ok(());
+    }
+    let failed = said.lines().find(|line| line.starts_with("FAILED")).unwrap_or("the shell ended early");
+    let last: Vec<&str> = said.lines().rev().take(15).collect();
+    let last: Vec<&str> = last.into_iter().rev().collect();
+    Err(format!("{}: {failed}\n    {}", document.display(), last.join("\n    ")))
+}
+
+#[test]
+fn every_command_of_the_documents_works_as_it_stands() {
+    let readme = root().join("README.md");
+    let text = std::fs::read_to_string(&readme).unwrap();
+    let cluster = text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0;
+    let cluster = commands(cluster);
+    let mut documents: Vec<PathBuf> =
+        std::fs::read_dir(root().join("docs")).unwrap().map(|each| each.unwrap().path()).collect();
+    documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    documents.sort();
+    let mut wrong = String::new();
+    for (document, prelude) in std::iter::once((&readme, "")).chain(documents.iter().map(|each| (each, &*cluster))) {
+        if let Err(failure) = run(document, prelude) {
+            writeln!(wrong, "{failure}").unwrap();
+        }
+    }
+    assert!(wrong.is_empty(), "\n{wrong}");
+}

@@ -1,0 +1,30 @@
+//! The built program as its users run it: the command line, the documents, access control, operations, released data,
+//! and clients that others wrote. Members are separate processes.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
+
+mod support;
+
+mod access;
+mod accounts;
+mod arguments;
+mod broken_output;
+mod chaos;
+mod conformance;
+mod demo;
+mod differential;
+mod discovery;
+mod documents;
+mod emptied;
+mod examples;
+mod holding;
+mod keys;
+mod operations;
+mod released;
+mod secrets;
+mod serve;
+mod settings;
+mod signals;
+mod single_member;
+mod slow_watchers;
+mod ways_back;

@@ -1,0 +1,89 @@
+//! `quorate doctor` with real problems. Its unit tests have the rules for clocks, versions and space.
+
+use std::path::Path;
+
+use quorate_tests::certificates::{Authority, wanted};
+use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::until;
+
+use super::{Ran, quorate, web};
+
+/// The disk of a test machine may really be slow.
+const DOCTOR: &str = "doctor --slow-disk 1m";
+
+async fn until_doctor_says(cluster: &Cluster, code: i32, text: &str) -> Ran {
+    until(text, || async {
+        let ran = quorate(cluster, DOCTOR).await;
+        if ran.code == code && ran.out.contains(text) { Ok(ran) } else { Err(ran) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
+    // An election on a busy machine would be a real finding.
+    let mut cluster = Cluster::start_with(3, &["--election-min-ms", "2000", "--election-max-ms", "2500"]).await;
+    until_doctor_says(&cluster, 0, "no problem was found: 3 of 3 members answer; the slowest disk syncs in ").await;
+    let quiet = quorate(&cluster, &format!("{DOCTOR} --quiet")).await;
+    assert_eq!((quiet.code, quiet.out.as_str(), quiet.err.as_str()), (0, "", ""));
+    quorate(&cluster, "doctor --slow-disk 0ms").await.assert(1, "n2: the disk needs ");
+    cluster.kill(2);
+    until_doctor_says(&cluster, 1, "n3: the member does not answer").await;
+    cluster.kill(1);
+    until_doctor_says(&cluster, 5, "cluster: there is no quorum, so writes fail; 1 of 3 members answer").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_watch() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--peer-tls-dir", dir.path().to_str().unwrap(), "--backup-dir", "/dev/null/backups"];
+    let mut cluster = Cluster::prepare(1, &flags).await;
+    write_certificate_of_three_days(dir.path(), &cluster.places[0].peer);
+    cluster.run_all().await;
+    let ran = until_doctor_says(&cluster, 1, "n1: the last scheduled backup has failed: /dev/null/backups").await;
+    ran.assert(1, "within 7 days: replace it");
+
+    let web = web(&cluster, 0);
+    let unread = web.send("GET /v1/keys/w/?watch", "").await.unwrap();
+    let puts: Vec<_> =
+        (0..100).map(|n| format!(r#"{{"put": {{"key": "/w/{n}", "value": "{}"}}}}"#, "x".repeat(1_000))).collect();
+    let txn = format!(r#"{{"then": [{}]}}"#, puts.join(","));
+    until("a slow watch", || async {
+        web.ok("POST /v1/kv/txn", txn.clone()).await;
+        web.metric("quorate_slow_watches").await.filter(|slow| *slow > 0.0).ok_or(())
+    })
+    .await;
+    until_doctor_says(&cluster, 1, "n1: watches that are behind and read stored history: 1").await;
+    drop(unread);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_doctor_fail_for_members_of_two_clusters() {
+    let mut cluster = Cluster::prepare(2, &[]).await;
+    for member in 0..2 {
+        cluster.run_with(member, &cluster.places[member].arguments());
+        until("a leader", || async { cluster.status(member).await?.leader_id.checked_sub(1).ok_or(String::new()) })
+            .await;
+    }
+    for verb in ["status", DOCTOR] {
+        quorate(&cluster, verb).await.assert(1, "the members belong to different clusters: ");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_an_even_number_of_voters_and_frequent_elections() {
+    let cluster = Cluster::start(2).await;
+    until_doctor_says(&cluster, 1, "cluster: 2 members vote, which survives no more failures than 1").await;
+    until("many elections", || async {
+        quorate(&cluster, "member transfer").await;
+        let ran = quorate(&cluster, DOCTOR).await;
+        if ran.out.contains("times in the last ten minutes") { Ok(()) } else { Err(ran) }
+    })
+    .await;
+}
+
+fn write_certificate_of_three_days(dir: &Path, address: &str) {
+    let (authority, mut certificate) = (Authority::new("CA"), wanted("n1", &[address.split_once(':').unwrap().0]));
+    certificate.not_after = (std::time::SystemTime::now() + std::time::Duration::from_hours(72)).into();
+    authority.sign(&certificate).write(dir, &authority.certificate());
+}

@@ -1,0 +1,164 @@
+//! Data directories and snapshots of released versions can be opened, and accept writes.
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quorate::Revision;
+use quorate_tests::cluster::Cluster;
+use quorate_tests::process::{binary, without_settings};
+use quorate_tests::wait::until;
+use serde_json::Value;
+
+use super::releases;
+
+/// A restored snapshot continues at least this many revisions after the saved one.
+const RESTORED_AHEAD: i64 = 1_000_000_000;
+const QUESTIONS: [(&str, [&str; 2]); 3] =
+    [("ls", ["ls", "/"]), ("versioned", ["get", "/config/versioned"]), ("worker", ["get", "/workers/7"])];
+
+/// Unpacks the data of a release into a directory, and returns the folder in it.
+fn unpack(release: &Path, directory: &Path) -> PathBuf {
+    let status = Command::new("tar").arg("xJf").arg(release.join("data.tar.xz")).arg("-C").arg(directory).status();
+    assert!(status.expect("tar and xz are installed").success());
+    directory.join(format!("released-{}", release.file_name().unwrap().to_str().unwrap()))
+}
+
+/// Runs commands against each member, and compares the output with that of the release.
+fn answers_as_released(cluster: &Cluster, data: &Path, name: &str) {
+    for place in &cluster.places {
+        for (file, question) in QUESTIONS {
+            let asked =
+                Command::new(binary()).args(["--endpoints", &place.client, "-o", "json"]).args(question).output();
+            let asked = asked.unwrap();
+            assert!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr));
+            let now: Value = serde_json::from_slice(&asked.stdout).unwrap();
+            let released = std::fs::read(data.join(format!("expect.{name}.{file}"))).unwrap();
+            let released: Value = serde_json::from_slice(&released).unwrap();
+            assert!(contains(&now, &released), "{question:?} at {}: {now:#}\nreleased: {released:#}", place.name);
+        }
+    }
+}
+
+/// Whether `now` has everything that the release had. Objects may have more fields.
+fn contains(now: &Value, released: &Value) -> bool {
+    match (now, released) {
+        (Value::Object(now), Value::Object(released)) => released.iter().all(|(name, value)| match now.get(name) {
+            // A restored cluster has a higher revision.
+            Some(revision) if name == "revision" => {
+                let ahead = revision.as_i64().unwrap() - value.as_i64().unwrap();
+                ahead == 0 || ahead >= RESTORED_AHEAD
+            }
+            Some(now) => contains(now, value),
+            None => false,
+        }),
+        (Value::Array(now), Value::Array(released)) => {
+            now.len() == released.len() && now.iter().zip(released).all(|(now, released)| contains(now, released))
+        }
+        _ => now == released,
+    }
+}
+
+async fn writes_succeed(cluster: &Cluster) {
+    let client = cluster.client().await;
+    let before = client.get("/config/versioned").await.unwrap().kv.unwrap();
+    let put = client.put("/config/versioned", "v6").expect_revision(before.mod_revision).await.unwrap();
+    assert!(put.header.revision > before.mod_revision);
+    let after = client.get("/config/versioned").await.unwrap().kv.unwrap();
+    assert_eq!((after.version, after.create_revision), (before.version + 1, before.create_revision));
+    let old = client.get("/config/versioned").at(Revision(put.header.revision.get() - 1)).await.unwrap().kv;
+    assert_eq!(old, Some(before), "history is there");
+    let lease = client.get("/workers/7").await.unwrap().kv.unwrap().lease.unwrap();
+    client.lease_revoke(lease).await.unwrap();
+    assert_eq!(client.get("/workers/7").await.unwrap().kv, None, "the lease still owns its key");
+    cluster.assert_same_digests().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_opens() {
+    for release in releases() {
+        let mut cluster = Cluster::prepare(1, &[]).await;
+        let data = unpack(&release, cluster.dir());
+        std::fs::rename(data.join("one/n1"), &cluster.places[0].data).unwrap();
+        // The name is part of the directory.
+        cluster.places[0].name = "quorate".to_owned();
+        cluster.run_all().await;
+        answers_as_released(&cluster, &data, "one");
+        writes_succeed(&cluster).await;
+        cluster.stop(0);
+        cluster.run_all().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_members_of_a_release_form_their_cluster_again() {
+    for release in releases() {
+        let mut cluster = Cluster::prepare(3, &[]).await;
+        let data = unpack(&release, cluster.dir());
+        for (i, place) in cluster.places.iter_mut().enumerate() {
+            std::fs::rename(data.join("three").join(&place.name), &place.data).unwrap();
+            // The members know each other by these addresses.
+            place.client = format!("127.0.0.1:271{}1", i + 1);
+            place.peer = format!("127.0.0.1:271{}2", i + 1);
+            for address in [&place.client, &place.peer] {
+                // Another run of this test may use the addresses.
+                until("a free port", || async { TcpListener::bind(address) }).await;
+            }
+        }
+        cluster.run_all().await;
+        answers_as_released(&cluster, &data, "three");
+        writes_succeed(&cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_snapshot_is_restored() {
+    for release in releases() {
+        let mut cluster = Cluster::prepare(1, &[]).await;
+        let data = unpack(&release, cluster.dir());
+        let restored = Command::new(binary())
+            // With a floor, the clock of this machine may be behind the one that made the snapshot.
+            .args(["snapshot", "restore", "--revision-above", "0"])
+            .arg(data.join("one/backup.qsnap"))
+            .args(cluster.places[0].arguments())
+            .output()
+            .unwrap();
+        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        cluster.run_all().await;
+        answers_as_released(&cluster, &data, "one");
+        writes_succeed(&cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_keeps_its_accounts_locks_and_services() {
+    // The first release had no access control.
+    for release in releases().iter().filter(|release| !release.ends_with("737f6eb")) {
+        let mut cluster = Cluster::prepare(1, &[]).await;
+        let data = unpack(release, cluster.dir()).join("secured");
+        std::fs::rename(data.join("n1"), &cluster.places[0].data).unwrap();
+        cluster.places[0].name = "quorate".to_owned();
+        cluster.run_all().await;
+        let secret = |file: &str| std::fs::read_to_string(data.join(file)).unwrap().trim().to_owned();
+        let (password, token) = (secret("root.password"), secret("orders.token"));
+        let root = [("QUORATE_USER", "root"), ("QUORATE_PASSWORD", &password)];
+        let orders = [("QUORATE_TOKEN", token.as_str())];
+        for (credentials, typed, code, said) in [
+            (&[][..], "get /orders/7", 10, "--user"),
+            (&[("QUORATE_USER", "root"), ("QUORATE_PASSWORD", "wrong")], "get /other", 10, "password is wrong"),
+            (&root, "get /orders/7", 0, "paid"),
+            (&root, "get /other", 0, "x"),
+            (&orders, "put /orders/8 new", 0, ""),
+            (&orders, "put /other changed", 10, "may not write /other"),
+            (&root, "service resolve web", 0, "w1"),
+            (&root, "service list web", 0, "maintenance"),
+            (&root, "lock backup --try -- true", 7, "backup is held by others"),
+        ] {
+            let mut command = without_settings(Command::new(binary()));
+            command.args(["--endpoints", &cluster.places[0].client, "--timeout", "1m"]).args(typed.split(' '));
+            let output = command.envs(credentials.iter().copied()).output().unwrap();
+            let text = quorate_tests::foreign::text(&output);
+            assert!(output.status.code() == Some(code) && text.contains(said), "{typed}: {}\n{text}", output.status);
+        }
+    }
+}
