@@ -5,7 +5,8 @@
 
 use std::path::Path;
 
-use quorate_server::security::pem::encode;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair,
@@ -41,6 +42,11 @@ fn key() -> KeyPair {
     KeyPair::generate().expect("make a key")
 }
 
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: Vec<String> = der.chunks(48).map(|line| BASE64.encode(line)).collect();
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}
+
 impl Authority {
     /// A CA that signs its own certificate.
     pub fn new(name: &str) -> Self {
@@ -55,16 +61,13 @@ impl Authority {
 
     /// The certificate of the CA, as PEM.
     pub fn certificate(&self) -> String {
-        encode("CERTIFICATE", self.0.der())
+        pem("CERTIFICATE", self.0.der())
     }
 
     pub fn sign(&self, wanted: &CertificateParams) -> Signed {
         let key = key();
         let certificate = wanted.signed_by(&key, &self.0).expect("sign a certificate");
-        Signed {
-            certificate: encode("CERTIFICATE", certificate.der()),
-            key: encode("PRIVATE KEY", key.serialized_der()),
-        }
+        Signed { certificate: pem("CERTIFICATE", certificate.der()), key: pem("PRIVATE KEY", key.serialized_der()) }
     }
 
     /// A certificate that only clients may use.
