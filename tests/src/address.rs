@@ -1,7 +1,7 @@
 //! Loopback addresses that no other test on this machine uses at the same time.
 //!
 //! Invariants:
-//! - Two callers in one process get different addresses. Two processes almost never share one, because it contains the
+//! - An address is given out again only after 254 others. Two processes almost never share one, because it contains the
 //!   process id. All of 127.0.0.0/8 is this machine, so the ports can be the same everywhere.
 //! - No outgoing connection uses such an address, because those come from 127.0.0.1. So the address is free as soon as
 //!   its listener is closed, and a restarted member can use it again.
@@ -12,7 +12,11 @@ use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 /// A loopback address for one listener.
 pub fn loopback() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
-    of_this_process(NEXT.fetch_add(1, Ordering::Relaxed).max(1))
+    match NEXT.fetch_add(1, Ordering::Relaxed) {
+        // This address belongs to `free`.
+        0 => loopback(),
+        last => of_this_process(last),
+    }
 }
 
 /// A loopback address with a free port.
