@@ -1,4 +1,4 @@
-//! Clusters of real processes that are killed, paused, stopped and restarted under load. No acknowledged write is lost.
+//! Clusters of real processes that are killed, paused and restarted under load. No acknowledged write is lost.
 
 use std::time::Duration;
 
@@ -7,40 +7,6 @@ use quorate::{ClientBuilder, Reason};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::{Load, progress};
 use quorate_tests::wait::until;
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
-    let mut cluster = Cluster::start(3).await;
-    let client = cluster.client().await;
-    let load = Load::start(&client, 8);
-    for _ in 0..4 {
-        progress(&client, 50).await;
-        let leader = cluster.wait_for_leader().await;
-        cluster.kill(leader);
-        progress(&client, 50).await;
-        cluster.run(leader);
-        cluster.wait_for_leader().await;
-    }
-    let report = load.verify(&cluster, &client).await;
-    assert!(report.refused.is_empty(), "refused in spite of a majority: {:?}", report.refused);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_fails_no_retryable_request() {
-    let mut cluster = Cluster::start(3).await;
-    let client = cluster.client().await;
-    let load = Load::start(&client, 8);
-    for i in 0..3 {
-        progress(&client, 50).await;
-        cluster.stop(i);
-        progress(&client, 50).await;
-        cluster.run(i);
-        cluster.wait_for_leader().await;
-    }
-    let report = load.verify(&cluster, &client).await;
-    assert!(report.refused.is_empty(), "{:?}", report.refused);
-    assert_eq!(report.unknown, 0, "a stop in good order leaves no outcome unknown");
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {

@@ -35,10 +35,10 @@ async fn another_leader(cluster: &Cluster, among: &[usize], old: u64) -> u64 {
 
 /// Prints how long clients have to wait after a kill. Only guarantees that do not depend on the machine are asserted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_leaders_lose_no_acknowledged_write() {
+async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    let load = Load::start(&client, 4);
+    let load = Load::start(&client, 8);
     let mut moments = Vec::new();
     for _ in 0..kills() {
         progress(&client, 50).await;
