@@ -17,13 +17,14 @@ use quorate_tests::wait::until;
 /// Incompressible bytes, different for each seed.
 fn noise(seed: u64, bytes: usize) -> Bytes {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut next = || {
+    let mut noise = vec![0; bytes];
+    for word in noise.as_chunks_mut().0 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_le_bytes()[3]
-    };
-    (0..bytes).map(|_| next()).collect()
+        *word = state.to_le_bytes();
+    }
+    noise.into()
 }
 
 const DISK_MIB: u64 = 512;
