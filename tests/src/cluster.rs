@@ -11,11 +11,11 @@ use quorate::{Client, ClientBuilder};
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::{StatusRequest, StatusResponse};
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::address::{at, loopback};
 use crate::netns::Network;
 use crate::process::{Process, binary};
+use crate::turn;
 use crate::wait::{PATIENCE, until};
 
 /// The addresses and the directory of a member, which may run or not.
@@ -38,12 +38,7 @@ pub struct Cluster {
     pub processes: Vec<Option<Process>>,
     extra: Vec<String>,
     dir: TempDir,
-    _turn: SemaphorePermit<'static>,
 }
-
-/// One cluster runs at a time. Three members and their load fill two cores, and a starved cluster would only test the
-/// machine.
-static TURN: Semaphore = Semaphore::const_new(1);
 
 impl Cluster {
     /// Starts `size` members of a new cluster and waits until all know the leader. One member starts without
@@ -54,21 +49,20 @@ impl Cluster {
 
     /// The same with additional flags for each member.
     pub async fn start_with(size: usize, extra: &[&str]) -> Self {
-        let mut cluster = Self::prepare(size, extra).await;
+        let mut cluster = Self::prepare(size, extra);
         cluster.run_all().await;
         cluster
     }
 
     /// Prepares `size` members without starting them, so that a test can change them first.
-    pub async fn prepare(size: usize, extra: &[&str]) -> Self {
-        let turn = TURN.acquire().await.expect("the semaphore is never closed");
+    pub fn prepare(size: usize, extra: &[&str]) -> Self {
+        turn::for_members(size);
         let dir = tempfile::tempdir().expect("make a directory");
         Self {
             places: (0..size).map(|i| Place::new(i, &dir)).collect(),
             processes: (0..size).map(|_| None).collect(),
             extra: extra.iter().map(|flag| (*flag).to_owned()).collect(),
             dir,
-            _turn: turn,
         }
     }
 

@@ -31,6 +31,7 @@ pub struct Etcd {
 impl Etcd {
     /// Starts etcd with its default settings and waits until it serves.
     pub async fn start() -> Self {
+        crate::turn::for_members(1);
         let dir = quick_dir();
         let address = loopback();
         let (client, peer) = (format!("http://{}", at(address, 2379)), format!("http://{}", at(address, 2380)));

@@ -24,6 +24,7 @@ pub mod pods;
 pub mod process;
 pub mod restart;
 pub mod tmpfs;
+pub mod turn;
 pub mod wait;
 pub mod watchdog;
 pub mod web;

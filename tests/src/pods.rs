@@ -89,8 +89,8 @@ impl Pods {
     }
 
     /// A cluster of these pods, which do not run yet. The pods differ only in their names.
-    pub async fn cluster(&self, extra: &[&str]) -> Cluster {
-        let mut cluster = Cluster::prepare(PODS, extra).await;
+    pub fn cluster(&self, extra: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare(PODS, extra);
         let (resolver, program) = (cluster.dir().join("resolv.conf"), cluster.dir().join("pod"));
         std::fs::write(&resolver, format!("nameserver {}\n", self.network.host(SERVICES))).expect("write a file");
         // `ip netns exec` gives the process mounts of its own.

@@ -8,6 +8,7 @@ use quorate::{Client, ClientBuilder};
 use quorate_server::open_files::raise_limit;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::Process;
+use quorate_tests::turn;
 use quorate_tests::wait::{PATIENCE, until};
 
 const FILES: u32 = 1_024;
@@ -30,9 +31,10 @@ fn served(address: &str) -> Option<TcpStream> {
 /// clients moved to the next member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_refuses_clients_before_it_runs_out_of_files() {
+    turn::alone();
     raise_limit();
     // Frequent snapshots need new files.
-    let mut cluster = Cluster::prepare(3, &["--snapshot-log-bytes", "1048576"]).await;
+    let mut cluster = Cluster::prepare(3, &["--snapshot-log-bytes", "1048576"]);
     for i in 0..3 {
         let output = cluster.dir().join(format!("{}.log", cluster.places[i].name));
         // A member that does not raise its soft limit serves too few clients.

@@ -6,10 +6,12 @@ use futures::StreamExt as _;
 use quorate::{ClientBuilder, Reason};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::{Load, progress};
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let before = cluster.client().await;
     let load = Load::start(&before, 8);
@@ -28,6 +30,7 @@ async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_keeps_all_acknowledged_writes_when_it_is_killed() {
+    turn::alone();
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -67,6 +70,7 @@ async fn a_write_without_a_majority_fails_in_time_and_reports_whether_it_may_hav
 /// The log used to lack both facts. Without a leader, a follower wrote five lines a second, with decimal ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_logs_each_new_leader_and_the_loss_of_the_majority_once() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let first = cluster.wait_for_leader().await;
     let (left, other) = ((first + 1) % 3, (first + 2) % 3);
@@ -100,6 +104,7 @@ async fn a_member_logs_each_new_leader_and_the_loss_of_the_majority_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_misses_and_repeats_no_event_when_its_member_is_killed() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let mut watch = client.watch("/load").subtree().start().await.unwrap();
@@ -130,6 +135,7 @@ async fn a_watch_misses_and_repeats_no_event_when_its_member_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);
@@ -144,6 +150,7 @@ async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn load_causes_no_election() {
+    turn::alone();
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let leader = cluster.wait_for_leader().await;
@@ -161,6 +168,7 @@ async fn load_causes_no_election() {
 /// The leader compacts by age, and so does the next one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_leader_compacts_old_history_by_age() {
+    turn::alone();
     let mut cluster = Cluster::start_with(3, &["--compact-age-s", "1"]).await;
     let client = cluster.client().await;
     for round in 0..2 {

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::netns::Network;
+use quorate_tests::turn;
 
 use crate::histories::{Run, pass, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_break_no_guarantee() {
+    turn::alone();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]).await;
+    let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);
     cluster.run_all().await;
     let run = start(&cluster, Duration::from_secs(3)).await;

@@ -12,6 +12,7 @@ use quorate::{Client, Happened, Reason};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::{Load, progress};
 use quorate_tests::tmpfs::Tmpfs;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 /// Incompressible bytes, different for each seed.
@@ -112,7 +113,7 @@ async fn puts_succeed(client: &Client) {
 /// Starts members on these disks, with a reserve of 256 MiB.
 async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
     let flags = ["--disk-reserve-bytes", "268435456", "--snapshot-log-bytes", "4194304"];
-    let mut cluster = Cluster::prepare(disks.len(), &flags).await;
+    let mut cluster = Cluster::prepare(disks.len(), &flags);
     for (place, disk) in cluster.places.iter_mut().zip(disks) {
         place.data = disk.data();
     }
@@ -122,6 +123,7 @@ async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_disks() {
+    turn::alone();
     let disks = Tmpfs::mount_many(3, 512);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
@@ -173,6 +175,7 @@ async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_d
 /// on disk until the databases merged their tables. That merge could take the last byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
+    turn::alone();
     let disks = Tmpfs::mount_many(3, 512);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
@@ -217,6 +220,7 @@ async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
 /// unmerged tables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn merges_of_a_large_store_leave_free_space_and_do_not_block_writes() {
+    turn::alone();
     let disks = Tmpfs::mount_many(1, 1100);
     let mut cluster = on_small_disks(&disks).await;
     let client = cluster.client().await;
@@ -274,9 +278,10 @@ async fn keeps_up(cluster: &Cluster, member: usize, leader: usize) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_only_its_own_member() {
+    turn::alone();
     let disks = Tmpfs::mount_many(3, 2048);
     // The reserve is small, so the disk is full before the members refuse puts.
-    let mut cluster = Cluster::prepare(3, &["--disk-reserve-bytes", "1048576"]).await;
+    let mut cluster = Cluster::prepare(3, &["--disk-reserve-bytes", "1048576"]);
     for (place, disk) in cluster.places.iter_mut().zip(&disks) {
         place.data = disk.data();
     }

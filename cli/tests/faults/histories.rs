@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_tests::chaos::{Load, Plan, Recorder, Report, ReportHeader, Rng, RunResult};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 /// How long faults occur in a test.
@@ -82,6 +83,7 @@ impl Run {
 /// A lease that ended while the keys are read would look like a change without an operation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_is_read_after_all_leases_have_ended() {
+    turn::alone();
     let cluster = Cluster::start(1).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     // Longer than any lease of the run itself.

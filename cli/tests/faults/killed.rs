@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 
 use crate::histories::{pass, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_members_break_no_guarantee() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     while run.has_time() {

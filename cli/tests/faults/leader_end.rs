@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::{Load, progress};
 use quorate_tests::netns::Network;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 /// The log message of a member that has detected the end of the leader's process.
@@ -36,6 +37,7 @@ async fn another_leader(cluster: &Cluster, among: &[usize], old: u64) -> u64 {
 /// Prints how long clients have to wait after a kill. Only guarantees that do not depend on the machine are asserted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 8);
@@ -60,6 +62,7 @@ async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_end_of_a_killed_leader_is_detected() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let id = cluster.status(leader).await.unwrap().leader_id;
@@ -80,8 +83,9 @@ async fn only_the_end_of_a_killed_leader_is_detected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_network_is_replaced_only_after_timeouts() {
+    turn::alone();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]).await;
+    let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);
     cluster.run_all().await;
     let client = cluster.client().await;
@@ -109,8 +113,9 @@ async fn a_leader_without_network_is_replaced_only_after_timeouts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_without_network_causes_no_election() {
+    turn::alone();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]).await;
+    let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);
     cluster.run_all().await;
     let leader = cluster.wait_for_leader().await;

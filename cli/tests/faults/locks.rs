@@ -19,6 +19,7 @@ use quorate_tests::checkers::{Tolerance, check};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::netns::Network;
 use quorate_tests::process::example;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -153,6 +154,7 @@ fn joined(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let contenders = Contenders::start(&joined(&cluster), cluster.dir());
@@ -172,8 +174,9 @@ async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
+    turn::alone();
     let network = Network::new(3);
-    let mut cluster = Cluster::prepare(3, &[]).await;
+    let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);
     cluster.run_all().await;
     let client = cluster.client().await;
@@ -192,6 +195,7 @@ async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_granted_in_queue_order_after_the_leader_was_killed() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let session = client.lease(Duration::from_secs(30)).grant().await.unwrap();
@@ -236,6 +240,7 @@ async fn token_of_a_hold(client: &Client) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_increase_across_restarts_and_deletion_of_the_lock_directory() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let mut tokens = vec![token_of_a_hold(&client).await];

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::restart::{answers, fill, memory, restart};
+use quorate_tests::turn;
 
 const VALUE_BYTES: usize = 100;
 
@@ -37,10 +38,12 @@ async fn restarts(size: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_restarts_with_many_keys() {
+    turn::alone();
     restarts(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_three_restarts_with_many_keys() {
+    turn::alone();
     restarts(3).await;
 }

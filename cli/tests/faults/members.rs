@@ -3,6 +3,7 @@
 use quorate::{Client, Happened, MemberId};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::{Load, progress};
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 async fn id_of(client: &Client, name: &str) -> MemberId {
@@ -32,6 +33,7 @@ const INSTRUCTIONS: &str = "move its directory aside and start it with --join";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_ends_and_causes_no_election() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let client = cluster.client().await;
@@ -65,6 +67,7 @@ async fn a_removed_member_ends_and_causes_no_election() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_joins_and_a_leader_is_removed_under_load() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let load = Load::start(&client, 4);

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 
 use crate::histories::pass;
 
 /// The old leader had never heard of its successor, and took that for a long silence. It ended its watches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_at_the_old_leader_goes_on() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     for _ in 0..2 {

@@ -9,6 +9,7 @@ use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::load::Load;
 use quorate_tests::pods::{PODS, Pods};
+use quorate_tests::turn;
 use quorate_tests::wait::{PATIENCE, until};
 
 use crate::histories::{pass, start};
@@ -21,7 +22,7 @@ fn ms(count: u64) -> Duration {
 async fn secured(pods: &Pods) -> (Cluster, tempfile::TempDir) {
     let (certificates, names) = (tempfile::tempdir().unwrap(), [0, 1, 2].map(Pods::name));
     Authority::new("pods").write_member(certificates.path(), &names.each_ref().map(String::as_str));
-    let mut cluster = pods.cluster(&["--peer-tls-dir", certificates.path().to_str().unwrap()]).await;
+    let mut cluster = pods.cluster(&["--peer-tls-dir", certificates.path().to_str().unwrap()]);
     cluster.run_all().await;
     (cluster, certificates)
 }
@@ -37,6 +38,7 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
 /// No heartbeat was answered within its interval of 75 ms, so an idle leader lost its lease, and reads failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_100_ms_apart_keep_their_leader_their_reads_and_their_locks() {
+    turn::alone();
     let minutes = std::env::var("QUORATE_MINUTES").ok().map(|minutes| minutes.parse().unwrap());
     let time = minutes.map_or(Duration::from_secs(6), Duration::from_mins);
     let pods = Pods::new().await;
@@ -68,8 +70,9 @@ async fn members_100_ms_apart_keep_their_leader_their_reads_and_their_locks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
+    turn::alone();
     let pods = Pods::new().await;
-    let mut cluster = pods.cluster(&[]).await;
+    let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
     pods.set_round_trips([ms(0), ms(0), ms(300)], Duration::ZERO);
     let doctor = async || {
@@ -87,8 +90,9 @@ async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn distances_break_no_guarantee() {
+    turn::alone();
     let pods = Pods::new().await;
-    let mut cluster = pods.cluster(&[]).await;
+    let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     for has_far_one in [false, true].into_iter().cycle().take_while(|_| run.has_time()) {
@@ -116,6 +120,7 @@ async fn distances_break_no_guarantee() {
 /// Each member kept its connections to the wrong pod, so the cluster stayed down after DNS was right again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn swapped_addresses_with_stale_or_slow_dns_break_no_guarantee() {
+    turn::alone();
     let mut pods = Pods::new().await;
     let (mut cluster, _certificates) = secured(&pods).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
@@ -138,6 +143,7 @@ async fn swapped_addresses_with_stale_or_slow_dns_break_no_guarantee() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_begins_although_dns_is_slow() {
+    turn::alone();
     let pods = Pods::new().await;
     pods.delay_dns(ms(1_200));
     let (cluster, _certificates) = secured(&pods).await;
@@ -147,8 +153,9 @@ async fn a_cluster_begins_although_dns_is_slow() {
 /// In every second order, the first pod has lost its disk. It must not found a cluster, nor replace its old entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn starts_in_every_order_with_and_without_disks_break_no_guarantee() {
+    turn::alone();
     let pods = Pods::new().await;
-    let mut cluster = pods.cluster(&[]).await;
+    let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
@@ -181,9 +188,10 @@ async fn starts_in_every_order_with_and_without_disks_break_no_guarantee() {
 /// The client kept its one connection to a pod without a quorum. It lost its lock, and its watch stayed silent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_a_service_leaves_a_pod_that_is_cut_off() {
+    turn::alone();
     let ttl = Duration::from_secs(6);
     let pods = Pods::new().await;
-    let mut cluster = pods.cluster(&[]).await;
+    let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % PODS;

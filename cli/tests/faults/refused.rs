@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{Process, binary};
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 /// The content of every file, except for locks and the text logs of the databases.
@@ -222,6 +223,7 @@ async fn an_empty_member_of_a_running_cluster_must_join() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_directory_of_another_cluster_is_refused() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     cluster.client().await.put("/of", "the first").await.unwrap();
     for i in 0..3 {
@@ -261,7 +263,7 @@ async fn a_member_with_a_directory_of_another_cluster_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_and_contradictory_settings_are_refused() {
-    let cluster = Cluster::prepare(1, &[]).await;
+    let cluster = Cluster::prepare(1, &[]);
     let place = &cluster.places[0];
     let file = cluster.dir().join("quorate.toml");
     fs::write(&file, "disk-reserve-byte = 1048576\n").unwrap();

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use quorate_tests::chaos::Rng;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::{deposed, foreign, pauses};
+use quorate_tests::{deposed, foreign, pauses, turn};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_causes_no_second_write_and_no_stale_read() {
+    turn::alone();
     foreign::install().await;
     let mut cluster = Cluster::start(3).await;
     let rng = Rng::from_environment();

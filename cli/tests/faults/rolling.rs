@@ -11,6 +11,7 @@ use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 use crate::histories::{Run, start};
@@ -20,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_retryable_request() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let run = start(&cluster, PATIENCE).await;
     for member in (0..3).chain(0..3) {
@@ -30,13 +32,14 @@ async fn a_rolling_restart_fails_no_retryable_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_fails_no_retryable_request() {
+    turn::alone();
     let programs = tempfile::tempdir().unwrap();
     let released = released(programs.path());
     if released.is_empty() {
         println!("SKIPPED: ../shared/released has no program");
     }
     for program in released {
-        let mut cluster = Cluster::prepare(3, &[]).await;
+        let mut cluster = Cluster::prepare(3, &[]);
         for place in &mut cluster.places {
             place.program.clone_from(&program);
         }
@@ -61,6 +64,7 @@ async fn a_rolling_upgrade_fails_no_retryable_request() {
 /// First the members accept TLS too, while programs write without it. Then they need TLS, while a program writes with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_change_to_tls_fails_no_retryable_request() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let members: Vec<String> = cluster.places.iter().map(|place| place.client.clone()).collect();
     let hosts: Vec<&str> = members.iter().filter_map(|address| Some(address.split_once(':')?.0)).collect();

@@ -11,6 +11,7 @@ use quorate_tests::checkers::history::{
 };
 use quorate_tests::checkers::{Tolerance, check};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 use crate::histories::start;
@@ -158,6 +159,7 @@ fn read(fact: &ElectionFact) -> Option<(u64, i64)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_checkers_reject_every_changed_history() {
+    turn::alone();
     let cluster = Cluster::start(1).await;
     let run = start(&cluster, Duration::from_secs(3)).await;
     run.go_on(1_000).await;

@@ -8,6 +8,7 @@ use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
 use quorate_tests::address::free;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -43,6 +44,7 @@ impl Member {
 
     /// The member logs at the debug level, so that it has much to write.
     fn start_by(mut command: Command) -> Self {
+        turn::for_members(1);
         let (address, dir) = (free().to_string(), tempfile::tempdir().unwrap());
         command.args(["serve", "--log", "debug", "--listen", &address, "--peer-listen", &free().to_string()]);
         let child = command.arg("--data-dir").arg(dir.path()).spawn().unwrap();

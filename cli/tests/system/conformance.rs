@@ -60,7 +60,7 @@ async fn clients_log_in_over_tls_with_the_users_of_etcdctl() {
     let dir = tempfile::tempdir().unwrap();
     let (member, carol) = (dir.path().join("member"), dir.path().join("carol"));
     let flags = ["--client-tls-dir", member.to_str().unwrap(), "--tls", "optional"];
-    let mut cluster = Cluster::prepare(3, &flags).await;
+    let mut cluster = Cluster::prepare(3, &flags);
     let members: Vec<_> = cluster.places.iter().map(|place| place.client.clone()).collect();
     let hosts: Vec<_> = members.iter().filter_map(|address| Some(address.split_once(':')?.0)).collect();
     let authority = Authority::new("CA");

@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use quorate_tests::turn;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value as Json;
 
@@ -33,6 +34,7 @@ fn nothing_is_left(temp_dir: &Path, members: &[Pid]) {
 
 #[test]
 fn the_demo_checks_its_claims_and_cleans_up() {
+    turn::alone();
     let temp_dir = tempfile::tempdir().unwrap();
     let mut child = demo(temp_dir.path(), &["--writes", "50"]);
     let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -49,6 +51,7 @@ fn the_demo_checks_its_claims_and_cleans_up() {
 
 #[test]
 fn ctrl_c_stops_the_members_and_removes_the_directory() {
+    turn::alone();
     let temp_dir = tempfile::tempdir().unwrap();
     let mut child = demo(temp_dir.path(), &["--writes", "1000000"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();

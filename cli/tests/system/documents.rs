@@ -12,6 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_tests::turn;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support;
@@ -106,6 +107,7 @@ fn run(document: &Path, prelude: &str) -> Result<(), String> {
 
 #[test]
 fn every_command_of_the_documents_works_as_it_stands() {
+    turn::alone();
     let readme = root().join("README.md");
     let text = std::fs::read_to_string(&readme).unwrap();
     let cluster = text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0;

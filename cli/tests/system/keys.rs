@@ -8,6 +8,7 @@ use std::process::{Output, Stdio};
 
 use futures::StreamExt as _;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 use rustix::process::Signal;
 
 use crate::support::{self, json, quorate, run, signal};
@@ -30,6 +31,7 @@ fn count(cluster: &Cluster, prefix: &str) -> u64 {
 
 #[tokio::test]
 async fn more_keys_than_a_transaction_may_change_are_copied_moved_and_deleted() {
+    turn::alone();
     let cluster = Cluster::start(1).await;
     fill(&cluster, "/big", MANY).await;
     let all = u64::from(MANY) + 1;
@@ -50,6 +52,7 @@ async fn more_keys_than_a_transaction_may_change_are_copied_moved_and_deleted() 
 
 #[tokio::test]
 async fn interrupted_copies_and_moves_go_on_where_they_were() {
+    turn::alone();
     let cluster = Cluster::start(1).await;
     fill(&cluster, "/a", 300).await;
     // This is the state after an interrupted copy.

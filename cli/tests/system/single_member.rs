@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_tests::turn;
 use rustix::process::Signal;
 use serde_json::Value as Json;
 use tempfile::TempDir;
@@ -30,6 +31,7 @@ struct Member {
 impl Member {
     /// Starts a member, and waits until it answers.
     fn start() -> Self {
+        turn::for_members(1);
         let (address, peer_address, dir) = (free_address(), free_address(), tempfile::tempdir().unwrap());
         let child = Self::spawn(&address, &peer_address, &dir, "d");
         let member = Self { child, address, peer_address, dir };

@@ -13,6 +13,7 @@ use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::v1;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
@@ -101,6 +102,7 @@ async fn put(channel: &Channel, number: usize) -> Result<(), tonic::Status> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_that_do_not_read_need_little_memory_and_miss_nothing() {
+    turn::alone();
     // The block cache is small, so that it does not hide the memory of the watches.
     let mut cluster = Cluster::start_with(1, &["--cache-bytes", "16777216"]).await;
     let writer = channel(&cluster).await;

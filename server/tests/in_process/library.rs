@@ -14,6 +14,7 @@ use quorate::{
 use quorate_server::Ephemeral;
 
 async fn member() -> (Ephemeral, Client) {
+    quorate_tests::turn::for_members(1);
     let member = quorate_server::ephemeral().await.unwrap();
     let client = Client::connect([member.endpoint()]).await.unwrap();
     (member, client)

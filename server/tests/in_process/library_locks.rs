@@ -15,6 +15,7 @@ use quorate_server::Ephemeral;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 async fn member() -> (Ephemeral, Client) {
+    quorate_tests::turn::for_members(1);
     let member = quorate_server::ephemeral().await.unwrap();
     let client = Client::connect([member.endpoint()]).await.unwrap();
     (member, client)

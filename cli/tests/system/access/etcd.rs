@@ -238,7 +238,7 @@ async fn a_restored_cluster_has_users_but_no_sessions() {
 async fn a_token_counts_more_than_the_certificate_of_the_connection() {
     let tls = tempfile::tempdir().unwrap();
     let flags = ["--tls-dir", tls.path().to_str().unwrap(), "--tls", "optional"];
-    let mut cluster = Cluster::prepare(1, &flags).await;
+    let mut cluster = Cluster::prepare(1, &flags);
     let address = cluster.places[0].client.clone();
     let authority = Authority::new("CA");
     authority.write_member(tls.path(), &[address.rsplit_once(':').unwrap().0]);

@@ -15,9 +15,9 @@ use std::process::Stdio;
 
 use quorate::{Client, LeaseId};
 use quorate_tests::cluster::Cluster;
-use quorate_tests::foreign;
 use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::{foreign, turn};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -32,6 +32,7 @@ while [ -e "$here/working" ]; do sleep 0.1; done
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_go_example_is_safe() {
+    turn::alone();
     let example = Example::new("clients.md", "concurrency.NewMutex", "main.go", "./backup").await;
     for file in ["go.mod", "go.sum"] {
         fs::copy(foreign::root().join("tests/conformance/go").join(file), example.path(file)).unwrap();

@@ -27,6 +27,7 @@ use pair::Pair;
 use quorate_server::Ephemeral;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::etcd::Etcd;
+use quorate_tests::turn;
 use scenarios::SCENARIOS;
 use tamper::{TAMPERINGS, Tampering};
 use target::Target;
@@ -100,6 +101,7 @@ async fn two_etcds_have_equal_responses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorate_answers_as_etcd_does() {
+    turn::for_members(WORKERS);
     let seeds = seeds(SEEDS);
     let next = AtomicU64::new(seeds.start);
     let began = Instant::now();
@@ -149,6 +151,7 @@ async fn empty_servers_have_equal_responses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_answers_as_etcd_does_through_any_member() {
+    turn::alone();
     let etcd = Etcd::start().await;
     let cluster = Cluster::start(3).await;
     let right = Target::connect("cluster", &cluster.endpoints()).await;
@@ -192,6 +195,7 @@ async fn every_exception_still_exists() {
 /// If this test fails, the comparison does not detect the named kind of difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn falsified_responses_are_detected_and_shortened() {
+    turn::for_members(WORKERS);
     let next = AtomicUsize::new(0);
     let work = (0..WORKERS).map(|_| async {
         let (one, other) = tokio::join!(Etcd::start(), Etcd::start());

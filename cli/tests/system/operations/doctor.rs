@@ -4,6 +4,7 @@ use std::path::Path;
 
 use quorate_tests::certificates::{Authority, wanted};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 
 use super::{Ran, quorate, web};
@@ -21,6 +22,7 @@ async fn until_doctor_says(cluster: &Cluster, code: i32, text: &str) -> Ran {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
+    turn::alone();
     // An election on a busy machine would be a real finding.
     let mut cluster = Cluster::start_with(3, &["--election-min-ms", "2000", "--election-max-ms", "2500"]).await;
     until_doctor_says(&cluster, 0, "no problem was found: 3 of 3 members answer; the slowest disk syncs in ").await;
@@ -37,7 +39,7 @@ async fn the_doctor_names_a_slow_disk_a_lost_member_and_a_lost_quorum() {
 async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_watch() {
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--peer-tls-dir", dir.path().to_str().unwrap(), "--backup-dir", "/dev/null/backups"];
-    let mut cluster = Cluster::prepare(1, &flags).await;
+    let mut cluster = Cluster::prepare(1, &flags);
     write_certificate_of_three_days(dir.path(), &cluster.places[0].peer);
     cluster.run_all().await;
     let ran = until_doctor_says(&cluster, 1, "n1: the last scheduled backup has failed: /dev/null/backups").await;
@@ -59,7 +61,7 @@ async fn the_doctor_names_a_failing_backup_an_expiring_certificate_and_a_slow_wa
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_and_doctor_fail_for_members_of_two_clusters() {
-    let mut cluster = Cluster::prepare(2, &[]).await;
+    let mut cluster = Cluster::prepare(2, &[]);
     for member in 0..2 {
         cluster.run_with(member, &cluster.places[member].arguments());
         until("a leader", || async { cluster.status(member).await?.leader_id.checked_sub(1).ok_or(String::new()) })
@@ -72,6 +74,7 @@ async fn status_and_doctor_fail_for_members_of_two_clusters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_names_an_even_number_of_voters_and_frequent_elections() {
+    turn::alone();
     let cluster = Cluster::start(2).await;
     until_doctor_says(&cluster, 1, "cluster: 2 members vote, which survives no more failures than 1").await;
     until("many elections", || async {

@@ -83,7 +83,7 @@ async fn a_voter_returns_although_an_update_has_given_it_a_wrong_address() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_replaces_an_entry_that_spells_its_address_differently() {
     foreign::install().await;
-    let mut cluster = Cluster::prepare(2, &[]).await;
+    let mut cluster = Cluster::prepare(2, &[]);
     cluster.run_with(0, &cluster.places[0].arguments());
     cluster.wait_for_leader().await;
     let (host, port) = cluster.places[1].peer.split_once(':').unwrap();

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_tests::foreign;
 use quorate_tests::process::binary;
+use quorate_tests::{foreign, turn};
 use serde_json::Value as Json;
 use tokio::process::Command;
 
@@ -14,14 +14,14 @@ const INSTALL_PATIENCE: Duration = Duration::from_mins(20);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_packages_and_the_dockerfile_work_in_a_fresh_debian_root() {
+    turn::alone();
     if !rustix::process::geteuid().is_root() {
         return println!("SKIPPED: this test makes a Debian root and boots it, which takes root");
     }
     foreign::install().await;
-    // It has a cluster of its own, so it waits for the turn.
-    let turn = quorate_tests::cluster::Cluster::prepare(0, &[]).await;
+    let dir = tempfile::tempdir().unwrap();
     let mut script = Command::new(foreign::root().join("tests/package/run.sh"));
-    script.arg(binary()).arg(turn.dir()).arg(foreign::installed());
+    script.arg(binary()).arg(dir.path()).arg(foreign::installed());
     let output = foreign::output(&mut script, INSTALL_PATIENCE).await;
     assert!(output.status.success(), "{}", foreign::text(&output));
     println!("{}", foreign::text(&output));

@@ -50,7 +50,7 @@ async fn audit_line(file: &Path, name: &str, result: &str) -> Json {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn under_access_control_a_join_needs_a_certificate_or_an_announced_address() {
-    let mut cluster = Cluster::prepare(3, &[]).await;
+    let mut cluster = Cluster::prepare(3, &[]);
     let (certificates, audit) = (cluster.dir().join("tls"), cluster.dir().join("audit"));
     let hosts: Vec<_> = cluster.places.iter().map(|place| place.peer.split_once(':').unwrap().0).collect();
     Authority::new("CA").write_member(&certificates, &hosts);
@@ -94,7 +94,7 @@ async fn under_access_control_a_join_needs_a_certificate_or_an_announced_address
 
 #[tokio::test(flavor = "multi_thread")]
 async fn under_access_control_a_listed_name_is_claimed_only_from_its_address() {
-    let mut cluster = Cluster::prepare(2, &[]).await;
+    let mut cluster = Cluster::prepare(2, &[]);
     // A restored cluster has access control before its listed members have come.
     start(&mut cluster, 0, "");
     let (root, file) = (secure(&cluster).await, cluster.dir().join("snapshot").display().to_string());
@@ -119,7 +119,7 @@ async fn a_member_joins_although_its_client_port_has_a_certificate_for_servers_o
     for (is_one_ca, client_auth, by_peer_port) in
         [(true, "required", false), (false, "optional", false), (false, "required", true)]
     {
-        let mut cluster = Cluster::prepare(2, &[]).await;
+        let mut cluster = Cluster::prepare(2, &[]);
         let [clients, peers] = ["clients", "peers"].map(|name| cluster.dir().join(name));
         let hosts: Vec<_> = cluster.places.iter().map(|place| place.peer.split_once(':').unwrap().0).collect();
         let (authority, other, mut server) = (Authority::new("CA"), Authority::new("other"), wanted("server", &hosts));

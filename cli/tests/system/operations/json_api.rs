@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::turn;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use serde_json::{Value as Json, json};
@@ -159,7 +160,7 @@ async fn json_needs_the_rights_of_grpc_with_and_without_tls() {
     let [member, alice, audit] = ["member", "alice", "audit"].map(|name| dir.path().join(name));
     let [tls_dir, audit_log] = [&member, &audit].map(|path| path.to_str().unwrap());
     let mut cluster =
-        Cluster::prepare(1, &["--client-tls-dir", tls_dir, "--tls", "optional", "--audit-log", audit_log]).await;
+        Cluster::prepare(1, &["--client-tls-dir", tls_dir, "--tls", "optional", "--audit-log", audit_log]);
     let (authority, address) = (Authority::new("CA"), cluster.places[0].client.clone());
     authority.write_member(&member, &[address.split_once(':').unwrap().0]);
     authority.sign_client("alice").write(&alice, &authority.certificate());
@@ -228,6 +229,7 @@ async fn a_write_with_an_unknown_outcome_has_a_status_that_no_client_repeats() {
 /// gets must be a success, and each write has an id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_under_load_fails_no_repeatable_request() {
+    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let members = [0, 1, 2].map(|member| web(&cluster, member));
     let (is_over, done) = (AtomicBool::new(false), AtomicU64::new(0));

@@ -8,7 +8,7 @@ use quorate_tests::cluster::Cluster;
 use quorate_tests::process::Process;
 use quorate_tests::wait::until;
 use quorate_tests::web::{Collector, Web, spans};
-use quorate_tests::{address, foreign};
+use quorate_tests::{address, foreign, turn};
 use serde_json::{Value as Json, json};
 
 use super::{quorate, run, validate, web};
@@ -56,7 +56,7 @@ async fn prometheus_accepts_the_rules_and_each_query_of_the_dashboard_has_data()
     foreign::install().await;
     let (dir, files) = (tempfile::tempdir().unwrap(), foreign::root().join("deploy/monitoring"));
     let [certificates, backups] = ["certificates", "backups"].map(|name| dir.path().join(name).display().to_string());
-    let mut cluster = Cluster::prepare(3, &["--peer-tls-dir", &certificates, "--backup-dir", &backups]).await;
+    let mut cluster = Cluster::prepare(3, &["--peer-tls-dir", &certificates, "--backup-dir", &backups]);
     let hosts: Vec<_> = cluster.places.iter().map(|place| place.peer.split_once(':').unwrap().0).collect();
     Authority::new("CA").write_member(Path::new(&certificates), &hosts);
     cluster.run_all().await;
@@ -138,6 +138,7 @@ async fn requests_are_counted_by_method_and_result_on_every_way_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_follows_a_write_at_a_follower_through_log_quorum_and_apply() {
+    turn::alone();
     let (collector, trace_id) = (Collector::start().await, "0af7651916cd43dd8448eb211c80319c");
     let cluster = Cluster::start_with(3, &["--trace-url", &collector.url, "--trace-percent", "0"]).await;
     let follower = web(&cluster, (cluster.wait_for_leader().await + 1) % 3);

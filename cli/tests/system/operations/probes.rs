@@ -46,7 +46,7 @@ async fn probes_and_metrics_have_a_second_address_that_needs_no_certificate() {
     let (dir, address) = (tempfile::tempdir().unwrap(), address::free().to_string());
     let tls_dir = dir.path().join("member");
     let flags = ["--tls-dir", tls_dir.to_str().unwrap(), "--client-auth", "required", "--metrics-listen", &address];
-    let mut cluster = Cluster::prepare(1, &flags).await;
+    let mut cluster = Cluster::prepare(1, &flags);
     Authority::new("CA").write_member(&tls_dir, &[cluster.places[0].client.split_once(':').unwrap().0]);
     cluster.run(0);
     until("the address", || tokio::net::TcpStream::connect(&address)).await;

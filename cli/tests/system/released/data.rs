@@ -77,7 +77,7 @@ async fn writes_succeed(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_member_opens() {
     for release in releases() {
-        let mut cluster = Cluster::prepare(1, &[]).await;
+        let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(&release, cluster.dir());
         std::fs::rename(data.join("one/n1"), &cluster.places[0].data).unwrap();
         // The name is part of the directory.
@@ -93,7 +93,7 @@ async fn a_released_member_opens() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_members_of_a_release_form_their_cluster_again() {
     for release in releases() {
-        let mut cluster = Cluster::prepare(3, &[]).await;
+        let mut cluster = Cluster::prepare(3, &[]);
         let data = unpack(&release, cluster.dir());
         for (i, place) in cluster.places.iter_mut().enumerate() {
             std::fs::rename(data.join("three").join(&place.name), &place.data).unwrap();
@@ -114,7 +114,7 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_snapshot_is_restored() {
     for release in releases() {
-        let mut cluster = Cluster::prepare(1, &[]).await;
+        let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(&release, cluster.dir());
         let restored = Command::new(binary())
             // With a floor, the clock of this machine may be behind the one that made the snapshot.
@@ -134,7 +134,7 @@ async fn a_released_snapshot_is_restored() {
 async fn a_released_member_keeps_its_accounts_locks_and_services() {
     // The first release had no access control.
     for release in releases().iter().filter(|release| !release.ends_with("737f6eb")) {
-        let mut cluster = Cluster::prepare(1, &[]).await;
+        let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(release, cluster.dir()).join("secured");
         std::fs::rename(data.join("n1"), &cluster.places[0].data).unwrap();
         cluster.places[0].name = "quorate".to_owned();

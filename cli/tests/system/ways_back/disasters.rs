@@ -101,7 +101,7 @@ async fn two_members_without_their_disks_found_no_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_single_member_begins_no_cluster_if_one_exists() {
-    let mut cluster = Cluster::prepare(1, &EXISTING).await;
+    let mut cluster = Cluster::prepare(1, &EXISTING);
     cluster.run(0);
     assert!(cluster.ended(0).await.contains("cluster-state is existing"));
     assert!(!cluster.places[0].data.exists(), "a restore would find the directory in its way");

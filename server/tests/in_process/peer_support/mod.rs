@@ -75,6 +75,7 @@ struct Running {
 
 /// Members named a, b, c, …, which are not started yet.
 pub fn peers(root: &tempfile::TempDir, count: usize) -> Vec<TestPeer> {
+    quorate_tests::turn::for_members(count);
     let name = |n: usize| char::from(b'a' + u8::try_from(n).unwrap()).to_string();
     (0..count)
         .map(|n| {

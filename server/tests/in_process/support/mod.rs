@@ -123,6 +123,7 @@ impl Cluster {
     }
 
     pub async fn with_rules(count: u64, rules: SnapshotRules) -> Self {
+        quorate_tests::turn::for_members(usize::try_from(count).unwrap());
         let mut cluster = Self {
             net: Net::new(),
             dir: tempfile::tempdir().unwrap(),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_server::consensus::store::snapshotter::SnapshotRules;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use super::{ServerSetup, TestServer};
@@ -20,11 +19,7 @@ pub struct TestCluster {
     pub members: BTreeMap<u64, TestServer>,
     pub net: Arc<Net>,
     dir: tempfile::TempDir,
-    _turn: SemaphorePermit<'static>,
 }
-
-/// At most two clusters run at a time. With more, the members get too little CPU time and lose their leader.
-static TURNS: Semaphore = Semaphore::const_new(2);
 
 impl TestCluster {
     /// Starts a cluster and waits for its leader.
@@ -34,7 +29,7 @@ impl TestCluster {
 
     /// Starts a cluster with these rules for snapshots.
     pub async fn with_rules(snapshot_rules: SnapshotRules) -> Self {
-        let turn = TURNS.acquire().await.unwrap();
+        quorate_tests::turn::for_members(3);
         let (dir, net) = (tempfile::tempdir().unwrap(), Net::new());
         let mut members = BTreeMap::new();
         for id in 1..=3 {
@@ -43,7 +38,7 @@ impl TestCluster {
         }
         let nodes = (1..=3).map(|id| (member_id(id), node(id))).collect();
         members[&1].consensus.initialise(nodes).await.unwrap();
-        let cluster = Self { members, net, dir, _turn: turn };
+        let cluster = Self { members, net, dir };
         cluster.leader().await;
         cluster
     }

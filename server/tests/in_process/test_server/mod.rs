@@ -79,6 +79,7 @@ impl TestServer {
     }
 
     async fn start_alone(setup: ServerSetup, dir: tempfile::TempDir) -> Self {
+        quorate_tests::turn::for_members(1);
         let mut server = setup.run().await;
         server.dir = Some(dir);
         server.consensus.initialise([(member_id(1), node(1))].into()).await.unwrap();
