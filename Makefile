@@ -9,12 +9,14 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example test flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
 
 help:
 	@echo "make demo    build, then show a three-member cluster at work on this machine"
 	@echo "make example NAME=leader_election  run a program of examples/ against the cluster of QUORATE_ENDPOINTS"
-	@echo "make test    build, then run every test"
+	@echo "make check   the quick tests: units, rules, members in one process, a few simulated runs"
+	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
+	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
@@ -47,22 +49,37 @@ example: build
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/$(NAME)
 
-test: setup foreign
+# The three tiers of tests. `test` runs every test without `#[ignore = "slow: …"]`, and `test-slow` every test with it.
+# So each test is in exactly one of the two. `check` is the quick part of `test`.
+TEST = $(CARGO) test --locked --workspace --no-fail-fast
+
+check: setup
 	@scripts/announce-build
-	$(CARGO) test --locked --workspace --no-fail-fast
+	$(TEST) --lib --bins --test rules --test in_process --test simulation
+
+test:
+	@scripts/setup tests
+	@scripts/announce-build
+	$(TEST)
+
+# The first command also builds the examples, which some tests start.
+test-slow: foreign
+	@scripts/announce-build
+	$(TEST) --no-run
+	$(TEST) --tests -- --ignored
 
 restart: build
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/restart 1
 	$(CARGO_TARGET_DIR)/debug/examples/restart 3
 
-# Installs etcd and the clients of the conformance tests into the target folder.
+# Installs the programs and clients of the slow tests into the target folder.
 foreign:
 	@scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients
 
 SEEDS ?= 1000
 differential: build foreign
-	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --nocapture as_etcd_does
+	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does
 
 SECONDS ?= 60
 fuzz: setup
@@ -74,11 +91,11 @@ simulate: setup
 	@scripts/announce-build
 	$(if $(SEED),QUORATE_SEED=$(SEED),QUORATE_SEEDS=$(SEEDS)) $(if $(SCENARIO),QUORATE_SCENARIO=$(SCENARIO)) \
 	$(if $(SEED),$(CARGO) test --workspace,scripts/optimised test --profile simulate --package quorate-server) \
-	--locked --test simulation -- --nocapture $(if $(SCENARIO),scenarios_break,random_faults_break)
+	--locked --test simulation -- --include-ignored --nocapture $(if $(SCENARIO),scenarios_break,random_faults_break)
 
 flaws: setup
 	@scripts/announce-build
-	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --nocapture every_planted_bug
+	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --include-ignored --nocapture every_planted_bug
 
 # These two run for hours, and not in CI: docs/reliability.md.
 HOURS ?= 1

@@ -51,7 +51,7 @@ impl Etcd {
             .stdout(file.try_clone().expect("clone the output file"))
             .stderr(file)
             .spawn()
-            .expect("start etcd: `scripts/foreign-clients` installs it");
+            .expect("start etcd: `scripts/setup tests` installs it");
         let mut etcd = Self { child, endpoint: client, version: String::new(), output, _dir: dir };
         etcd.version = etcd.wait().await;
         etcd

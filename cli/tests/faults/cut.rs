@@ -10,6 +10,7 @@ use quorate_tests::turn;
 use crate::histories::{Run, pass, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn partitions_break_no_guarantee() {
     turn::alone();
     let network = Network::new(3);

@@ -122,6 +122,7 @@ async fn on_small_disks(disks: &[Tmpfs]) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: mounts small disks, which needs root"]
 async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_disks() {
     turn::alone();
     let disks = Tmpfs::mount_many(3, 512);
@@ -174,6 +175,7 @@ async fn members_refuse_puts_before_their_disks_are_full_and_recover_on_larger_d
 /// Recovery used to depend on luck. The log kept its entries, snapshots kept replaced tables, and deleted keys stayed
 /// on disk until the databases merged their tables. That merge could take the last byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: mounts small disks, which needs root"]
 async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
     turn::alone();
     let disks = Tmpfs::mount_many(3, 512);
@@ -219,6 +221,7 @@ async fn members_recover_from_full_disks_after_deletes_and_a_compaction() {
 /// free space took the last byte, merged nothing after that, and blocked all writes for ever because of too many
 /// unmerged tables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: mounts small disks, which needs root"]
 async fn merges_of_a_large_store_leave_free_space_and_do_not_block_writes() {
     turn::alone();
     let disks = Tmpfs::mount_many(1, 1100);
@@ -277,6 +280,7 @@ async fn keeps_up(cluster: &Cluster, member: usize, leader: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: mounts small disks, which needs root"]
 async fn a_full_disk_stops_only_its_own_member() {
     turn::alone();
     let disks = Tmpfs::mount_many(3, 2048);

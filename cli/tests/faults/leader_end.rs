@@ -82,6 +82,7 @@ async fn only_the_end_of_a_killed_leader_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_leader_without_network_is_replaced_only_after_timeouts() {
     turn::alone();
     let network = Network::new(3);
@@ -112,6 +113,7 @@ async fn a_leader_without_network_is_replaced_only_after_timeouts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_follower_without_network_causes_no_election() {
     turn::alone();
     let network = Network::new(3);

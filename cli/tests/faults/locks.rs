@@ -173,6 +173,7 @@ async fn a_lock_has_one_holder_while_clients_are_paused_and_leaders_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
     turn::alone();
     let network = Network::new(3);

@@ -37,12 +37,14 @@ async fn restarts(size: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes many keys"]
 async fn a_single_member_restarts_with_many_keys() {
     turn::alone();
     restarts(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes many keys"]
 async fn a_cluster_of_three_restarts_with_many_keys() {
     turn::alone();
     restarts(3).await;

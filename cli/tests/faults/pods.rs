@@ -37,6 +37,7 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
 
 /// No heartbeat was answered within its interval of 75 ms, so an idle leader lost its lease, and reads failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn members_100_ms_apart_keep_their_leader_their_reads_and_their_locks() {
     turn::alone();
     let minutes = std::env::var("QUORATE_MINUTES").ok().map(|minutes| minutes.parse().unwrap());
@@ -69,6 +70,7 @@ async fn members_100_ms_apart_keep_their_leader_their_reads_and_their_locks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
     turn::alone();
     let pods = Pods::new().await;
@@ -89,6 +91,7 @@ async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn distances_break_no_guarantee() {
     turn::alone();
     let pods = Pods::new().await;
@@ -119,6 +122,7 @@ async fn distances_break_no_guarantee() {
 
 /// Each member kept its connections to the wrong pod, so the cluster stayed down after DNS was right again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn swapped_addresses_with_stale_or_slow_dns_break_no_guarantee() {
     turn::alone();
     let mut pods = Pods::new().await;
@@ -142,6 +146,7 @@ async fn swapped_addresses_with_stale_or_slow_dns_break_no_guarantee() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_cluster_begins_although_dns_is_slow() {
     turn::alone();
     let pods = Pods::new().await;
@@ -152,6 +157,7 @@ async fn a_cluster_begins_although_dns_is_slow() {
 
 /// In every second order, the first pod has lost its disk. It must not found a cluster, nor replace its old entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn starts_in_every_order_with_and_without_disks_break_no_guarantee() {
     turn::alone();
     let pods = Pods::new().await;
@@ -187,6 +193,7 @@ async fn starts_in_every_order_with_and_without_disks_break_no_guarantee() {
 
 /// The client kept its one connection to a pod without a quorum. It lost its lock, and its watch stayed silent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_client_of_a_service_leaves_a_pod_that_is_cut_off() {
     turn::alone();
     let ttl = Duration::from_secs(6);

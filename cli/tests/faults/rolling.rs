@@ -31,6 +31,7 @@ async fn a_rolling_restart_fails_no_retryable_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs the programs of released versions"]
 async fn a_rolling_upgrade_fails_no_retryable_request() {
     turn::alone();
     let programs = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
 //! Unmodified third-party clients and a cluster of three members: etcdctl, the `etcd-client` crate, Python's etcd3 and
 //! Node's etcd3. The programs in tests/conformance say what each client does and expects.
 //!
-//! The tests call `scripts/foreign-clients`, which installs missing programs.
+//! The slow tests call `scripts/foreign-clients`, which installs missing programs.
 //!
 //! Invariants:
 //! - Each client has its own cluster, to which no other client writes. Only clients with a user name share one.
@@ -39,22 +39,26 @@ async fn program(interpreter: &Path, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Python"]
 async fn etcdctl_works() {
     program(Path::new("bash"), "etcdctl.sh").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Python"]
 async fn python_etcd3_works() {
     program(&foreign::installed().join("python/bin/python"), "client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Node"]
 async fn node_etcd3_works() {
     program(Path::new("node"), "client.mjs").await;
 }
 
 /// etcdctl makes the users, roles and permissions. Then the other clients log in.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Python, Node and Go"]
 async fn clients_log_in_over_tls_with_the_users_of_etcdctl() {
     foreign::install().await;
     let dir = tempfile::tempdir().unwrap();

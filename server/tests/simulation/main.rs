@@ -52,13 +52,16 @@ use world::{Plan, Report, run};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Seeds of every test run.
-const FIXED: [u64; 7] = [1, 2, 3, 4, 5, 6, 7];
+/// The seeds of `make check`: a cluster of three, and a secured cluster of five.
+const FIRST: [u64; 2] = [1, 2];
+
+/// The seeds that `make test-slow` adds.
+const FIXED: [u64; 5] = [3, 4, 5, 6, 7];
 
 /// The number of further seeds, which are random.
 const NEW: u64 = 4;
 
-/// The number of seeds for each scenario.
+/// The number of seeds for each scenario. `make check` runs only the first.
 const SCENARIO_SEEDS: u64 = 3;
 
 fn plan(seed: u64) -> Plan {
@@ -124,8 +127,9 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
 }
 
 #[test]
+#[ignore = "slow: simulates many runs"]
 fn a_seed_always_gives_the_same_trace() {
-    for seed in [1, 2] {
+    for seed in FIRST {
         let plan = Plan { keep: Keep::All, ..plan(seed) };
         let (one, two) = (run(plan).trace.kept(), run(plan).trace.kept());
         for (at, (a, b)) in one.iter().zip(&two).enumerate() {
@@ -137,6 +141,12 @@ fn a_seed_always_gives_the_same_trace() {
 }
 
 #[test]
+fn the_first_seeds_break_no_guarantee() {
+    assert_seeds_pass(&FIRST);
+}
+
+#[test]
+#[ignore = "slow: simulates many runs"]
 fn random_faults_break_no_guarantee() {
     if let Some(seed) = number("QUORATE_SEED") {
         let report = run(Plan { keep: Keep::Print, ..plan(seed) });
@@ -147,7 +157,11 @@ fn random_faults_break_no_guarantee() {
         Some(count) => new_seeds(count),
         None => FIXED.into_iter().chain(new_seeds(NEW)).collect(),
     };
-    let wrong = run_all(&seeds);
+    assert_seeds_pass(&seeds);
+}
+
+fn assert_seeds_pass(seeds: &[u64]) {
+    let wrong = run_all(seeds);
     let failed: Vec<u64> = wrong.iter().map(|(seed, _)| *seed).collect();
     assert!(wrong.is_empty(), "seeds {failed:?} failed, see above; the first:\n{}", wrong[0].1);
 }
@@ -160,11 +174,21 @@ fn scenarios_break_no_guarantee() {
     let replayed = number("QUORATE_SEED").filter(|_| only.is_some());
     let (seeds, keep) = match replayed {
         Some(seed) => (vec![seed], Keep::Print),
-        None => ((1..=number("QUORATE_SEEDS").unwrap_or(SCENARIO_SEEDS)).collect(), Keep::Tail),
+        None => ((1..=number("QUORATE_SEEDS").unwrap_or(1)).collect(), Keep::Tail),
     };
+    assert_scenarios_pass(only, &seeds, keep);
+}
+
+#[test]
+#[ignore = "slow: simulates many runs"]
+fn scenarios_pass_with_further_seeds() {
+    assert_scenarios_pass(None, &Vec::from_iter(2..=SCENARIO_SEEDS), Keep::Tail);
+}
+
+fn assert_scenarios_pass(only: Option<Scenario>, seeds: &[u64], keep: Keep) {
     let mut wrong = Vec::new();
     for scenario in Scenario::ALL.into_iter().filter(|scenario| only.is_none_or(|only| only == *scenario)) {
-        for seed in &seeds {
+        for seed in seeds {
             let report = scenarios::run(scenario, *seed, keep, None);
             let replay = format!("make simulate SCENARIO={scenario:?} SEED={seed}");
             if !report.wrong.is_empty() {
@@ -255,6 +279,7 @@ fn finds(bug: Bug, by: By) -> Option<String> {
 /// bug from the first seed, which gives the numbers for the table.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: simulates many runs"]
 fn every_planted_bug_is_found() {
     let seeds_max = number("QUORATE_BUGS");
     let only = std::env::var("QUORATE_BUG").ok();

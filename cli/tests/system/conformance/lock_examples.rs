@@ -31,8 +31,10 @@ while [ -e "$here/working" ]; do sleep 0.1; done
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Go"]
 async fn the_go_example_is_safe() {
     turn::alone();
+    foreign::install().await;
     let example = Example::new("clients.md", "concurrency.NewMutex", "main.go", "./backup").await;
     for file in ["go.mod", "go.sum"] {
         fs::copy(foreign::root().join("tests/conformance/go").join(file), example.path(file)).unwrap();
@@ -44,7 +46,9 @@ async fn the_go_example_is_safe() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Node"]
 async fn the_node_example_is_safe() {
+    foreign::install().await;
     let example = Example::new("clients.md", "execFileSync", "backup.mjs", "quorate lock backup -- node backup.mjs");
     let example = example.await;
     std::os::unix::fs::symlink(foreign::installed().join("node/node_modules"), example.path("node_modules")).unwrap();
@@ -52,7 +56,9 @@ async fn the_node_example_is_safe() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Python"]
 async fn the_python_example_is_safe() {
+    foreign::install().await;
     let command = "quorate lock backup -- python backup.py";
     Example::new("clients.md", "subprocess.run", "backup.py", command).await.is_safe().await;
 }
@@ -98,7 +104,6 @@ struct Example {
 impl Example {
     /// Saves the only block of the document that contains `mark` as `file`. `command` runs it.
     async fn new(document: &str, mark: &str, file: &str, command: &'static str) -> Self {
-        foreign::install().await;
         let cluster = Cluster::start(1).await;
         let dir = cluster.dir().canonicalize().unwrap().join("example");
         fs::create_dir(&dir).unwrap();

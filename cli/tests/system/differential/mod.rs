@@ -84,6 +84,7 @@ fn assert_none(stories: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: compares many sequences"]
 async fn two_etcds_have_equal_responses() {
     let (one, other) = tokio::join!(Etcd::start(), Etcd::start());
     let mut pair = Pair::new(target("etcd", &one).await, target("other", &other).await, OF_ETCD_ITSELF);
@@ -100,6 +101,7 @@ async fn two_etcds_have_equal_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: compares many sequences"]
 async fn quorate_answers_as_etcd_does() {
     turn::for_members(WORKERS);
     let seeds = seeds(SEEDS);
@@ -194,6 +196,7 @@ async fn every_exception_still_exists() {
 
 /// If this test fails, the comparison does not detect the named kind of difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: compares many sequences"]
 async fn falsified_responses_are_detected_and_shortened() {
     turn::for_members(WORKERS);
     let next = AtomicUsize::new(0);

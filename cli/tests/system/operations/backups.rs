@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use prost_types::Timestamp;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::foreign;
 use quorate_tests::process::binary;
 use quorate_tests::wait::until;
 use serde_json::Value as Json;
@@ -137,7 +136,6 @@ async fn a_damaged_store_gives_no_snapshot_and_no_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_etcdctl_is_verified_and_restored() {
-    foreign::install().await;
     let mut cluster = Cluster::start(1).await;
     web(&cluster, 0).ok("PUT /v1/keys/a", "1").await;
     let file = cluster.dir().join("snapshot.db");

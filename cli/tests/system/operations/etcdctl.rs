@@ -7,7 +7,6 @@ use super::{etcdctl, web};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
-    foreign::install().await;
     // etcdctl needs the address of the leader, so a busy machine must not cause an election.
     let mut cluster = Cluster::start_with(3, &["--election-min-ms", "3000", "--election-max-ms", "4000"]).await;
     let (leader, mut ids) = (cluster.wait_for_leader().await, Vec::new());
@@ -61,7 +60,6 @@ async fn etcdctl_replaces_a_member_and_chooses_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_returns_although_an_update_has_given_it_a_wrong_address() {
-    foreign::install().await;
     let mut cluster = Cluster::start(3).await;
     let id = cluster.status(2).await.unwrap().member.unwrap().id;
     cluster.stop(2);
@@ -82,7 +80,6 @@ async fn a_voter_returns_although_an_update_has_given_it_a_wrong_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_replaces_an_entry_that_spells_its_address_differently() {
-    foreign::install().await;
     let mut cluster = Cluster::prepare(2, &[]);
     cluster.run_with(0, &cluster.places[0].arguments());
     cluster.wait_for_leader().await;

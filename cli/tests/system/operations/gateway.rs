@@ -94,7 +94,6 @@ fn normalise(json: &mut Json) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_answers_are_those_of_etcd() {
-    foreign::install().await;
     let (cluster, etcd) = (Cluster::start(1).await, Etcd::start().await);
     until_accounts_work(&cluster).await;
     let (ours, theirs, mut different) = (web(&cluster, 0), Web::new(etcd.endpoint()), Vec::new());
@@ -120,6 +119,7 @@ async fn the_answers_are_those_of_etcd() {
 
 /// The script kills the leader in the middle of its work.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs Python"]
 async fn etcd3gw_etcd3_py_and_curl_go_on_when_a_member_is_killed() {
     let python = python().await;
     let mut cluster = Cluster::start(3).await;

@@ -4,7 +4,6 @@ use etcd_client::{Client, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp}
 use quorate_tests::address::{at, loopback};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::etcd::Etcd;
-use quorate_tests::foreign;
 use quorate_tests::process::{Process, binary};
 use quorate_tests::wait::until;
 use serde_json::{Value as Json, json};
@@ -35,7 +34,6 @@ async fn fill(etcd: &mut Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
-    foreign::install().await;
     let (cluster, etcd) = (Cluster::start(1).await, Etcd::start().await);
     let (from, here) = (etcd.endpoint(), cluster.places[0].client.as_str());
     let mut theirs = Client::connect([from], None).await.unwrap();
@@ -81,7 +79,6 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_again() {
-    foreign::install().await;
     let (cluster, etcd) = (Cluster::start_with(1, &["--value-bytes-max", "4096"]).await, Etcd::start().await);
     let (from, here) = (etcd.endpoint().to_owned(), cluster.places[0].client.clone());
     let mut ours = Client::connect([&here], None).await.unwrap();
@@ -132,7 +129,6 @@ async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_ag
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_reads_an_etcd_with_a_self_signed_certificate_or_names_the_way() {
-    foreign::install().await;
     let cluster = Cluster::start(1).await;
     until_accounts_work(&cluster).await;
     let dir = cluster.dir().display();
@@ -180,7 +176,6 @@ async fn an_import_reads_an_etcd_with_a_self_signed_certificate_or_names_the_way
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_mirror_of_etcdctl_leads_back_to_etcd() {
-    foreign::install().await;
     let (cluster, etcd) = (Cluster::start(1).await, Etcd::start().await);
     web(&cluster, 0).ok("PUT /v1/keys/before", "1").await;
     let arguments = ["--endpoints", &cluster.places[0].client, "make-mirror", etcd.endpoint()].map(str::to_owned);

@@ -13,6 +13,7 @@ use super::{run, validate};
 const INSTALL_PATIENCE: Duration = Duration::from_mins(20);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: boots a Debian system, which needs root"]
 async fn the_packages_and_the_dockerfile_work_in_a_fresh_debian_root() {
     turn::alone();
     if !rustix::process::geteuid().is_root() {
@@ -29,6 +30,7 @@ async fn the_packages_and_the_dockerfile_work_in_a_fresh_debian_root() {
 
 /// There is no engine for containers here. So this checks the schema of the manifests, and the settings of each member.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs Python"]
 async fn the_members_of_compose_and_kubernetes_have_valid_settings() {
     for (kind, file) in [("compose", "compose.yaml"), ("kubernetes", "kubernetes.yaml")] {
         let members = validate(kind, &foreign::root().join("deploy").join(file)).await;

@@ -276,6 +276,7 @@ async fn a_rolling_restart_under_load_fails_no_repeatable_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs Python"]
 async fn the_openapi_document_is_valid_and_has_the_comments_of_the_api() {
     let cluster = Cluster::start(1).await;
     let document = web(&cluster, 0).ok("GET /v1/openapi.json", "").await;

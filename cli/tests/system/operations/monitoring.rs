@@ -52,6 +52,7 @@ async fn has_data(prometheus: &Web, query: &str) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs Prometheus"]
 async fn prometheus_accepts_the_rules_and_each_query_of_the_dashboard_has_data() {
     foreign::install().await;
     let (dir, files) = (tempfile::tempdir().unwrap(), foreign::root().join("deploy/monitoring"));
@@ -137,6 +138,7 @@ async fn requests_are_counted_by_method_and_result_on_every_way_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs Python"]
 async fn a_trace_follows_a_write_at_a_follower_through_log_quorum_and_apply() {
     turn::alone();
     let (collector, trace_id) = (Collector::start().await, "0af7651916cd43dd8448eb211c80319c");
