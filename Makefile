@@ -62,11 +62,16 @@ test:
 	@scripts/announce-build
 	$(TEST)
 
-# The first command also builds the examples, which some tests start.
+# A clone has no programs of released versions. Without them the test of upgrades is left out, and the last line says so.
+RELEASED = ../shared/released/*/quorate.xz
+UNRUNNABLE = $(if $(wildcard $(RELEASED)),,a_rolling_upgrade_fails_no_retryable_request)
+
+# `--no-run` also builds the examples, which some tests start.
 test-slow: foreign
 	@scripts/announce-build
 	$(TEST) --no-run
-	$(TEST) --tests -- --ignored
+	$(TEST) --tests -- --ignored $(addprefix --skip ,$(UNRUNNABLE))
+	$(if $(UNRUNNABLE),@echo "warning: NOT RUN: $(UNRUNNABLE) needs a released program as $(RELEASED)" >&2)
 
 restart: build
 	$(CARGO) build --locked --workspace --examples

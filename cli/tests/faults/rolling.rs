@@ -36,9 +36,7 @@ async fn a_rolling_upgrade_fails_no_retryable_request() {
     turn::alone();
     let programs = tempfile::tempdir().unwrap();
     let released = released(programs.path());
-    if released.is_empty() {
-        println!("SKIPPED: ../shared/released has no program");
-    }
+    assert!(!released.is_empty(), "this test needs a released program as ../shared/released/<version>/quorate.xz");
     for program in released {
         let mut cluster = Cluster::prepare(3, &[]);
         for place in &mut cluster.places {

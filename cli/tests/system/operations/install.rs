@@ -16,9 +16,7 @@ const INSTALL_PATIENCE: Duration = Duration::from_mins(20);
 #[ignore = "slow: boots a Debian system, which needs root"]
 async fn the_packages_and_the_dockerfile_work_in_a_fresh_debian_root() {
     turn::alone();
-    if !rustix::process::geteuid().is_root() {
-        return println!("SKIPPED: this test makes a Debian root and boots it, which takes root");
-    }
+    assert!(rustix::process::geteuid().is_root(), "this test makes a Debian root and boots it, which takes root");
     foreign::install().await;
     let dir = tempfile::tempdir().unwrap();
     let mut script = Command::new(foreign::root().join("tests/package/run.sh"));
