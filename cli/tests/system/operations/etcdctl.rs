@@ -1,7 +1,7 @@
 //! Changes of the members through etcd's API.
 
-use quorate_tests::cluster::Cluster;
 use quorate_tests::address;
+use quorate_tests::cluster::Cluster;
 
 use super::{etcdctl, web};
 
