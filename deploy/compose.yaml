@@ -6,6 +6,7 @@ name: quorate
 
 x-member: &member
   image: quorate
+  pull_policy: never # The image is built locally. No registry has it.
   restart: unless-stopped
   healthcheck:
     test: ["CMD", "quorate", "status", "--only-endpoints"]

@@ -78,7 +78,7 @@ spec:
                   matchLabels: {app: quorate}
       containers:
         - name: quorate
-          image: quorate
+          image: quorate # Push the image to your own registry, and name it here.
           imagePullPolicy: IfNotPresent
           env:
             - name: QUORATE_NAME
