@@ -6,7 +6,7 @@ name: quorate
 
 x-member: &member
   image: quorate
-  pull_policy: never # The image is built locally. No registry has it.
+  pull_policy: never # The project publishes no image, so use only the local one.
   restart: unless-stopped
   healthcheck:
     test: ["CMD", "quorate", "status", "--only-endpoints"]
