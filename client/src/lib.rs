@@ -122,3 +122,8 @@ pub use write_id::WriteId;
 
 #[cfg(test)]
 mod fake;
+
+/// Compiles the program of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;

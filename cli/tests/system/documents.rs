@@ -1,7 +1,9 @@
 //! Runs every command of the README and of `docs/*.md`, which are in blocks that begin with ```` ```sh ````.
 //!
-//! The blocks of a document run in one shell, in their order, as if a reader pasted them. Documents other than the README
-//! begin with its cluster of three members. If a text is about a failure, this test causes the failure first.
+//! The blocks of a document run in one shell, in their order, as if a reader pasted them. Other pages than the README and
+//! `install.md` begin with the three members of `install.md`. If a text is about a failure, this test causes it first.
+//!
+//! In a block of the language `console`, a command follows `$ `. The other lines are output, which must appear in this order.
 //!
 //! Invariants:
 //! - Commands run unchanged, except that another loopback address replaces 127.0.0.1.
@@ -17,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support;
 
-/// The section of the README whose commands run before those of other documents.
+/// The section of `docs/install.md` whose commands run before those of other documents.
 const CLUSTER: &str = "## Three members";
 /// Creates the programs that the documents assume.
 const PROGRAMS: &str = "for each in backup.sh orders; do printf '#!/bin/sh\\n' > $each; chmod +x $each; done";
@@ -50,11 +52,14 @@ fn root() -> PathBuf {
 fn commands(text: &str) -> String {
     let mut script = String::new();
     let mut in_block = false;
+    let mut in_console = false;
     for line in text.lines() {
         let failure = FAILURES.iter().find(|(heading, _)| *heading == line);
         match line {
             "```sh" => in_block = true,
-            "```" => in_block = false,
+            "```console" => in_console = true,
+            "```" => (in_block, in_console) = (false, false),
+            _ if in_console => script.push_str(line.strip_prefix("$ ").unwrap_or_default()),
             // These commands build and test the workspace.
             _ if line.starts_with("make ") => {}
             _ if in_block => script.push_str(line),
@@ -65,9 +70,26 @@ fn commands(text: &str) -> String {
     script
 }
 
+/// A line without the parts that differ between runs: ids of leases, and the widths of columns.
+fn stable(line: &str) -> Vec<&str> {
+    let is_id = |word: &str| word.len() == 16 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    line.split_whitespace().map(|word| if is_id(word) { "ID" } else { word }).collect()
+}
+
+/// The first line of output that the document shows, but its commands did not print.
+fn missing_output<'a>(text: &'a str, said: &str) -> Option<&'a str> {
+    let blocks = text.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let mut said = said.lines();
+    blocks
+        .flat_map(str::lines)
+        .filter(|line| !line.starts_with("$ "))
+        .find(|shown| !said.any(|line| stable(line) == stable(shown)))
+}
+
 /// Runs all commands of a document.
 fn run(document: &Path, prelude: &str) -> Result<(), String> {
-    let text = commands(&std::fs::read_to_string(document).unwrap());
+    let page = std::fs::read_to_string(document).unwrap();
+    let text = commands(&page);
     if text.trim().is_empty() {
         return Ok(());
     }
@@ -97,7 +119,8 @@ fn run(document: &Path, prelude: &str) -> Result<(), String> {
     let _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);
     let said = std::fs::read_to_string(dir.path().join("output")).unwrap();
     if status.success() && said.lines().any(|line| line == "PASSED") {
-        return Ok(());
+        let missing = missing_output(&page, &said);
+        return missing.map_or(Ok(()), |line| Err(format!("{}: `{line}` is not in:\n{said}", document.display())));
     }
     let failed = said.lines().find(|line| line.starts_with("FAILED")).unwrap_or("the shell ended early");
     let last: Vec<&str> = said.lines().rev().take(15).collect();
@@ -109,7 +132,8 @@ fn run(document: &Path, prelude: &str) -> Result<(), String> {
 fn every_command_of_the_documents_works_as_it_stands() {
     turn::alone();
     let readme = root().join("README.md");
-    let text = std::fs::read_to_string(&readme).unwrap();
+    let install = root().join("docs/install.md");
+    let text = std::fs::read_to_string(&install).unwrap();
     let cluster = text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0;
     let cluster = commands(cluster);
     let mut documents: Vec<PathBuf> =
@@ -117,7 +141,8 @@ fn every_command_of_the_documents_works_as_it_stands() {
     documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     documents.sort();
     let mut wrong = String::new();
-    for (document, prelude) in std::iter::once((&readme, "")).chain(documents.iter().map(|each| (each, &*cluster))) {
+    for document in std::iter::once(&readme).chain(&documents) {
+        let prelude = if [&readme, &install].contains(&document) { "" } else { &*cluster };
         if let Err(failure) = run(document, prelude) {
             writeln!(wrong, "{failure}").unwrap();
         }
