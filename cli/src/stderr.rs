@@ -12,7 +12,7 @@ use std::panic::PanicHookInfo;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate_server::log_queue::{self, LogQueue};
+use quorate_base::telemetry::log_queue::{self, LogQueue};
 
 /// The queue, and how long [`flush`] waits for it.
 static QUEUE: OnceLock<(Arc<LogQueue>, Duration)> = OnceLock::new();

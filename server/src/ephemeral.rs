@@ -3,9 +3,9 @@
 //! Invariants:
 //! - The data directory is a temporary one. It is removed when the member is dropped.
 
+use quorate_base::config::Config;
 use tempfile::TempDir;
 
-use crate::config::Config;
 use crate::server::{Server, StartError};
 
 /// A single member in this process.
@@ -19,7 +19,7 @@ pub struct Ephemeral {
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let quorate = quorate_server::ephemeral().await?;
+/// let quorate = crate::ephemeral().await?;
 /// println!("connect to {}", quorate.endpoint());
 /// # Ok(())
 /// # }

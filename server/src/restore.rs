@@ -15,30 +15,29 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_base::config::Config;
+use quorate_base::tls::pem::Unusable;
+use quorate_consensus::apply::thread::state_entry;
+use quorate_consensus::archive::{self, ArchiveError};
+use quorate_consensus::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, entries, is_system_entry};
+use quorate_consensus::log::codec;
+use quorate_consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
+use quorate_consensus::store::rocks::RocksStore;
+use quorate_consensus::store::snapshot::meta_of;
+use quorate_consensus::store::state_dir::StateDir;
+use quorate_consensus::types::{LogId, Membership, Node, SnapshotDir, Vote, log_id};
+use quorate_member::access::sessions::forget_key;
 use quorate_proto::{MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
 use quorate_state::restore::{RebaseOptions, Rebased, Rise, rebase};
-pub use quorate_state::rewind::{Point, Rewound};
 use quorate_state::rewind::{RewindError, rewind};
-use quorate_state::store::Store as _;
-use quorate_state::store::StoreError;
+use quorate_state::store::{Store as _, StoreError};
 use quorate_state::view::View;
 use rocksdb::Cache;
 
-use crate::archive::{self, ArchiveError};
-use crate::config::Config;
-use crate::consensus::apply::thread::state_entry;
-use crate::consensus::log::codec;
-use crate::consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
-use crate::consensus::store::rocks::RocksStore;
-use crate::consensus::store::snapshot::meta_of;
-use crate::consensus::store::state_dir::StateDir;
-use crate::consensus::types::{LogId, Membership, Node, SnapshotDir, Vote, log_id};
-use crate::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, entries, is_system_entry};
-use crate::security::pem::Unusable;
-use crate::security::sessions::forget_key;
 pub use forced::{Force, Forced, force_once, started_without_force};
+pub use quorate_state::rewind::{Point, Rewound};
 
 /// A log is replayed in steps of this many bytes.
 const REPLAY_BYTES: u64 = 8 << 20;

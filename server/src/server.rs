@@ -11,38 +11,35 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::config::{Backups, Config, Start};
+use quorate_base::error::ConsensusError;
+use quorate_base::net::addresses::{Addresses, UnknownAddress};
+use quorate_base::runtime::latest;
+use quorate_base::runtime::tasks::{MemberRuntime, Task, Tasks};
+use quorate_base::tls::MemberTls;
+use quorate_base::tls::pem::Unusable;
+use quorate_consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
+use quorate_consensus::cluster::disk_space::DiskSpace;
+use quorate_consensus::cluster::meeting::MAY_NOT_FOUND;
+use quorate_consensus::cluster::meeting::restored::Data;
+use quorate_consensus::data_dir::{DataDir, DataDirError};
+use quorate_consensus::start::assemble::{Assembled, Assembly};
+use quorate_consensus::store::read_cache::Caches;
+use quorate_consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::store::state_dir::with_advice;
+use quorate_consensus::{Consensus, StartError as ConsensusStartError};
+use quorate_door_grpc::port::{ClientPort, Services};
+use quorate_member::access::call::Calls;
+use quorate_member::access::sessions::SessionKey;
+use quorate_member::discovery::Discovery;
+use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
+use quorate_member::locks::Locks;
+use quorate_member::member::{Identity, Member, Reloaded, backups};
+use quorate_member::watch::Hub;
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::versions::STATE_VERSION;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
-
-use crate::addresses::{Addresses, UnknownAddress};
-use crate::api::{self, dns};
-use crate::backups;
-use crate::client_port::{ClientPort, Services};
-use crate::config::{Backups, Config, Start};
-use crate::consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
-use crate::consensus::cluster::disk_space::DiskSpace;
-use crate::consensus::cluster::meeting::MAY_NOT_FOUND;
-use crate::consensus::cluster::meeting::restored::Data;
-use crate::consensus::start::assemble::{Assembled, Assembly};
-use crate::consensus::store::read_cache::Caches;
-use crate::consensus::store::snapshotter::SnapshotRules;
-use crate::consensus::store::state_dir::with_advice;
-use crate::consensus::{Consensus, StartError as ConsensusStartError};
-use crate::data_dir::{DataDir, DataDirError};
-use crate::discovery::Discovery;
-use crate::error::ConsensusError;
-use crate::leader::{LeaderJobs, Lessor, Listeners};
-use crate::locks::Locks;
-use crate::member::{Identity, Member, Reloaded};
-use crate::security::call::Calls;
-use crate::security::pem::Unusable;
-use crate::security::sessions::SessionKey;
-use crate::security::tls::MemberTls;
-use crate::sync::latest;
-use crate::tasks::{MemberRuntime, Task, Tasks};
-use crate::watch::Hub;
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,11 +106,17 @@ impl Server {
         tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
         let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
         let Assembled { consensus, local, bootstrap, .. } = assembly.start().await?;
-        consensus.audit_claims(&calls);
+        consensus.audit_claims(Arc::downgrade(&calls));
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied_now().revision));
         let election_max = config.timing.election_max;
-        api::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), election_max, &tasks, runtime.handle());
+        quorate_member::member::watch_contact(
+            Arc::clone(&consensus),
+            Arc::clone(&hub),
+            election_max,
+            &tasks,
+            runtime.handle(),
+        );
         if unless_failed(&tasks, enter_cluster(bootstrap, &consensus, &hub)).await? == Data::SetAside {
             consensus.stop().await;
             tasks.ended().await;
@@ -184,7 +187,7 @@ impl Server {
     }
 
     /// Says how to read the settings again, for [`Server::reload`] and `quorate reload`. `read` returns the new
-    /// configuration, and what has changed. The member takes the [`RELOADABLE`](crate::config::RELOADABLE) settings from
+    /// configuration, and what has changed. The member takes the [`RELOADABLE`](quorate_base::config::RELOADABLE) settings from
     /// it, except `log`. Only the first call has an effect.
     pub fn on_reload(&self, read: impl Fn() -> Result<(Config, Reloaded), String> + Send + Sync + 'static) {
         let reloadable = self.reloadable.clone();
@@ -266,7 +269,7 @@ fn check_new_member(config: &Config) -> Result<(), StartError> {
 /// The ports of a member: bound, but not served yet.
 struct Ports {
     clients: TcpListener,
-    dns: Option<dns::Sockets>,
+    dns: Option<quorate_door_dns::Sockets>,
     metrics: Option<TcpListener>,
     peers: TcpListener,
 }
@@ -276,7 +279,9 @@ impl Ports {
         let listen = |address: &str| {
             TcpListener::bind(&resolve(address)?[..]).map_err(|error| StartError::listen(address, error))
         };
-        let dns = |address: &str| dns::Sockets::bind(address).map_err(|error| StartError::listen(address, error));
+        let dns = |address: &str| {
+            quorate_door_dns::Sockets::bind(address).map_err(|error| StartError::listen(address, error))
+        };
         Ok(Self {
             clients: listen(&config.listen)?,
             dns: config.dns_listen.as_deref().map(dns).transpose()?,
@@ -381,7 +386,7 @@ async fn failure(tasks: &Tasks) -> String {
 
 /// Answers DNS queries. Returns the address.
 fn serve_dns(
-    sockets: dns::Sockets,
+    sockets: quorate_door_dns::Sockets,
     discovery: &Arc<Discovery>,
     config: &Config,
     tasks: &Tasks,

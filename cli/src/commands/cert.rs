@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use quorate_server::security::certificates::{Facts, SUPPORTED, day, name_for};
-use quorate_server::security::folder::verify_new;
-use quorate_server::security::pem::{PemFile, encode};
+use quorate_base::tls::certificates::{Facts, SUPPORTED, day, name_for};
+use quorate_base::tls::folder::verify_new;
+use quorate_base::tls::pem::{PemFile, encode};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
@@ -200,7 +200,7 @@ impl Authority {
                 dir.display()
             )));
         }
-        let unusable = |error: quorate_server::security::pem::Unusable| Failure::Failed(error.to_string());
+        let unusable = |error: quorate_base::tls::pem::Unusable| Failure::Failed(error.to_string());
         let key = KeyPair::try_from(&key_file.private_key().map_err(unusable)?);
         let key = key.map_err(|_| {
             let reason = format!(

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures::TryStreamExt as _;
 use quorate::{Client, Key, LeaseId, Path, Range, Revision};
-use quorate_server::discovery;
+use quorate_member::discovery;
 use serde_json::json;
 
 use super::paged;

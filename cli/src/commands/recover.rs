@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_server::security::sessions::recover_root;
+use quorate_member::access::sessions::recover_root;
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -48,7 +48,7 @@ fn token(data_dir: &Path, ends_ms: i64) -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_server::security::sessions::{SessionKey, end_of};
+    use quorate_member::access::sessions::{SessionKey, end_of};
 
     use super::*;
 

@@ -14,9 +14,9 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use quorate::Revision;
+use quorate_consensus::data_dir::DataDir;
 use quorate_server::Server;
 use quorate_server::config::{Config, ConfigError, SETTINGS, Setting, Settings, Source};
-use quorate_server::data_dir::DataDir;
 use quorate_server::restore::{Force, Forced, force_once, started_without_force};
 use rustix::process::Signal;
 use serde_json::json;
@@ -143,7 +143,7 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     let data_dir = config.data_dir.clone();
     let (filter, repeats) = log::start(&config)?;
     let reloader = Reloader::new(args, &settings, filter);
-    quorate_server::open_files::raise_limit();
+    quorate_base::net::open_files::raise_limit();
     // With huge pages, a new member needs 60 MiB more, because each thread touches pages that it does not fill.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::info!(%error, "cannot turn off huge pages; the member uses more memory than it needs");

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use futures::StreamExt;
 use prost_types::Timestamp;
 use quorate::{Client, Revision, Snapshot};
-use quorate_server::addresses::is_usable;
+use quorate_base::net::addresses::is_usable;
 use quorate_server::restore::{Point, RestoreOptions, Restored, now_ms};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -173,7 +173,7 @@ async fn receive(mut snapshot: Snapshot, file: &mut OutputFile, name: &Path) -> 
 pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     let name = args.file.display();
     let input = output_file::read(&args.file).map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
-    let contents = quorate_server::archive::verify_with_store(input)
+    let contents = quorate_consensus::archive::verify_with_store(input)
         .map_err(|error| Failure::Failed(format!("{name}: {error}")))?;
     let bytes: u64 = contents.files.iter().map(|(_, bytes)| bytes).sum();
     let cluster_id = contents.noted("cluster");
@@ -185,7 +185,7 @@ pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
 }
 
 pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
-    let first_member = quorate_server::consensus::types::Node {
+    let first_member = quorate_consensus::types::Node {
         name: args.name.clone(),
         client_address: args.listen.clone(),
         peer_address: args.peer_listen.clone(),

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate::{Client, ClientBuilder};
-use quorate_server::open_files::raise_limit;
+use quorate_base::net::open_files::raise_limit;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::Process;
 use quorate_tests::turn;

@@ -9,19 +9,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use quorate_base::config::Config;
+use quorate_base::tls::MemberTls;
+use quorate_consensus::data_dir::{DataDir, DataDirError, Mark};
+use quorate_consensus::log::disk::{LogDisk as _, RocksLogDisk};
+use quorate_consensus::peers::links::{Links, LocalMember};
+use quorate_consensus::store::rocks::RocksStore;
+use quorate_consensus::store::snapshot::meta_of;
+use quorate_consensus::store::state_dir::StateDir;
+use quorate_consensus::types::{EntryPayload, Membership};
 use quorate_proto::{ClusterId, Revision};
 use rocksdb::Cache;
 
 use super::{CACHE_BYTES, REPLAY_BYTES, RestoreError, Restored, force_new_cluster, open_member};
-use crate::config::Config;
-use crate::consensus::log::disk::{LogDisk as _, RocksLogDisk};
-use crate::consensus::peers::links::{Links, LocalMember};
-use crate::consensus::store::rocks::RocksStore;
-use crate::consensus::store::snapshot::meta_of;
-use crate::consensus::store::state_dir::StateDir;
-use crate::consensus::types::{EntryPayload, Membership};
-use crate::data_dir::{DataDir, DataDirError, Mark};
-use crate::security::tls::MemberTls;
 
 /// A request for a new cluster from the data of one member.
 #[derive(Debug, Clone, Copy)]

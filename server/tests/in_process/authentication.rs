@@ -4,13 +4,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http::{Request, Response, request};
+use quorate_base::error::RequestError;
+use quorate_door_grpc::port::layer::Authenticated;
+use quorate_member::access::sessions::SessionKey;
+use quorate_member::access::{LoginError, caller};
+use quorate_member::port::connection::Connection;
 use quorate_proto::Key;
 use quorate_proto::v1::error_detail::Kind;
-use quorate_server::connection::Connection;
-use quorate_server::error::RequestError;
-use quorate_server::security::layer::Authenticated;
-use quorate_server::security::sessions::SessionKey;
-use quorate_server::security::{LoginError, caller};
 use quorate_state::accounts::{AccountChange, ROOT, SecretHash};
 use quorate_state::command::{Command, Owner, Principal, Put};
 use quorate_state::outcome::{AccessError, Rejection};
@@ -128,7 +128,7 @@ async fn sessions_and_api_tokens_expire() {
     assert_eq!(sender(&server, NATIVE, &ended).await.unwrap_err().code(), Code::Unauthenticated);
     for (expires_ms, is_valid) in [(None, true), (Some(server.tasks.wall_ms() + 3_600_000), true), (Some(1), false)] {
         let (id, token, text) =
-            quorate_server::security::api_tokens::create(ROOT.to_owned(), expires_ms, "test".to_owned());
+            quorate_member::access::api_tokens::create(ROOT.to_owned(), expires_ms, "test".to_owned());
         change(&server, AccountChange::TokenAdd { id, token }).await;
         let sender = sender(&server, NATIVE, &text).await;
         let expected = is_valid.then(|| Principal::ApiToken(id).to_string());

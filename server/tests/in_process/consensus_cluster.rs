@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::Key;
-use quorate_server::error::{ConsensusError, Happened};
 use quorate_state::store::Store;
 use quorate_state::view::View;
 use tokio::time::Instant;

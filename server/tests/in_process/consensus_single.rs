@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_base::error::{ConsensusError, Happened};
+use quorate_consensus::Leadership;
 use quorate_proto::Revision;
-use quorate_server::consensus::Leadership;
-use quorate_server::error::{ConsensusError, Happened};
 use quorate_state::outcome::Done;
 
 use crate::support::*;

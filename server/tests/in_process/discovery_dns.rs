@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::v1::Health;
-use quorate_proto::{Path, v1};
-use quorate_server::api::dns::Sockets;
+use quorate_door_dns::Sockets;
+use quorate_proto::Path;
+use quorate_proto::v1::{self, Health};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::Span;
 use rand::rngs::StdRng;

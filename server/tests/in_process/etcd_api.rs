@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use quorate_consensus::Leadership;
 use quorate_proto::etcd::{etcdserverpb as pb, v3lockpb};
 use quorate_proto::v1;
-use quorate_server::consensus::Leadership;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
+use quorate_consensus::Leadership;
 use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
-use quorate_server::consensus::Leadership;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 

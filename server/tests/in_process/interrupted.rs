@@ -8,12 +8,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_consensus::data_dir::DataDir;
+use quorate_consensus::store::rocks::RocksStore;
+use quorate_consensus::store::snapshot::Snapshots;
+use quorate_consensus::store::state_dir::StateDir;
+use quorate_consensus::types::{Snapshot, SnapshotDir};
 use quorate_server::config::{Config, Start};
-use quorate_server::consensus::store::rocks::RocksStore;
-use quorate_server::consensus::store::snapshot::Snapshots;
-use quorate_server::consensus::store::state_dir::StateDir;
-use quorate_server::consensus::types::{Snapshot, SnapshotDir};
-use quorate_server::data_dir::DataDir;
 use quorate_server::restore::force_new_cluster;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;

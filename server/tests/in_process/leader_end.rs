@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use openraft::raft::TransferLeaderRequest;
+use quorate_consensus::Leadership;
+use quorate_consensus::peers::leader_end::Verdicts;
 use quorate_server::config::{Start, Timing};
-use quorate_server::consensus::Leadership;
-use quorate_server::consensus::peers::leader_end::Verdicts;
 use tokio::time::Instant;
 
 use crate::peer_support::proxy::TcpProxy;

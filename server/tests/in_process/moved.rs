@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use quorate_consensus::MemberRecord;
 use quorate_server::config::Start;
-use quorate_server::consensus::MemberRecord;
 use quorate_state::versions::STATE_VERSION;
 use quorate_tests::address::free;
 use tokio::time::{Instant, sleep};

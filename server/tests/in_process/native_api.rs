@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_proto::Key;
-use quorate_proto::v1;
 use quorate_proto::v1::error_detail::{Happened, Kind};
+use quorate_proto::{Key, v1};
 use quorate_state::store::Pinned;
 use quorate_state::view::View;
 use tokio::time::{Instant, timeout_at};
@@ -520,7 +519,7 @@ macro_rules! reflected {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_digest_snapshot_health_and_reflection_are_served() {
-    use quorate_server::archive;
+    use quorate_consensus::archive;
     let server = TestServer::single().await;
     for at in 0..100 {
         server.kv().put(put(&format!("/s/{at}"), "v")).await.unwrap();

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::peer::Frame;
 use quorate_proto::peer::peer_client::PeerClient;
 use quorate_proto::{LeaseId, Revision};
 use quorate_server::config::Start;
-use quorate_server::error::{ConsensusError, Happened};
 use quorate_state::command::{Command, Delete, Expect, Span};
 use quorate_state::compaction::{Purge, purge_step};
 use tokio::time::Instant;
@@ -259,7 +259,7 @@ async fn a_member_whose_digest_differs_from_the_majority_stops() {
     let refused = peers[leader(&peers).await].consensus();
     let soon = Instant::now() + Duration::from_millis(500);
     let error = refused.submit(put("/b", "1", None), soon).await.unwrap_err();
-    assert_eq!(error.happened(), quorate_server::error::Happened::No, "{error}");
+    assert_eq!(error.happened(), quorate_base::error::Happened::No, "{error}");
 
     let wrong = (leader(&peers).await + 1) % 3;
     for (i, peer) in peers.iter().enumerate() {

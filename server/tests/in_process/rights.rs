@@ -13,8 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, Stream};
+use quorate_member::member::Member;
 use quorate_proto::etcd::{etcdserverpb as pb, v3lockpb};
-use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::batch_client::BatchClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
@@ -25,9 +25,7 @@ use quorate_proto::v1::lease_client::LeaseClient;
 use quorate_proto::v1::lock_client::LockClient;
 use quorate_proto::v1::register_request::Message;
 use quorate_proto::v1::watch_client::WatchClient;
-use quorate_proto::{Key, Path};
-use quorate_server::api;
-use quorate_server::member::Member;
+use quorate_proto::{Key, Path, v1};
 use quorate_state::accounts::{Access, AccountChange, ROOT, Right, SecretHash};
 use quorate_state::command::{Command, Owner, Principal, Put, Span};
 use quorate_tests::wait::until;
@@ -92,7 +90,7 @@ fn revoke(role: &str, right: Right) -> AccountChange {
 impl Secured {
     async fn start() -> Self {
         let server = TestServer::single().await;
-        let routes = api::native::routes(&server.locks, &server.discovery);
+        let routes = quorate_door_grpc::native::routes(&server.locks, &server.discovery);
         let secured = Self { server, routes };
         secure(&secured.server).await;
         let roles =
@@ -504,7 +502,7 @@ async fn a_watch_ends_with_its_api_token_even_if_nothing_is_written() {
     let secured = Secured::start().await;
     let server = &secured.server;
     let expires_ms = Some(server.tasks.wall_ms() + 3_000);
-    let (id, token, _) = quorate_server::security::api_tokens::create(ALICE.to_owned(), expires_ms, String::new());
+    let (id, token, _) = quorate_member::access::api_tokens::create(ALICE.to_owned(), expires_ms, String::new());
     secured.change(AccountChange::TokenAdd { id, token }).await;
     let with_token = move |mut request: Request<()>| {
         request.extensions_mut().insert(Principal::ApiToken(id));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use quorate_server::consensus::store::rocks::RocksStore;
+use quorate_consensus::store::rocks::RocksStore;
 use quorate_state::testing::{check_history, histories};
 use rocksdb::Cache;
 

@@ -7,14 +7,14 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorate_base::tls::Tls;
+use quorate_base::tls::folder::Port;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::kv_client::KvClient;
 use quorate_server::Server;
 use quorate_server::config::{Config, PortTls, Start};
-use quorate_server::security::folder::Port;
-use quorate_server::security::tls::Tls;
 use quorate_tests::address::free;
 use quorate_tests::certificates::Authority;
 use quorate_tests::wait::until;

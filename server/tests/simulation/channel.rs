@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use quorate_server::connection::Connection;
+use quorate_member::port::connection::Connection;
 use quorate_state::command::Principal;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_server::consensus::log::codec;
-use quorate_server::consensus::log::disk::{LogDisk, LogLoad, LogOp};
-use quorate_server::consensus::types::{Entry, LogId, Vote};
+use quorate_consensus::log::codec;
+use quorate_consensus::log::disk::{LogDisk, LogLoad, LogOp};
+use quorate_consensus::types::{Entry, LogId, Vote};
 use quorate_tests::chaos::Rng;
 
 /// The stored log, which survives its process. Clones share it.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_server::consensus::{Leadership, MemberRecord};
+use quorate_consensus::{Leadership, MemberRecord};
 use quorate_state::versions::STATE_VERSION;
 use quorate_tests::chaos::Rng;
 use tokio::task::AbortHandle;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_consensus::Consensus;
 use quorate_proto::etcd::authpb::Permission;
 use quorate_proto::etcd::authpb::permission::Type;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
-use quorate_server::consensus::Consensus;
 use quorate_state::accounts::{AccountChange, ROOT};
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::versions::STATE_VERSION;

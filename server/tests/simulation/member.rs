@@ -11,22 +11,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_base::runtime::tasks::{Simulated, Tasks, Work};
+use quorate_base::tls::MemberTls;
+use quorate_consensus::cluster::disk_space::DiskSpace;
+use quorate_consensus::peers::contact::Contacts;
+use quorate_consensus::store::read_cache::Caches;
+use quorate_consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::types::Node;
+use quorate_consensus::{ApplySink, Consensus, Params};
+use quorate_member::discovery::{Discovery, Networks};
+use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
+use quorate_member::locks::{Cost, Locks};
+use quorate_member::member::{Identity, Member};
+use quorate_member::watch::Hub;
 use quorate_proto::{MemberId, Revision};
-use quorate_server::api;
 use quorate_server::config::{AutoCompaction, Limits, Timing};
-use quorate_server::consensus::cluster::disk_space::DiskSpace;
-use quorate_server::consensus::peers::contact::Contacts;
-use quorate_server::consensus::store::read_cache::Caches;
-use quorate_server::consensus::store::snapshotter::SnapshotRules;
-use quorate_server::consensus::types::Node;
-use quorate_server::consensus::{ApplySink, Consensus, Params};
-use quorate_server::discovery::{Discovery, Networks};
-use quorate_server::leader::{LeaderJobs, Lessor, Listeners};
-use quorate_server::locks::{Cost, Locks};
-use quorate_server::member::{Identity, Member};
-use quorate_server::security::tls::MemberTls;
-use quorate_server::tasks::{Simulated, Tasks, Work};
-use quorate_server::watch::Hub;
 use quorate_state::accounts::AuthStatus;
 use quorate_state::outcome::{Changes, LeaseChange};
 use quorate_tests::chaos::Rng;
@@ -206,7 +205,13 @@ impl Machine {
         hub.begin(Revision(consensus.applied().borrow().revision));
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: environment.retention };
         jobs.start(&tasks, &Handle::current());
-        api::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), timing.election_max, &tasks, &Handle::current());
+        quorate_member::member::watch_contact(
+            Arc::clone(&consensus),
+            Arc::clone(&hub),
+            timing.election_max,
+            &tasks,
+            &Handle::current(),
+        );
         let identity = Identity { cluster_id: 0xc1, member_id: member_id(self.id) };
         let (limits, tls) = (Limits::default(), MemberTls::default());
         let member =
@@ -225,7 +230,7 @@ impl Machine {
         tokio::spawn(async move {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
                 let discovery = Discovery::start(&locks.member, Networks::default()).unwrap();
-                let routes = api::native::routes(&locks, &discovery);
+                let routes = quorate_door_grpc::native::routes(&locks, &discovery);
                 trace.note(format!("{} serves", process_id.member));
                 let process = process_id.number;
                 net.listen(

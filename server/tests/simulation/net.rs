@@ -24,16 +24,16 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use quorate_base::error::{ConsensusError, Happened};
+use quorate_base::runtime::tasks::Tasks;
+use quorate_consensus::Consensus;
+use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
+use quorate_consensus::peers::contact::Contacts;
+use quorate_consensus::peers::heartbeats::Heartbeats;
+use quorate_consensus::propose::unhurried;
+use quorate_consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use quorate_proto::MemberId;
 use quorate_server::config::Timing;
-use quorate_server::consensus::Consensus;
-use quorate_server::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
-use quorate_server::consensus::peers::contact::Contacts;
-use quorate_server::consensus::peers::heartbeats::Heartbeats;
-use quorate_server::consensus::propose::unhurried;
-use quorate_server::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
-use quorate_server::error::{ConsensusError, Happened};
-use quorate_server::tasks::Tasks;
 use quorate_tests::chaos::Rng;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -385,7 +385,7 @@ impl Link {
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let from = MemberId::new(self.from.member).unwrap();
-        let index = |id: Option<quorate_server::consensus::types::LogId>| id.map_or(-1, |id| id.index as i64);
+        let index = |id: Option<quorate_consensus::types::LogId>| id.map_or(-1, |id| id.index as i64);
         let (after, committed) = (index(rpc.prev_log_id), index(rpc.leader_commit));
         let what =
             Message { fifo, ..message(format!("append {} after {after}, committed {committed}", rpc.entries.len())) };

@@ -24,8 +24,8 @@ mod unheard;
 
 use std::time::Duration;
 
-use quorate_server::consensus::Leadership;
-use quorate_server::consensus::types::LogId;
+use quorate_consensus::Leadership;
+use quorate_consensus::types::LogId;
 use tokio::time::{Instant, sleep};
 
 use crate::faults::leader;

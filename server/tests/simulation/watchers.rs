@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use quorate_base::runtime::latest;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
-use quorate_server::sync::latest;
 use quorate_tests::checkers::history::{Change, Event, Span, Watch, WatchMessage};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -1,9 +1,9 @@
 //! The certificates that the command makes are those that a member accepts.
 
 use clap::Parser;
+use quorate_base::tls::Tls;
+use quorate_base::tls::folder::Port;
 use quorate_server::config::PortTls;
-use quorate_server::security::folder::Port;
-use quorate_server::security::tls::Tls;
 
 use super::*;
 use crate::args::{Cli, Command};

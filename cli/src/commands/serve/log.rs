@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_base::telemetry::log_queue::FLUSH_PATIENCE;
 use quorate_server::config::{Config, LogFormat};
-use quorate_server::log_queue::FLUSH_PATIENCE;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};

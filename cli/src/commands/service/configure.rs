@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
-use quorate_server::discovery::ServiceSettings;
+use quorate_member::discovery::ServiceSettings;
 use serde_json::{Map, Value as Json, json};
 
-use crate::candidates;
 use crate::failure::Failure;
-use crate::input;
 use crate::output::{Output, note, printable};
+use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 Prints the settings in force. Fields of the document that have no effect are named on stderr.

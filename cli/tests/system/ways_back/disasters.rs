@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use quorate::Revision;
+use quorate_consensus::types::Node;
 use quorate_server::Server;
 use quorate_server::config::Config;
-use quorate_server::consensus::types::Node;
 use quorate_server::restore::{RestoreOptions, now_ms, restore};
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::foreign;

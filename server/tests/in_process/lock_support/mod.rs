@@ -6,8 +6,8 @@
 use std::future::Future;
 use std::time::Duration;
 
+use quorate_member::locks::Cost;
 use quorate_proto::v1;
-use quorate_server::locks::Cost;
 use tokio::io::copy_bidirectional;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};

@@ -11,22 +11,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::v1;
+use quorate_base::error::ConsensusError;
+use quorate_base::runtime::latest;
+use quorate_base::runtime::tasks::Tasks;
+use quorate_base::tls::MemberTls;
+use quorate_consensus::apply::digests::Comparison;
+use quorate_consensus::cluster::bootstrap::BootstrapError;
+use quorate_consensus::data_dir::{DataDir, DataDirError};
+use quorate_consensus::peers::leader_end::Verdicts;
+use quorate_consensus::start::assemble::{Assembled, Assembly};
+use quorate_consensus::store::read_cache::Caches;
+use quorate_consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::{ApplySink, Committed, Consensus, Leadership, MemberRecord};
 use quorate_proto::v1::cluster_server::{Cluster as ClusterService, ClusterServer};
-use quorate_proto::{ClientId, ClusterId, Key, MemberId, Revision};
+use quorate_proto::{ClientId, ClusterId, Key, MemberId, Revision, v1};
 use quorate_server::config::{Start, Timing};
-use quorate_server::consensus::apply::digests::Comparison;
-use quorate_server::consensus::cluster::bootstrap::BootstrapError;
-use quorate_server::consensus::peers::leader_end::Verdicts;
-use quorate_server::consensus::start::assemble::{Assembled, Assembly};
-use quorate_server::consensus::store::read_cache::Caches;
-use quorate_server::consensus::store::snapshotter::SnapshotRules;
-use quorate_server::consensus::{ApplySink, Committed, Consensus, Leadership, MemberRecord};
-use quorate_server::data_dir::{DataDir, DataDirError};
-use quorate_server::error::ConsensusError;
-use quorate_server::security::tls::MemberTls;
-use quorate_server::sync::latest;
-use quorate_server::tasks::Tasks;
 use quorate_state::command::{Command, Envelope, Principal, RequestId};
 use quorate_state::outcome::{Changes, KeyValue, LeaseChange};
 use quorate_state::store::{Read, Store, WriteBatch};
@@ -426,7 +425,7 @@ pub fn request(client: u64, sequence: u64) -> RequestId {
 /// The part of the native API that a joining member needs.
 struct JoinService {
     consensus: Consensus,
-    local: Arc<quorate_server::consensus::peers::links::LocalMember>,
+    local: Arc<quorate_consensus::peers::links::LocalMember>,
 }
 
 async fn serve_clients(listener: TcpListener, service: JoinService) {

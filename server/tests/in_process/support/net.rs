@@ -19,12 +19,12 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use quorate_base::error::{ConsensusError, Happened};
+use quorate_consensus::Consensus;
+use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
+use quorate_consensus::peers::contact::Contacts;
+use quorate_consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use quorate_proto::MemberId;
-use quorate_server::consensus::Consensus;
-use quorate_server::consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
-use quorate_server::consensus::peers::contact::Contacts;
-use quorate_server::consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
-use quorate_server::error::{ConsensusError, Happened};
 use tokio::time::Instant;
 
 #[derive(Default)]

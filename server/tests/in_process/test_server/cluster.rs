@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_server::consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::store::snapshotter::SnapshotRules;
 use tokio::time::{sleep, timeout};
 
 use super::{ServerSetup, TestServer};

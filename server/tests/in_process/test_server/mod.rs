@@ -11,26 +11,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::v1;
-use quorate_proto::{Key, MemberId, Revision};
-use quorate_server::api;
-use quorate_server::client_port::{ClientPort, Services};
-use quorate_server::config::Timing;
-use quorate_server::config::{AutoCompaction, Config, Limits};
-use quorate_server::consensus::cluster::disk_space::DiskSpace;
-use quorate_server::consensus::log::disk::RocksLogDisk;
-use quorate_server::consensus::peers::contact::Contacts;
-use quorate_server::consensus::store::read_cache::Caches;
-use quorate_server::consensus::store::snapshotter::SnapshotRules;
-use quorate_server::consensus::{Consensus, Leadership, Params};
-use quorate_server::discovery::{Discovery, Networks};
-use quorate_server::leader::{LeaderJobs, Lessor, Listeners};
-use quorate_server::locks::Locks;
-use quorate_server::member::{Identity, Member};
-use quorate_server::security::call::Calls;
-use quorate_server::security::tls::MemberTls;
-use quorate_server::tasks::Tasks;
-use quorate_server::watch::Hub;
+use quorate_base::runtime::tasks::Tasks;
+use quorate_base::tls::MemberTls;
+use quorate_consensus::cluster::disk_space::DiskSpace;
+use quorate_consensus::log::disk::RocksLogDisk;
+use quorate_consensus::peers::contact::Contacts;
+use quorate_consensus::store::read_cache::Caches;
+use quorate_consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::{Consensus, Leadership, Params};
+use quorate_door_grpc::port::{ClientPort, Services};
+use quorate_member::access::call::Calls;
+use quorate_member::discovery::{Discovery, Networks};
+use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
+use quorate_member::locks::Locks;
+use quorate_member::member::{Identity, Member};
+use quorate_member::watch::Hub;
+use quorate_proto::{Key, MemberId, Revision, v1};
+use quorate_server::config::{AutoCompaction, Config, Limits, Timing};
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 use tokio::runtime::Handle;
@@ -196,7 +193,13 @@ impl ServerSetup {
             retention: AutoCompaction { age: None, revisions: None },
         };
         jobs.start(&tasks, &Handle::current());
-        api::watch_contact(consensus.clone(), hub.clone(), ELECTION_TIMEOUT, &tasks, &Handle::current());
+        quorate_member::member::watch_contact(
+            consensus.clone(),
+            hub.clone(),
+            ELECTION_TIMEOUT,
+            &tasks,
+            &Handle::current(),
+        );
         let identity = Identity { cluster_id: 0xc1, member_id: MemberId::new(id).unwrap() };
         let tls = MemberTls::default();
         let member = Member::new(consensus.clone(), hub, identity, limits, ELECTION_TIMEOUT, tls, tasks.clone());

@@ -1,0 +1,353 @@
+//! The configuration of a member: every setting with its unit, default and limits, and the source of its value.
+//!
+//! A value comes from the program itself, a file, the environment or a flag. The later of these wins. All values are
+//! text here and are parsed in one place, so that an error names the setting, its source and what to write instead.
+//!
+//! Invariants:
+//! - A [`Config`] is valid: every value is within its limits, and no two values contradict each other.
+//! - A value that nobody should need to change is a constant where it is used.
+
+mod file;
+mod home;
+mod log_filter;
+mod operations;
+mod parse;
+pub mod quantity;
+mod table;
+
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hickory_proto::rr::Name;
+
+pub use home::with_home;
+pub use operations::{Backups, HttpAccess, LogFormat, Traces};
+pub use table::{RELOADABLE, SETTINGS, Setting};
+
+/// Networks that health checks may connect to.
+#[derive(Debug, Clone, Default)]
+pub struct Networks(pub Vec<IpNet>);
+
+/// A valid configuration of a member.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The name of this member, unique in its cluster.
+    pub name: String,
+    /// The directory of the log and the state.
+    pub data_dir: PathBuf,
+    /// `host:port` on which this member serves clients.
+    pub listen: String,
+    /// `host:port` that this member announces to clients. `None`: the address on which it listens.
+    pub advertise: Option<String>,
+    /// `host:port` on which this member serves other members.
+    pub peer_listen: String,
+    /// `host:port` that this member announces to other members. `None`: the address on which it listens.
+    pub peer_advertise: Option<String>,
+    /// How a member with an empty data directory starts.
+    pub start: Start,
+    /// Whether a member with an empty data directory may begin a new cluster: `cluster-state` is `new`.
+    pub may_found: bool,
+    /// The intervals of heartbeats and elections.
+    pub timing: Timing,
+    /// Limits for the requests of clients.
+    pub limits: Limits,
+    /// When history is compacted automatically.
+    pub auto_compaction: AutoCompaction,
+    /// The number of threads that serve clients.
+    pub door_threads: usize,
+    /// If a member that the quorum needs has less free disk space than this, writes that grow the store are refused.
+    pub disk_reserve_bytes: u64,
+    /// A snapshot is taken after this many bytes of log.
+    pub snapshot_log_bytes: u64,
+    /// The memory for recent changes, from which watchers are served.
+    pub watch_window_bytes: usize,
+    /// The memory for the store: one half for keys that are read often, the other half for blocks of its files.
+    pub cache_bytes: usize,
+    /// `host:port` on which DNS queries are answered. `None`: DNS is off.
+    pub dns_listen: Option<String>,
+    /// `host:port` on which probes and metrics are served too, without TLS. `None`: only the client port serves them.
+    pub metrics_listen: Option<String>,
+    /// The DNS domain of the services.
+    pub dns_domain: Name,
+    /// The networks to which health checks may connect.
+    pub check_networks: Networks,
+    /// TLS on the client port. `None`: plain text.
+    pub client_tls: Option<PortTls>,
+    /// TLS on the peer port. `None`: plain text.
+    pub peer_tls: Option<PortTls>,
+    /// The certificate of a member must have one of these names. Empty: any name.
+    pub allowed_members: Vec<String>,
+    /// After this time, a user who has logged in with a password must do so again.
+    pub session_ttl: Duration,
+    /// What one connection of a client may use.
+    pub connection_limits: UsageLimits,
+    /// What one user may use at this member, over all connections together. An API token counts like a user.
+    pub user_limits: UsageLimits,
+    /// Where the audit log goes.
+    pub audit_log: AuditTarget,
+    /// The audit log has a line for each read too.
+    pub audit_reads: bool,
+    /// A filter in the syntax of `tracing`. It is for the program that runs the member and sets up its log.
+    pub log: String,
+    /// The form of the lines of the log. Like `log`, it is for the program that runs the member.
+    pub log_format: LogFormat,
+    /// Writes that grow the store are refused while it is larger than this. `None`: only the disk limits it.
+    pub quota_bytes: Option<u64>,
+    /// Requests that take this long are logged. `None`: none are.
+    pub slow_request: Option<Duration>,
+    /// Where traces go. `None`: there are no traces.
+    pub traces: Option<Traces>,
+    /// Scheduled backups. `None`: there are none.
+    pub backups: Option<Backups>,
+    /// Which requests the JSON APIs accept.
+    pub http: HttpAccess,
+}
+
+/// TLS on one port of a member, and on its connections to the same port of other members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortTls {
+    /// The folder with `ca.crt`, `member.crt` and `member.key`.
+    pub dir: PathBuf,
+    /// Connections without TLS work too. For clusters that change to TLS member by member.
+    pub optional: bool,
+    /// Each connection with TLS needs a certificate of a CA in `ca.crt`. On the peer port this is always true.
+    pub must_authenticate: bool,
+}
+
+/// How a member with an empty data directory starts. A member that has data continues with it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Start {
+    /// As a new cluster of one member.
+    Single,
+    /// With these members as a new cluster. Each entry is `(name, peer address)`. The list includes this member.
+    Cluster(Vec<(String, String)>),
+    /// By joining the cluster of the member with this client address.
+    Join(String),
+}
+
+/// The intervals of heartbeats and elections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// The leader sends heartbeats at this interval.
+    pub heartbeat: Duration,
+    /// A follower waits at least this long for a heartbeat before it asks for votes.
+    pub election_min: Duration,
+    /// A follower waits at most this long for a heartbeat before it asks for votes.
+    pub election_max: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            heartbeat: Duration::from_millis(75),
+            election_min: Duration::from_millis(250),
+            election_max: Duration::from_millis(500),
+        }
+    }
+}
+
+/// Limits for the requests of clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// The longest value in bytes.
+    pub value_bytes_max: usize,
+    /// The number of operations in a transaction, including nested ones.
+    pub txn_ops_max: usize,
+    /// The largest request message in bytes.
+    pub request_bytes_max: usize,
+    /// An idle etcd watch that asked for progress reports gets one at this interval.
+    pub watch_progress: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            value_bytes_max: 1_572_864,
+            txn_ops_max: 128,
+            request_bytes_max: 16 << 20,
+            watch_progress: Duration::from_mins(10),
+        }
+    }
+}
+
+/// How much a client may use at one member. `None`: as much as it wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct UsageLimits {
+    /// Requests per second.
+    pub requests: Option<u64>,
+    /// Bytes of requests that are in progress.
+    pub bytes: Option<u64>,
+    /// Open watches.
+    pub watches: Option<u64>,
+    /// Leases that exist.
+    pub leases: Option<u64>,
+}
+
+/// Where the audit log goes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum AuditTarget {
+    /// There is no audit log.
+    #[default]
+    Off,
+    /// To stderr, between the lines of the log.
+    Stderr,
+    /// To the end of this file.
+    File(PathBuf),
+}
+
+/// When history is compacted automatically.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AutoCompaction {
+    /// Older changes are compacted. `None`: age does not matter.
+    pub age: Option<Duration>,
+    /// Only this many revisions are kept. `None`: the number does not matter.
+    pub revisions: Option<u64>,
+}
+
+/// The source of a value. A later variant wins over an earlier one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// The program that embeds the member.
+    Builder,
+    /// A TOML file.
+    File(PathBuf),
+    /// The environment variable `QUORATE_<NAME>`.
+    Environment,
+    /// The flag `--<name>`.
+    Flag,
+}
+
+/// Why a configuration is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ConfigError {
+    /// There is no setting of this name.
+    #[error("{origin}: there is no setting {name:?}{hint}; `quorate serve --help` lists them")]
+    Unknown {
+        /// The name that was given.
+        name: String,
+        /// The source of the name.
+        origin: String,
+        /// A similar name that exists.
+        hint: String,
+    },
+    /// The value cannot be used.
+    #[error("{origin}: {value:?} cannot be used: {reason}")]
+    Value {
+        /// The setting and its source, as the user wrote them.
+        origin: String,
+        /// The value that was given.
+        value: String,
+        /// What is wrong, and what to write instead.
+        reason: String,
+    },
+    /// Two settings contradict each other.
+    #[error("{0}")]
+    Contradiction(String),
+    /// The file cannot be read.
+    #[error("{}: {reason}", path.display())]
+    File {
+        /// The path of the file.
+        path: PathBuf,
+        /// What is wrong, and what to write instead.
+        reason: String,
+    },
+}
+
+/// Values as they were given, before any check.
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    values: BTreeMap<&'static str, (Source, String)>,
+}
+
+impl Settings {
+    /// Sets a value. A value from a stronger source stays.
+    pub fn set(&mut self, name: &str, value: impl Into<String>, source: Source) -> Result<(), ConfigError> {
+        let Some(setting) = table::find(name) else {
+            let hint = table::nearest(name).map_or_else(String::new, |near| format!(" (do you mean {near:?}?)"));
+            return Err(ConfigError::Unknown { name: name.to_owned(), origin: source.origin(name), hint });
+        };
+        let has_stronger = self.values.get(setting.name).is_some_and(|(there, _)| *there > source);
+        if !has_stronger {
+            self.values.insert(setting.name, (source, value.into()));
+        }
+        Ok(())
+    }
+
+    /// Reads all values of a TOML file. Each line is `name = value`, with the names of the flags.
+    pub fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+        file::read(self, path)
+    }
+
+    /// Reads `QUORATE_<NAME>` from `variables`. Variables of other programs and of the client commands are ignored. An
+    /// empty variable counts as not set, unless the setting may be empty.
+    pub fn read_environment(
+        &mut self,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<(), ConfigError> {
+        for (variable, value) in variables {
+            let Some(name) = variable.strip_prefix("QUORATE_") else { continue };
+            let name = name.to_ascii_lowercase().replace('_', "-");
+            let is_unset = value.trim().is_empty() && table::find(&name).is_some_and(|setting| !setting.may_be_empty());
+            if !is_unset && !table::NOT_SETTINGS.contains(&name.as_str()) {
+                self.set(&name, unquoted(&value), Source::Environment)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Each setting with its value, and the source of that value as the user wrote it. `None`: it is the default.
+    pub fn effective(&self) -> impl Iterator<Item = (&'static str, String, Option<String>)> {
+        let source = |name| self.values.get(name).map(|(source, _)| source.origin(name));
+        SETTINGS.iter().map(move |setting| (setting.name, self.text(setting.name), source(setting.name)))
+    }
+
+    /// Checks all values and fills in the defaults.
+    pub fn resolve(&self) -> Result<Config, ConfigError> {
+        parse::resolve(self)
+    }
+}
+
+/// Removes quotes: Docker's `--env-file` passes on `NAME="value"` with its quotes.
+fn unquoted(value: &str) -> &str {
+    let value = value.trim();
+    let inside = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).unwrap_or(value)
+}
+
+impl Source {
+    /// The setting as the user wrote it: `--name`, `QUORATE_NAME`, `file.toml: name`.
+    fn origin(&self, name: &str) -> String {
+        match self {
+            Self::Builder => name.to_owned(),
+            Self::File(path) => format!("{}: {name}", path.display()),
+            Self::Environment => format!("QUORATE_{}", name.to_ascii_uppercase().replace('-', "_")),
+            Self::Flag => format!("--{name}"),
+        }
+    }
+}
+
+impl Default for Config {
+    /// A single durable member on 127.0.0.1:2379.
+    fn default() -> Self {
+        #[expect(clippy::expect_used, reason = "a test resolves the table's own defaults")]
+        Settings::default().resolve().expect("the table's defaults are valid")
+    }
+}
+
+impl fmt::Display for Start {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Single => f.write_str("single"),
+            Self::Cluster(members) => write!(f, "cluster of {}", members.len()),
+            Self::Join(address) => write!(f, "join {address}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+mod tests;

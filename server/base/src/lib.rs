@@ -1,0 +1,20 @@
+//! What all parts of a member use. It knows nothing of Raft, of the store, or of an API, and may use only
+//! `quorate-proto` and `quorate-state`.
+//!
+//! | folder | job |
+//! |---|---|
+//! | `config`, `error` | the settings; why a request failed, and whether its write has happened |
+//! | `runtime` | tasks, deadlines, randomness and channels, in a form that a simulation can repeat |
+//! | `net`, `tls` | addresses, sockets and the limit of open files; certificates and TLS of all ports |
+//! | `inbound` | bounds a gRPC request before it is decoded |
+//! | `telemetry` | metrics, traces, and the queue of a log |
+#![deny(clippy::disallowed_macros)]
+
+#[warn(missing_docs)]
+pub mod config;
+pub mod error;
+pub mod inbound;
+pub mod net;
+pub mod runtime;
+pub mod telemetry;
+pub mod tls;

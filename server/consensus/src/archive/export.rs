@@ -1,0 +1,40 @@
+//! A snapshot archive of the store as it is now, for `Admin.Snapshot` and for scheduled backups.
+//!
+//! Invariants:
+//! - The directory of the checkpoint is removed when the export is dropped. After a crash, the next start removes it.
+
+use std::error::Error;
+
+use quorate_proto::Revision;
+use quorate_state::store::Store as _;
+use quorate_state::view::View;
+use tempfile::TempDir;
+
+use crate::Consensus;
+use crate::archive::{self, Packer};
+use crate::store::rocks::RocksStore;
+use crate::store::state_dir::EXPORT_PREFIX;
+
+/// The block cache for one read of a checkpoint.
+const CACHE_BYTES: usize = 1 << 20;
+
+pub struct Export {
+    pub revision: Revision,
+    pub packer: Packer,
+    _checkpoint: TempDir,
+}
+
+impl Consensus {
+    /// Takes a checkpoint of the store. It blocks its thread.
+    pub fn export(&self, cluster_id: u64) -> Result<Export, Box<dyn Error + Send + Sync>> {
+        let store = self.store();
+        let directory = TempDir::with_prefix_in(EXPORT_PREFIX, store.path().parent().unwrap_or(store.path()))?;
+        let path = directory.path().join("checkpoint");
+        store.checkpoint(&path)?;
+        // The store may have changed since, so the revision comes from the checkpoint itself.
+        let cache = rocksdb::Cache::new_lru_cache(CACHE_BYTES);
+        let revision = View::new(RocksStore::open_read_only(&path, &cache)?.snapshot())?.revision();
+        let note = archive::note(cluster_id, revision);
+        Ok(Export { revision, packer: Packer::new(&path, &note)?, _checkpoint: directory })
+    }
+}

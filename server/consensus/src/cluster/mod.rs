@@ -1,0 +1,13 @@
+//! The members of the cluster: how it begins, how members join, leave and return, and what they agree on besides log
+//! entries.
+
+pub mod admission;
+pub mod bootstrap;
+mod come_back;
+pub mod disk_space;
+pub(crate) mod founding;
+pub(crate) mod meeting;
+pub(crate) mod membership;
+pub(crate) mod state_version;
+pub(crate) mod status;
+mod transfer;

@@ -1,0 +1,132 @@
+//! What [`Consensus`] reports about this member and its cluster.
+//!
+//! Invariants:
+//! - openraft's metrics are borrowed only for a few lines, because its core waits for that.
+//! - A leader is reported only after recent contact. openraft still names a dead leader until another is elected, and a
+//!   leader without a quorum still names itself.
+//! - A member is reported as a voter only when its vote is applied and no change of it is in progress. Otherwise an
+//!   operator who sees three voters could stop a member that the quorum still needs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use tokio::time::Instant;
+
+use crate::handle::Consensus;
+use crate::peers::contact::Contacts;
+use crate::types::Membership;
+use crate::{ConsensusStatus, Leadership, MemberRecord};
+
+/// After this many election timeouts without contact, no leader is reported.
+const SILENT_ELECTIONS: u32 = 3;
+
+impl Consensus {
+    pub fn status(&self) -> ConsensusStatus {
+        let metrics = self.parts.raft.metrics();
+        let now = metrics.borrow().clone();
+        let index = |id: Option<crate::types::LogId>| id.map_or(0, |id| id.index);
+        ConsensusStatus {
+            term: now.current_term,
+            leader: now.current_leader.and_then(MemberId::new).filter(|_| self.hears_leader()),
+            applied_index: index(now.last_applied),
+            committed_index: index(now.local_committed),
+            last_log_index: now.last_log_index.unwrap_or(0),
+            members: members(now.membership_config.membership(), self.parts.applied.positions.lock().1.membership()),
+            log_bytes: self.parts.log.live_bytes(),
+        }
+    }
+
+    /// The commands that wait for a batch at this member.
+    pub fn queued_writes(&self) -> u64 {
+        self.parts.proposer.queue.len() as u64
+    }
+
+    /// The current term. Cheaper than [`Consensus::status`].
+    pub fn term(&self) -> u64 {
+        self.parts.raft.metrics().borrow().current_term
+    }
+
+    /// At a follower, when the leader's last append arrived. At the leader, when a quorum last confirmed it.
+    pub fn leader_contact(&self) -> Option<Instant> {
+        match *self.parts.leadership.borrow() {
+            Leadership::Following { leader: Some(leader) } => return self.parts.contacts.heard(leader),
+            Leadership::Following { leader: None } => return self.parts.contacts.heard_any(),
+            Leadership::Leading { .. } => {}
+        }
+        let membership = self.parts.raft.metrics().borrow().membership_config.clone();
+        self.parts.contacts.quorum_answered(self.parts.id.get(), membership.membership())
+    }
+
+    /// Whether there was recent contact with a leader that has a quorum. A new leader counts at once.
+    fn hears_leader(&self) -> bool {
+        let silence = Duration::from_millis(self.parts.raft.config().election_timeout_max) * SILENT_ELECTIONS;
+        match self.leader_contact() {
+            Some(at) => at.elapsed() < silence,
+            None => matches!(*self.parts.leadership.borrow(), Leadership::Leading { .. }),
+        }
+    }
+
+    /// Whether a member belongs to the cluster, as far as this member has applied its log.
+    pub fn has_member(&self, id: MemberId) -> bool {
+        self.parts.applied.positions.lock().1.membership().get_node(&id.get()).is_some()
+    }
+
+    pub fn contacts(&self) -> &Arc<Contacts> {
+        &self.parts.contacts
+    }
+
+    /// Whether this member has ever voted or appended an entry.
+    pub fn is_initialised(&self) -> bool {
+        self.parts.log.is_initialised()
+    }
+}
+
+/// The members of the newest membership, committed or not. A voter is a member with a vote in every membership in
+/// force.
+fn members(newest: &Membership, applied: &Membership) -> Vec<MemberRecord> {
+    let sets = || newest.get_joint_config().iter().chain(applied.get_joint_config());
+    let member = |(id, node): (&u64, &crate::types::Node)| {
+        Some(MemberRecord {
+            id: MemberId::new(*id)?,
+            name: node.name.clone(),
+            peer_address: node.peer_address.clone(),
+            client_address: node.client_address.clone(),
+            learner: !sets().all(|set| set.contains(id)),
+        })
+    };
+    newest.nodes().filter_map(member).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+    use crate::types::Node;
+
+    fn membership(voters: &[&[u64]], all: &[u64]) -> Membership {
+        let sets: Vec<BTreeSet<u64>> = voters.iter().map(|set| set.iter().copied().collect()).collect();
+        let nodes: BTreeMap<u64, Node> = all.iter().map(|id| (*id, Node::default())).collect();
+        Membership::new(sets, nodes).expect("every voter is there")
+    }
+
+    #[test]
+    fn a_vote_counts_once_it_is_applied_and_nothing_changes_it() {
+        let voters = |newest: &Membership, applied: &Membership| -> Vec<u64> {
+            let all = members(newest, applied).into_iter();
+            all.filter(|member| !member.learner).map(|member| member.id.get()).collect()
+        };
+        let two = membership(&[&[1, 2]], &[1, 2, 3]);
+        let joint = membership(&[&[1, 2], &[1, 2, 3]], &[1, 2, 3]);
+        let three = membership(&[&[1, 2, 3]], &[1, 2, 3]);
+        // Promoting member 3, step by step. Member 2 may be stopped only at the end.
+        for (newest, applied) in [(&two, &two), (&joint, &two), (&joint, &joint), (&three, &joint)] {
+            assert_eq!(voters(newest, applied), [1, 2], "{newest} {applied}");
+        }
+        assert_eq!(voters(&three, &three), [1, 2, 3]);
+        assert_eq!(members(&joint, &two).len(), 3);
+        // The first membership exists before any entry is applied.
+        assert_eq!(voters(&three, &Membership::default()), [1, 2, 3]);
+    }
+}

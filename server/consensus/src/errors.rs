@@ -1,0 +1,45 @@
+//! Errors that several files of this folder return.
+
+use std::io;
+
+use quorate_base::error::{ConsensusError, Happened};
+
+/// No leader with a quorum took the call, so nothing happened.
+pub(super) fn no_quorum(reason: impl Into<String>) -> ConsensusError {
+    ConsensusError::NoQuorum { reason: reason.into(), happened: Happened::No }
+}
+
+/// The leader took the call, and it is not known whether a quorum did.
+pub(super) fn unconfirmed(reason: impl Into<String>) -> ConsensusError {
+    ConsensusError::NoQuorum { reason: reason.into(), happened: Happened::Unknown }
+}
+
+/// This member failed while it worked on the call.
+pub(super) fn failed(reason: impl Into<String>) -> ConsensusError {
+    ConsensusError::MemberFailed { reason: reason.into(), happened: Happened::Unknown }
+}
+
+/// For a failure that follows an attempt which may have happened.
+pub(super) fn as_unknown(error: ConsensusError) -> ConsensusError {
+    if error.happened() == Happened::Unknown { error } else { unconfirmed(error.to_string()) }
+}
+
+/// Whether the same call can succeed a moment later, or at another member.
+pub(super) fn is_passing(error: &ConsensusError) -> bool {
+    match error {
+        ConsensusError::NoQuorum { .. } | ConsensusError::ShuttingDown { .. } | ConsensusError::MemberFailed { .. } => {
+            true
+        }
+        ConsensusError::Overloaded { .. }
+        | ConsensusError::DiskSpace { .. }
+        | ConsensusError::Deadline { .. }
+        | ConsensusError::TooLarge { .. }
+        | ConsensusError::StateVersion { .. }
+        | ConsensusError::Membership { .. } => false,
+    }
+}
+
+/// `io::Error` cannot be cloned, but several callers may wait for the same result.
+pub(super) fn copy_result(result: &io::Result<()>) -> io::Result<()> {
+    result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()))
+}

@@ -1,0 +1,109 @@
+//! A command on its way to the leader's log. The member that received it from a client encodes it, once.
+//!
+//! Invariants:
+//! - A command that cannot be decoded is refused before it is queued. In the log, it would stop every member.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_base::error::{ConsensusError, Happened};
+use quorate_state::codec::{decode_envelope, encode_envelope};
+use quorate_state::command::{Command, Envelope, TxnOp};
+use quorate_state::versions::since;
+
+/// A command in the encoding of the log. Cheap to clone.
+#[derive(Clone)]
+pub struct EncodedCommand {
+    pub envelope: Bytes,
+    /// Whether the command may make the store larger.
+    pub grows: bool,
+    /// The lowest state version that allows the command.
+    pub state_version: u32,
+    /// With a request id, a command that is proposed twice takes effect once.
+    pub has_request_id: bool,
+}
+
+/// Without the encoded values, which must not get into logs.
+impl fmt::Debug for EncodedCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "command of {} bytes", self.envelope.len())
+    }
+}
+
+impl EncodedCommand {
+    pub fn new(envelope: &Envelope) -> Self {
+        Self::of(encode_envelope(envelope), envelope)
+    }
+
+    /// Checks a command that another member sent.
+    pub fn received(envelope: Bytes) -> Result<Self, ConsensusError> {
+        match decode_envelope(&envelope) {
+            Ok(decoded) => Ok(Self::of(envelope, &decoded)),
+            Err(error) => Err(ConsensusError::MemberFailed {
+                reason: format!("it leads and cannot read the command ({error}); does it run an older program?"),
+                happened: Happened::No,
+            }),
+        }
+    }
+
+    fn of(encoded: Bytes, decoded: &Envelope) -> Self {
+        Self {
+            envelope: encoded,
+            grows: grows(&decoded.command),
+            state_version: since(&decoded.command),
+            has_request_id: decoded.request.is_some(),
+        }
+    }
+}
+
+/// Whether a command may make the store larger. When disk space is short, only the other commands are accepted. Changes
+/// of accounts are small, and an administrator must always be able to take rights away.
+fn grows(command: &Command) -> bool {
+    match command {
+        Command::Put(_) | Command::CopyTree(_) | Command::LeaseGrant { .. } => true,
+        Command::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(op_grows),
+        Command::Delete(_)
+        | Command::LeaseRevoke { .. }
+        | Command::LeaseCheckpoint(_)
+        | Command::Compact { .. }
+        | Command::SetStateVersion(_)
+        | Command::Scrub
+        | Command::Refused(_)
+        | Command::Accounts(_) => false,
+    }
+}
+
+fn op_grows(op: &TxnOp) -> bool {
+    match op {
+        TxnOp::Put(_) => true,
+        TxnOp::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(op_grows),
+        TxnOp::Range(_) | TxnOp::Delete(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::Key;
+    use quorate_state::command::{Command, Delete, Expect, Principal, Span};
+
+    use super::*;
+
+    #[test]
+    fn a_command_that_cannot_be_decoded_is_refused_before_it_reaches_the_log() {
+        let key = Key::new("k").unwrap();
+        let delete = Delete {
+            span: Span::Key(key),
+            expect: Expect::Anything,
+            must_be_empty: false,
+            return_previous: false,
+            limit: None,
+        };
+        let envelope = Envelope { request: None, principal: Principal::default(), command: Command::Delete(delete) };
+        let encoded = EncodedCommand::new(&envelope).envelope;
+        assert!(EncodedCommand::received(encoded.clone()).is_ok());
+        for cut in 0..encoded.len() {
+            let error = EncodedCommand::received(encoded.slice(..cut)).unwrap_err();
+            assert_eq!(error.happened(), Happened::No, "{error}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Calls that only the leader can answer. A follower sends them to the leader over one stream.
+//!
+//! To add a call, add a variant to [`LeaderCall`] and to [`LeaderAnswer`], their messages in `codec.rs`, and an arm in
+//! `Consensus::answer`.
+
+pub(crate) mod codec;
+mod command;
+pub(crate) mod server;
+pub(crate) mod stream;
+
+use futures::future::BoxFuture;
+use quorate_base::error::{ConsensusError, Happened};
+use quorate_proto::peer::MembershipChange;
+use quorate_proto::peer::membership_change::Kind as ChangeKind;
+use quorate_proto::{LeaseId, MemberId};
+use tokio::time::Instant;
+
+use crate::Committed;
+use crate::errors::unconfirmed;
+pub use command::EncodedCommand;
+
+#[derive(Debug, Clone)]
+pub enum LeaderCall {
+    Write(EncodedCommand),
+    /// Asks for the log index that must be applied before a linearizable read.
+    ReadBarrier,
+    KeepAlive(LeaseId),
+    /// A renewal for a client whose rights were not checked. The caller may have missed that access control is enabled.
+    UncheckedKeepAlive(LeaseId),
+    /// Asks for the remaining time of a lease.
+    TimeToLive(LeaseId),
+    /// Changes the members or the leader. The message has a known kind, and an id unless it is a transfer.
+    ChangeMembers(MembershipChange),
+}
+
+#[derive(Debug)]
+pub enum LeaderAnswer {
+    Written(Committed),
+    /// The log index that must be applied before a linearizable read.
+    ReadIndex(u64),
+    /// Granted time of the lease in ms; 0 when the lease does not exist.
+    Renewed(u64),
+    /// Access control is enabled, so the lease was not renewed.
+    NeedsRights,
+    /// Granted and remaining time of the lease in ms; both 0 when the lease does not exist.
+    TimeToLive(u64, u64),
+    /// Index of the log entry with the new membership. For a transfer, the id of the new leader.
+    MembersChanged(u64),
+}
+
+/// The connection to other members for everything except openraft's own messages. The simulation has its own.
+pub trait Peers: Send + Sync + 'static {
+    /// Sends a call to the leader, whose `Consensus::answer` answers it. An error with `Happened::No` is certain: the
+    /// leader did not receive the call, or refused it.
+    fn ask(
+        &self,
+        leader: MemberId,
+        call: LeaderCall,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>>;
+
+    /// Free bytes on the disk of a member. `None` without a recent report.
+    fn free_bytes(&self, member: MemberId) -> Option<u64>;
+}
+
+impl LeaderCall {
+    /// Whether the call does no harm when the leader executes it twice.
+    pub fn is_repeatable(&self) -> bool {
+        match self {
+            Self::Write(command) => command.has_request_id,
+            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => true,
+            // A second removal would be refused as unknown, a second transfer would move leadership on.
+            Self::ChangeMembers(change) => {
+                matches!(change.kind(), ChangeKind::AddLearner | ChangeKind::Promote)
+            }
+        }
+    }
+
+    /// Whether the call may have taken effect when it was sent but not answered.
+    pub fn happened_if_unanswered(&self) -> Happened {
+        match self {
+            Self::Write(_) | Self::ChangeMembers(_) => Happened::Unknown,
+            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => Happened::No,
+        }
+    }
+
+    /// For the error text of a deadline that passed.
+    pub fn waiting_for(&self) -> &'static str {
+        match self {
+            Self::Write(_) => "the write to reach a leader",
+            Self::ReadBarrier => "a read barrier",
+            Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) => "the leader to renew the lease",
+            Self::TimeToLive(_) => "the leader's clock of the lease",
+            Self::ChangeMembers(_) => "the membership to change",
+        }
+    }
+}
+
+/// The error for an answer that does not belong to the call: the program of the leader has a fault.
+pub(crate) fn wrong_answer(answer: &LeaderAnswer) -> ConsensusError {
+    unconfirmed(format!("the leader answered another question than was asked: {answer:?}"))
+}

@@ -1,0 +1,108 @@
+//! Puts the commands of all members in one order, and applies them at every member. Only this crate knows openraft,
+//! RocksDB and the files of a member. It may use `quorate-base` and `quorate-state`, and knows no client.
+//!
+//! Begin with `handle.rs`. `docs/architecture.md` follows one Put through the folders.
+//!
+//! Invariants:
+//! - An outcome is answered only after its entry is committed (synced at a quorum) and applied at the member that
+//!   proposed it.
+//! - A read barrier serves only callers that asked before its round started. This holds at each hop.
+#![deny(clippy::disallowed_macros)]
+
+pub mod apply;
+pub mod archive;
+mod bounded_queue;
+pub mod cluster;
+pub mod data_dir;
+mod errors;
+mod flaws;
+pub(crate) mod handle;
+pub mod leader_call;
+pub mod log;
+pub mod peers;
+pub mod propose;
+pub mod start;
+pub mod store;
+pub mod types;
+
+pub use handle::Consensus;
+pub use start::{Params, StartError};
+
+use futures::future::BoxFuture;
+use quorate_base::error::ConsensusError;
+use quorate_base::telemetry::WriteStages;
+use quorate_proto::{LeaseId, MemberId, Revision};
+use quorate_state::accounts::AuthStatus;
+use quorate_state::outcome::{Changes, LeaseChange, Outcome};
+use tokio::time::Instant;
+
+/// A command that was committed and applied. Its outcome may still be a refusal by the state machine.
+#[derive(Debug, Clone)]
+pub struct Committed {
+    pub outcome: Outcome,
+    /// Index of the log entry that carried the command.
+    pub log_index: u64,
+    /// Term of the leader that answered.
+    pub term: u64,
+    pub stages: WriteStages,
+}
+
+/// Receives the changes of every applied entry, in order, once they are in the store. Runs on the apply thread, so it
+/// must not block.
+pub trait ApplySink: Send + Sync + 'static {
+    /// Rights may have ended. This comes before the changes of the same entry, so that no change outruns it. The first
+    /// call has the state at the start.
+    fn accounts_changed(&self, _auth: AuthStatus) {}
+    fn applied(&self, changes: Changes, leases: &[LeaseChange]);
+    /// A snapshot has replaced the store: everything derived from earlier changes is void.
+    fn installed(&self, revision: Revision, compact_revision: Revision);
+}
+
+/// The leader's lease clocks. All calls fail at a member that does not lead.
+pub trait LeaseClock: Send + Sync + 'static {
+    /// Renews after a quorum round that began after this call. Gives the TTL in ms, 0 when the lease does not exist.
+    fn keep_alive(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<u64, ConsensusError>>;
+    /// `(granted, remaining)` in ms; `(0, 0)` when the lease does not exist.
+    fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> BoxFuture<'_, Result<(u64, u64), ConsensusError>>;
+}
+
+/// Whether this member leads. The leader's jobs start on `Leading`, and are stopped and awaited on any other value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Leadership {
+    Following {
+        /// The leader, if one is known.
+        leader: Option<MemberId>,
+    },
+    /// This member leads, and has applied the first entry of its own term.
+    Leading { term: u64 },
+}
+
+/// One member of the cluster, as the membership lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberRecord {
+    pub id: MemberId,
+    /// Name that the operator gave.
+    pub name: String,
+    /// `host:port` for members.
+    pub peer_address: String,
+    /// `host:port` for clients.
+    pub client_address: String,
+    /// The member has no vote, or its vote is not in force yet.
+    pub learner: bool,
+}
+
+/// What this member currently knows about consensus.
+#[derive(Debug, Clone)]
+pub struct ConsensusStatus {
+    pub term: u64,
+    /// The leader, if one is known.
+    pub leader: Option<MemberId>,
+    pub applied_index: u64,
+    /// Last index known here to be committed.
+    pub committed_index: u64,
+    /// Last index in the local log.
+    pub last_log_index: u64,
+    pub members: Vec<MemberRecord>,
+    /// Bytes of the log on disk.
+    pub log_bytes: u64,
+}

@@ -1,0 +1,303 @@
+//! The service on the peer port: receives the calls of other members, for Raft and for the leader.
+//!
+//! Invariants:
+//! - Every call except the first contacts (`hello`, `found`, `claim`) is checked for cluster, sender and receiver.
+//! - Calls that arrive before Raft is built, or while the member stops, are refused as unavailable. None is dropped
+//!   silently.
+//! - A member that has data never answers `hello` like an empty one.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt, TryStreamExt as _};
+use openraft::raft::SnapshotResponse;
+use quorate_base::inbound::{GuardedPeers, has_greeted};
+use quorate_base::net::open_files::{Caller, has_room};
+use quorate_base::net::socket::pause_after;
+use quorate_base::runtime::tasks::{Task, Tasks};
+use quorate_base::tls::Tls;
+use quorate_base::tls::socket::{Remote, Socket};
+use quorate_proto::peer::peer_server::{Peer, PeerServer};
+use quorate_proto::peer::{
+    ClaimRequest, ClaimResponse, DigestsRequest, DigestsResponse, ForwardRequest, ForwardResponse, FoundRequest,
+    FoundResponse, Frame, HelloRequest, HelloResponse,
+};
+use quorate_proto::{ClusterId, MemberId};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::Consensus;
+use crate::apply::applier::Raft;
+use crate::cluster::founding::{Acceptor, Starting};
+use crate::data_dir::{DataDir, Mark};
+use crate::leader_call::server;
+use crate::leader_call::stream::LeaderStream;
+use crate::log::codec::encode_vote;
+use crate::peers::links::{CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES};
+use crate::peers::rpc_codec as codec;
+use crate::peers::snapshot_send::{Received, Receiver, invalid};
+use crate::types::TypeConfig;
+
+/// This many connections complete their TLS handshake at the same time. Others wait.
+const HANDSHAKES_MAX: usize = 1_024;
+
+/// Serves the peer port.
+pub struct PeerService {
+    local: Arc<LocalMember>,
+    links: Arc<Links>,
+    leader_stream: Arc<LeaderStream>,
+    receiver: Arc<Receiver>,
+    acceptor: Arc<Acceptor>,
+    data_dir: Arc<DataDir>,
+    tasks: Tasks,
+    consensus: OnceLock<Consensus>,
+}
+
+impl PeerService {
+    /// Answers only `found` until [`PeerService::open`].
+    pub fn new(
+        links: Arc<Links>,
+        leader_stream: Arc<LeaderStream>,
+        receiver: Arc<Receiver>,
+        acceptor: Arc<Acceptor>,
+        data_dir: Arc<DataDir>,
+        tasks: Tasks,
+    ) -> Self {
+        let local = links.local.clone();
+        Self { local, links, leader_stream, receiver, acceptor, data_dir, tasks, consensus: OnceLock::new() }
+    }
+
+    /// Accepts messages for Raft from now on.
+    pub fn open(&self, consensus: Consensus) {
+        self.local.set_raft(consensus.raft().clone());
+        // Only a second start of this member could call this again, and the lock of the data directory excludes that.
+        let _ = self.consensus.set(consensus);
+    }
+
+    /// Serves until the member stops.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> io::Result<()> {
+        let (timing, tls) = (self.links.timing, self.links.tls.peers.clone());
+        let tasks = self.tasks.clone();
+        let service = PeerServer::from_arc(self)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let serving = tonic::transport::Server::builder()
+            .http2_keepalive_interval(Some(timing.election_max))
+            .http2_keepalive_timeout(Some(timing.election_max * 2))
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .add_service(GuardedPeers(service))
+            .serve_with_incoming_shutdown(incoming(listener, tls), tasks.stopped());
+        serving.await.map_err(io::Error::other)
+    }
+
+    fn consensus(&self) -> Result<&Consensus, Status> {
+        let consensus = self.consensus.get().filter(|_| !self.tasks.is_stopping());
+        consensus.ok_or_else(|| {
+            Status::unavailable(format!("member {} is not running (starting or stopping)", self.local.id))
+        })
+    }
+
+    /// Why this member cannot say yet whether it has a cluster.
+    fn starting(&self) -> Option<Starting> {
+        if self.data_dir.has(Mark::Restored) {
+            return Some(Starting::Restored);
+        }
+        // Raft reports the members of its log only once it runs.
+        let is_known =
+            |consensus: &Consensus| consensus.last_log_id().is_none() || !consensus.status().members.is_empty();
+        (!self.consensus.get().is_some_and(is_known)).then_some(Starting::Opening)
+    }
+
+    /// Checks a call for Raft, and takes it apart.
+    fn take<T>(&self, request: Request<T>) -> Result<(MemberId, &Consensus, T), Status> {
+        let from = self.local.check(request.metadata())?;
+        Ok((from, self.consensus()?, request.into_inner()))
+    }
+
+    /// Installs a received snapshot. A task of its own keeps the permit to the end, even if the caller disappears.
+    async fn install(&self, raft: Raft, received: Received) -> Result<SnapshotResponse<TypeConfig>, String> {
+        let (answer, answered) = oneshot::channel();
+        let install = async move {
+            let Received { vote, snapshot, permit } = received;
+            let response = raft.install_full_snapshot(vote, snapshot).await;
+            drop(permit);
+            // If the sender is gone, it offers the snapshot again.
+            let _ = answer.send(response.map_err(|fatal| fatal.to_string()));
+            Ok::<(), Infallible>(())
+        };
+        self.tasks.spawn(Task::SnapshotInstall, &Handle::current(), install);
+        answered.await.map_err(|_| "the member stops".to_owned())?
+    }
+
+    fn until_stopped<S>(&self, stream: S) -> impl Stream<Item = S::Item> + Send + 'static
+    where
+        S: Stream + Send + 'static,
+    {
+        let tasks = self.tasks.clone();
+        stream.take_until(async move { tasks.stopped().await })
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type AppendStream = BoxStream<'static, Result<Frame, Status>>;
+    type ForwardStream = BoxStream<'static, Result<ForwardResponse, Status>>;
+
+    async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
+        if let Some(starting) = self.starting() {
+            return Err(starting.refusal());
+        }
+        let asker = request.into_inner();
+        let local = &self.local;
+        let is_open = self.acceptor.is_open();
+        let known = local.metrics().map(|metrics| metrics.membership_config);
+        // A founder counts as empty until its cluster lists the names of the others, which they then claim.
+        let known = known.filter(|known| !is_open || known.log_id().as_ref().is_some_and(|log_id| log_id.index > 0));
+        let nodes = || known.iter().flat_map(|known| known.membership().nodes());
+        let members: Vec<u64> = nodes().map(|(id, _)| *id).collect();
+        let cluster = local.cluster().map_or(0, ClusterId::get);
+        Ok(Response::new(HelloResponse {
+            member_id: local.id.get(),
+            cluster_id: cluster,
+            name: local.name.clone(),
+            client_address: local.client_address.clone(),
+            initialised: !members.is_empty(),
+            asker_removed: asker.cluster_id == cluster && local.was_removed(asker.member_id, asker.membership_index),
+            members,
+            asker_peer_address: nodes()
+                .find(|(id, _)| **id == asker.member_id)
+                .map(|(_, node)| node.peer_address.clone())
+                .unwrap_or_default(),
+            state_version_max: local.state_version_max,
+            founds_by_majority: is_open || cluster == 0,
+            awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
+        }))
+    }
+
+    async fn found(&self, request: Request<FoundRequest>) -> Result<Response<FoundResponse>, Status> {
+        self.acceptor.found(request.get_ref()).map(Response::new)
+    }
+
+    async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimResponse>, Status> {
+        let remote = request.extensions().get::<Remote>().cloned().unwrap_or_default();
+        let (consensus, asked) = (self.consensus()?, request.into_inner());
+        let cluster = self.local.cluster().ok_or_else(|| Status::unavailable("it belongs to no cluster yet"))?;
+        consensus.admit(&self.links, asked, &remote).await?;
+        Ok(Response::new(ClaimResponse { cluster_id: cluster.get() }))
+    }
+
+    async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::AppendStream>, Status> {
+        let (from, consensus, frames) = self.take(request)?;
+        let heard = consensus.contacts().open(from);
+        // The refusal reaches the sender, so that it backs off.
+        let (unread, refusal) = oneshot::channel();
+        let mut unread = Some(unread);
+        let received = self.tasks.metrics.received_from(from.get());
+        let frames = frames.inspect_ok(move |frame| received.inc_by(frame.body.len() as u64));
+        let decode = move |frame: Result<Frame, Status>| match codec::decode_append(frame.ok()?.body) {
+            Ok(request) => {
+                heard.arrived();
+                Some(request)
+            }
+            Err(error) => {
+                tracing::error!(%from, %error, "an append cannot be read");
+                if let Some(unread) = unread.take() {
+                    // The sender may be gone.
+                    let _ = unread.send(invalid(error));
+                }
+                None
+            }
+        };
+        let requests = frames.map(decode).take_while(|request| std::future::ready(request.is_some()));
+        let requests = requests.filter_map(std::future::ready);
+        let answers = consensus.raft().stream_append(self.until_stopped(requests)).map(|answer| match answer {
+            Ok(answer) => Ok(Frame { body: codec::encode_appended(&answer) }),
+            Err(fatal) => Err(failed(fatal)),
+        });
+        // Resolves when the appends have ended, because `decode` is dropped then. It gives the refusal, if there is
+        // one.
+        let refusal = futures::stream::once(refusal).filter_map(|refusal| std::future::ready(refusal.ok().map(Err)));
+        Ok(Response::new(self.until_stopped(answers.chain(refusal)).boxed()))
+    }
+
+    async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let (_, consensus, frame) = self.take(request)?;
+        let request = codec::decode_vote_request(frame.body).map_err(invalid)?;
+        let response = consensus.raft().vote(request).await.map_err(failed)?;
+        Ok(Response::new(Frame { body: codec::encode_vote_response(&response) }))
+    }
+
+    async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let (_, consensus, frame) = self.take(request)?;
+        let request = codec::decode_vote_request(frame.body).map_err(invalid)?;
+        let response = consensus.raft().pre_vote(request).await.map_err(failed)?;
+        Ok(Response::new(Frame { body: codec::encode_vote_response(&response) }))
+    }
+
+    async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let (_, consensus, frame) = self.take(request)?;
+        let request = codec::decode_transfer(frame.body).map_err(invalid)?;
+        let response = consensus.raft().handle_transfer_leader(request).await.map_err(failed)?;
+        Ok(Response::new(Frame { body: codec::encode_transferred(&response) }))
+    }
+
+    async fn snapshot_offer(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let (from, _, frame) = self.take(request)?;
+        let body = self.receiver.offer(from, frame.body).await?;
+        Ok(Response::new(Frame { body }))
+    }
+
+    async fn snapshot_send(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
+        let (from, consensus, frames) = self.take(request)?;
+        let received = self.receiver.receive(from, frames).await?;
+        tracing::info!(%from, meta = %received.snapshot.meta, "a snapshot has arrived");
+        let response = self.install(consensus.raft().clone(), received).await;
+        let response = response.map_err(Status::unavailable)?;
+        Ok(Response::new(Frame { body: encode_vote(&response.vote) }))
+    }
+
+    async fn digests(&self, request: Request<DigestsRequest>) -> Result<Response<DigestsResponse>, Status> {
+        let (_, consensus, DigestsRequest {}) = self.take(request)?;
+        consensus.store_digests().map(Response::new).map_err(|fault| Status::internal(fault.to_string()))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let (from, consensus, requests) = self.take(request)?;
+        let answers = server::serve(consensus.clone(), self.leader_stream.clone(), from, requests);
+        Ok(Response::new(answers.boxed()))
+    }
+}
+
+/// Incoming connections. Errors are only logged, because tonic would stop serving, and that would end the member.
+fn incoming(listener: TcpListener, tls: Tls) -> impl Stream<Item = io::Result<Socket>> {
+    let take = async |accepted: io::Result<TcpStream>| match accepted {
+        Ok(stream) if has_room(&stream, Caller::Member) => Some(stream),
+        Ok(_) => {
+            tracing::warn!("too many open files: a connection to the peer port is refused");
+            None
+        }
+        Err(error) => {
+            pause_after(&error, "a connection of a member").await;
+            None
+        }
+    };
+    let secure = move |stream: TcpStream| {
+        let tls = tls.clone();
+        async move { if has_greeted(&stream).await { tls.accept(stream).await } else { None } }
+    };
+    let accepted = TcpIncoming::from(listener).with_nodelay(Some(true)).filter_map(take);
+    accepted.map(secure).buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready).map(Ok)
+}
+
+fn failed(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}

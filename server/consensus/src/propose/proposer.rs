@@ -1,0 +1,268 @@
+//! The proposer packs the commands that wait at the leader into batches. A batch is one log entry, so hundreds of
+//! callers share one disk sync, one quorum round and one write to the store.
+//!
+//! Invariants:
+//! - `rounds.rs` says when a batch may start. It holds the commands that were queued until then. It waits for further
+//!   commands only while all of its commands allow that: see `unhurried.rs`.
+//! - Commands reach the log in the order of the queue.
+//! - Either the proposer or the caller claims a waiting command. The proposer then proposes it, and the caller gets the
+//!   outcome of the entry. A caller whose deadline has passed claims it to say for certain that it is not proposed.
+//! - A command above the state version in force is refused before it is queued, because a member might not know it.
+//! - A batch belongs to one term: it gets its time stamp while this member leads in that term. openraft refuses it
+//!   before the append if another term has begun.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use openraft::errors::{ClientWriteError, ForwardReason};
+use openraft::impls::ProgressResponder;
+use openraft::raft::ClientWriteResult;
+use quorate_base::error::{ConsensusError, Happened};
+use quorate_base::runtime::latest;
+use quorate_base::runtime::tasks::Tasks;
+use quorate_base::telemetry::WriteStages;
+use quorate_proto::MemberId;
+use quorate_state::codec::encode_batch;
+use quorate_state::flaw::Flaw;
+use quorate_state::versions::FIRST;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::apply::applier::{AppliedMark, Raft};
+use crate::bounded_queue::{QueueReceiver, QueueSender, bounded_queue};
+use crate::cluster::disk_space::DiskSpace;
+use crate::errors::{failed, no_quorum, unconfirmed};
+use crate::leader_call::{EncodedCommand, Peers};
+use crate::propose::rounds::Rounds;
+use crate::propose::unhurried;
+use crate::types::{EncodedBatch, TypeConfig};
+use crate::{Committed, Leadership, flaws};
+
+const BATCH_COMMANDS_MAX: usize = 512;
+/// A batch takes commands until it has this many bytes.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// A batch weighs one more round for each this many bytes. So 8 MiB and one batch are in flight at most.
+const BYTES_PER_WEIGHT: usize = 256 << 10;
+/// Encoded bytes of one command.
+const COMMAND_BYTES_MAX: usize = 17 << 20;
+/// Commands that wait for the proposer.
+const QUEUE_COMMANDS_MAX: usize = 8192;
+
+/// Hands commands to the proposer. Cheap to clone.
+#[derive(Clone)]
+pub struct ProposerHandle {
+    pub(crate) queue: QueueSender<Waiting>,
+    applied: latest::Receiver<AppliedMark>,
+}
+
+pub struct Proposer {
+    queue: QueueReceiver<Waiting>,
+    context: ProposerContext,
+}
+
+/// Where the outcome of a command goes.
+pub(crate) type Answer = oneshot::Sender<Result<Committed, ConsensusError>>;
+
+type WriteResult = ClientWriteResult<TypeConfig>;
+
+/// A command in the queue.
+pub(crate) struct Waiting {
+    envelope: Bytes,
+    /// Whether the command may make the store larger.
+    grows: bool,
+    /// The only term in which the command may be proposed. `None`: any.
+    term: Option<u64>,
+    /// Until when the command may wait for others: see `unhurried.rs`.
+    until: Option<Instant>,
+    /// Set by whichever side claims the command first: the proposer, or the caller after its deadline.
+    claimed: Arc<AtomicBool>,
+    answer: Answer,
+}
+
+/// What the proposer works with.
+pub struct ProposerContext {
+    pub id: MemberId,
+    pub raft: Raft,
+    pub leadership: latest::Receiver<Leadership>,
+    /// Says which state version is in force.
+    pub applied: latest::Receiver<AppliedMark>,
+    pub disk: Arc<DiskSpace>,
+    pub peers: Arc<dyn Peers>,
+}
+
+impl ProposerHandle {
+    pub fn new(context: ProposerContext) -> (Self, Proposer) {
+        let (sender, queue) = bounded_queue("the queue of writes", QUEUE_COMMANDS_MAX);
+        let applied = context.applied.clone();
+        (Self { queue: sender, applied }, Proposer { queue, context })
+    }
+
+    /// Queues a command at this member, which must lead (in `term`, if given), and waits for its outcome. When the
+    /// caller drops this future, a command that is not in a batch yet is not proposed.
+    pub async fn enqueue(
+        &self,
+        command: EncodedCommand,
+        term: Option<u64>,
+        deadline: Instant,
+    ) -> Result<Committed, ConsensusError> {
+        let needed = command.state_version;
+        if needed > FIRST {
+            // The version never falls, so it still allows the command when that is applied.
+            let in_force = self.applied.borrow().state_version;
+            if needed > in_force {
+                return Err(ConsensusError::StateVersion { needed, in_force });
+            }
+        }
+        let bytes = command.envelope.len();
+        if bytes > COMMAND_BYTES_MAX {
+            return Err(ConsensusError::TooLarge { bytes, bytes_max: COMMAND_BYTES_MAX });
+        }
+        let claimed = Arc::new(AtomicBool::new(false));
+        let (answer, answered) = oneshot::channel();
+        let EncodedCommand { envelope, grows, .. } = command;
+        let waiting = Waiting { envelope, grows, term, until: unhurried::until(), claimed: claimed.clone(), answer };
+        self.queue.try_send(waiting, bytes)?;
+        let result = tokio::time::timeout_at(deadline, answered).await;
+        if let Ok(Ok(result)) = result {
+            return result;
+        }
+        let claimed_by_proposer = claimed.swap(true, Ordering::AcqRel);
+        let happened = if claimed_by_proposer { Happened::Unknown } else { Happened::No };
+        Err(match result {
+            Err(_) => ConsensusError::Deadline { waiting_for: "the write to be committed", happened },
+            Ok(_) => ConsensusError::ShuttingDown { happened },
+        })
+    }
+}
+
+impl Proposer {
+    /// Works until the member stops.
+    pub async fn run(mut self, tasks: Tasks) -> Result<(), std::convert::Infallible> {
+        let mut rounds = Rounds::default();
+        while let Some(first) = rounds.during(self.queue.recv_unless_stopped(&tasks)).await {
+            rounds.wait_for_turn().await;
+            let batch = rounds.during(fill_batch(first, &mut self.queue)).await;
+            self.run_batch(batch, &mut rounds, &tasks).await;
+        }
+        rounds.finish().await;
+        Ok(())
+    }
+
+    /// Proposes a batch as one log entry. Its round answers the callers when the entry is applied.
+    async fn run_batch<'a>(&self, batch: Vec<Waiting>, rounds: &mut Rounds<'a>, tasks: &'a Tasks) {
+        let (term, envelopes, answers) = self.claim(batch);
+        if envelopes.is_empty() {
+            return;
+        }
+        let data = EncodedBatch(encode_batch(tasks.wall_ms(), &envelopes));
+        let answers = if Flaw::AnswersBeforeCommit.is_put_in() {
+            flaws::answer_before_commit(&envelopes, answers, term, self.context.applied.borrow().revision)
+        } else {
+            answers
+        };
+        drop(envelopes);
+        let weight = 1 + data.0.len() / BYTES_PER_WEIGHT;
+        let ((responder, answered), proposed) = (ProgressResponder::complete_only(), Instant::now());
+        let write = self.context.raft.write(data).responder(responder).with_leader(term);
+        let sent = rounds.during(write.into_future()).await;
+        rounds.start(weight, async move {
+            let result = match sent {
+                Ok(()) => answered.await.map_err(|_| "it lost track of the write".to_owned()),
+                Err(fatal) => Err(fatal.to_string()),
+            };
+            answer_callers(term, tasks.metrics.stages_since(proposed), result, answers);
+        });
+    }
+
+    /// Claims the commands that may be proposed now, and refuses the others. Also gives the term in which this member
+    /// leads.
+    fn claim(&self, batch: Vec<Waiting>) -> (u64, Vec<Bytes>, Vec<Answer>) {
+        let leadership = *self.context.leadership.borrow();
+        let short_of_disk = self.member_short_of_disk();
+        let mut envelopes = Vec::with_capacity(batch.len());
+        let mut answers = Vec::with_capacity(batch.len());
+        let mut leading = 0;
+        for waiting in batch {
+            let is_given_up = waiting.answer.is_closed();
+            if is_given_up || waiting.claimed.swap(true, Ordering::AcqRel) {
+                continue;
+            }
+            let refusal = match leadership {
+                Leadership::Leading { term } if waiting.term.is_none_or(|wanted| wanted == term) => {
+                    leading = term;
+                    short_of_disk.filter(|_| waiting.grows).map(|member| ConsensusError::DiskSpace { member })
+                }
+                Leadership::Leading { .. } | Leadership::Following { .. } => {
+                    Some(no_quorum("this member does not lead"))
+                }
+            };
+            if let Some(refusal) = refusal {
+                let _ = waiting.answer.send(Err(refusal));
+            } else {
+                envelopes.push(waiting.envelope);
+                answers.push(waiting.answer);
+            }
+        }
+        (leading, envelopes, answers)
+    }
+
+    fn member_short_of_disk(&self) -> Option<MemberId> {
+        let metrics = self.context.raft.server_metrics();
+        // openraft's core waits while this is borrowed. That is short, and a clone for each batch costs more.
+        let now = metrics.borrow();
+        let membership = now.membership_config.membership();
+        self.context.disk.short_member(self.context.id, membership, self.context.peers.as_ref())
+    }
+}
+
+/// Adds waiting commands until the batch is full.
+async fn fill_batch(first: Waiting, queue: &mut QueueReceiver<Waiting>) -> Vec<Waiting> {
+    let (mut until, mut bytes, mut batch) = (first.until, first.envelope.len(), vec![first]);
+    while batch.len() < BATCH_COMMANDS_MAX
+        && bytes < BATCH_BYTES_MAX
+        && let Some(next) = queue.recv_until(until).await
+    {
+        // `None` is less than any time.
+        until = until.min(next.until);
+        bytes += next.envelope.len();
+        batch.push(next);
+    }
+    batch
+}
+
+/// Sends the outcome of a log entry to the callers of its commands.
+fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<Answer>) {
+    let error = match result {
+        Ok(Ok(_)) if answers.is_empty() => return,
+        Ok(Ok(done)) if done.data.len() == answers.len() => {
+            let log_index = done.log_id.index;
+            for (answer, outcome) in answers.into_iter().zip(done.data) {
+                // The caller may be gone.
+                let _ = answer.send(Ok(Committed { outcome, log_index, term, stages }));
+            }
+            return;
+        }
+        Ok(Ok(_)) => failed("apply gave another number of outcomes than there were commands"),
+        Ok(Err(ClientWriteError::ForwardToLeader(refused))) => no_quorum(match refused.reason {
+            ForwardReason::NotLeader => "this member does not lead",
+            ForwardReason::LeadershipTransfer => "leadership is being handed over",
+            ForwardReason::LeaseExpired => "the leader has lost contact with the quorum",
+        }),
+        Ok(Err(ClientWriteError::LogEntryDiscarded(_))) if Flaw::DiscardedIsNo.is_put_in() => {
+            ConsensusError::Deadline { waiting_for: "an entry that was discarded", happened: Happened::No }
+        }
+        // The caller may repeat the command under the same request id, and then learns what became of it.
+        Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => {
+            unconfirmed("leadership changed while the write was under way")
+        }
+        Ok(Err(other)) => failed(other.to_string()),
+        Err(reason) => failed(reason),
+    };
+    for answer in answers {
+        let _ = answer.send(Err(error.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests;

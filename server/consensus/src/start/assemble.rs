@@ -1,0 +1,141 @@
+//! Starts the consensus of a real member: the service on its peer port, the connections to other members, Raft, and the
+//! tasks around it.
+//!
+//! Invariants:
+//! - The peer port serves before the databases are opened, because the others must learn that this member is starting.
+//! - The databases are opened before the cluster id is set. So a member of a cluster always has a log.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate_base::config::{Start, Timing};
+use quorate_base::runtime::latest;
+use quorate_base::runtime::tasks::{Task, Tasks};
+use quorate_base::tls::MemberTls;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+
+use crate::apply::digests::Comparison;
+use crate::cluster::bootstrap::{Bootstrap, stop_when_removed};
+use crate::cluster::disk_space::DiskSpace;
+use crate::cluster::founding::Acceptor;
+use crate::cluster::state_version::VersionRaise;
+use crate::data_dir::DataDir;
+use crate::leader_call::stream::LeaderStream;
+use crate::log::disk::{LogDisk, RocksLogDisk};
+use crate::peers::contact::Contacts;
+use crate::peers::distance;
+use crate::peers::leader_end::{LeaderEndDetector, Verdicts};
+use crate::peers::links::{Links, LocalMember};
+use crate::peers::network::NetworkFactory;
+use crate::peers::service::PeerService;
+use crate::peers::snapshot_send::Receiver;
+use crate::store::read_cache::Caches;
+use crate::store::snapshotter::SnapshotRules;
+use crate::{ApplySink, Consensus, Params, StartError};
+
+/// The settings and parts that a member's consensus needs.
+pub struct Assembly {
+    pub data_dir: Arc<DataDir>,
+    pub peer_listener: TcpListener,
+    /// The address for other members.
+    pub peer_address: String,
+    /// The address for clients.
+    pub client_address: String,
+    /// How an empty member begins.
+    pub start: Start,
+    /// Whether an empty member may take part in founding a cluster.
+    pub may_found: bool,
+    pub timing: Timing,
+    pub tls: MemberTls,
+    pub tasks: Tasks,
+    /// Runs Raft and the peer port.
+    pub runtime: Handle,
+    pub sink: Arc<dyn ApplySink>,
+    pub caches: Caches,
+    /// With less free disk space, the leader refuses writes that may grow the store.
+    pub disk_reserve_bytes: u64,
+    pub snapshot_rules: SnapshotRules,
+    /// The highest state version that this member claims to know.
+    pub state_version_max: u32,
+}
+
+/// A running consensus. The member belongs to a cluster once `bootstrap` has run.
+pub struct Assembled {
+    pub consensus: Consensus,
+    pub local: Arc<LocalMember>,
+    pub bootstrap: Bootstrap,
+    /// Also runs by itself, now and then.
+    pub comparison: Comparison,
+    pub verdicts: latest::Receiver<Verdicts>,
+}
+
+impl Assembly {
+    /// Starts all parts. Clients may be served before or after [`Bootstrap::run`] returns.
+    pub async fn start(self) -> Result<Assembled, StartError> {
+        let (tasks, runtime) = (self.tasks.clone(), self.runtime.clone());
+        let identity = self.data_dir.identity();
+        let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
+        local.state_version_max = self.state_version_max;
+        let local = Arc::new(local);
+        let links = Arc::new(Links::new(local.clone(), self.timing, self.tls));
+        let disk = Arc::new(DiskSpace::new(self.data_dir.path().to_owned(), self.disk_reserve_bytes));
+        let (verdicts, verdicts_seen) = latest::channel(Verdicts::default());
+        let leader_stream = Arc::new(LeaderStream::new(links.clone()));
+        let ends = leader_stream.ends();
+        let acceptor = Arc::new(Acceptor::open(self.data_dir.clone(), &self.start, self.may_found)?);
+        let (receiver, dir) = (Receiver::new(self.data_dir.snapshots()), self.data_dir.clone());
+        let service =
+            PeerService::new(links.clone(), leader_stream.clone(), receiver, acceptor.clone(), dir, tasks.clone());
+        let service = Arc::new(service);
+        tasks.spawn(Task::PeerPort, &runtime, service.clone().serve(self.peer_listener));
+
+        let contacts = Arc::<Contacts>::default();
+        let consensus = Consensus::start(Params {
+            id: identity.member,
+            state: self.data_dir.state(),
+            snapshots: self.data_dir.snapshots(),
+            log: open_log(self.data_dir.log()).await?,
+            caches: self.caches,
+            tasks: tasks.clone(),
+            runtime: runtime.clone(),
+            sink: self.sink,
+            network: NetworkFactory { links: links.clone(), contacts: contacts.clone(), tasks: tasks.clone() },
+            contacts,
+            peers: leader_stream.clone(),
+            disk: disk.clone(),
+            timing: self.timing,
+            snapshot_rules: self.snapshot_rules,
+        })
+        .await?;
+        service.open(consensus.clone());
+        let (raft, contacts) = (consensus.raft().clone(), consensus.contacts().clone());
+        tasks.spawn(Task::LeaderStream, &runtime, leader_stream.run(raft.clone(), disk, tasks.clone()));
+        let leader_end = LeaderEndDetector { id: identity.member, raft, contacts, timing: self.timing, ends, verdicts };
+        tasks.spawn_until_stopped(Task::LeaderEnd, &runtime, leader_end.run());
+        let removal = stop_when_removed(consensus.clone(), local.clone(), self.data_dir.clone(), tasks.clone());
+        tasks.spawn(Task::Removal, &runtime, removal);
+        let comparison = Comparison { consensus: consensus.clone(), links: links.clone(), tasks: tasks.clone() };
+        tasks.spawn_until_stopped(Task::DigestCompare, &runtime, comparison.clone().run());
+        let raise = VersionRaise { consensus: consensus.clone(), links: links.clone() };
+        tasks.spawn_until_stopped(Task::StateVersion, &runtime, raise.run());
+        tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), links.clone()));
+        tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
+        consensus.run();
+        let bootstrap = Bootstrap {
+            consensus: consensus.clone(),
+            links,
+            data_dir: self.data_dir,
+            peer_address: self.peer_address,
+            start: self.start,
+            acceptor,
+        };
+        Ok(Assembled { consensus, local, bootstrap, comparison, verdicts: verdicts_seen })
+    }
+}
+
+async fn open_log(path: PathBuf) -> io::Result<Arc<dyn LogDisk>> {
+    let log = tokio::task::spawn_blocking(move || RocksLogDisk::open(&path)).await.map_err(io::Error::other)??;
+    Ok(Arc::new(log))
+}

@@ -1,0 +1,373 @@
+//! The directory of the store. Each installed snapshot gets a new subdirectory, an epoch, and a pointer names the one
+//! in force. So an installation succeeds as a whole or not at all, and readers of the old store are not disturbed.
+//!
+//! Invariants:
+//! - The pointer is replaced atomically, after the new epoch is complete and synced.
+//! - Epochs that the pointer does not name are deleted at start. Without a pointer, nothing is deleted.
+//!
+//! Layout: `CURRENT` has the number of the epoch as text, and `epoch-<number>/` has its store.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use quorate_state::apply::Machine;
+use quorate_state::range_counts::RangeCounts;
+use quorate_state::read_cache::ReadCache;
+use quorate_state::store::StoreError;
+
+use crate::store::read_cache::SharedReadCache;
+use crate::store::rocks::RocksStore;
+use crate::types::SnapshotDir;
+
+const CURRENT: &str = "CURRENT";
+/// The names of the checkpoints of exports begin with this.
+pub const EXPORT_PREFIX: &str = "export-";
+
+/// Part of error texts: what to do with a damaged member.
+pub const REJOIN_ADVICE: &str = "do not repair it by hand: move the directory aside and keep it. If the others have a \
+    quorum, remove this member from the cluster, then start it with --join; otherwise restore a snapshot";
+
+/// Part of error texts: what to do when the disk is completely full.
+const NEEDS_SPACE: &str = "give the member more disk, or remove what else is on it, then start it again: it goes on \
+    where it was. To have it refuse growth in time, raise --disk-reserve-bytes";
+
+/// Adds advice to the error of a full disk. The databases give such an error only as text.
+pub fn with_advice(error: &str) -> String {
+    let is_full = error.contains("No space left on device") && !error.contains(NEEDS_SPACE);
+    if is_full { format!("{error}; {NEEDS_SPACE}") } else { error.to_owned() }
+}
+
+#[derive(Debug)]
+pub struct StateDir {
+    root: PathBuf,
+    epoch: u64,
+}
+
+impl StateDir {
+    /// Opens the directory. Creates the first epoch in a new one.
+    pub fn open(root: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&root)?;
+        let epoch = read_if_exists(&root.join(CURRENT))?.map_or(Some(0), |bytes| decode_pointer(&bytes));
+        let Some(epoch) = epoch else { return Err(damaged(&root, "CURRENT is not the number of an epoch")) };
+        let mut dir = Self { root, epoch };
+        if epoch == 0 {
+            if dir.has_state()? {
+                return Err(damaged(&dir.root, "CURRENT is missing"));
+            }
+            fs::create_dir_all(dir.path_of(1))?;
+            dir.advance()?;
+        } else if !dir.path().is_dir() {
+            return Err(damaged(&dir.path(), "it is not there"));
+        }
+        dir.remove_leftovers()?;
+        Ok(dir)
+    }
+
+    /// The directory of the store in force.
+    pub fn path(&self) -> PathBuf {
+        self.path_of(self.epoch)
+    }
+
+    fn path_of(&self, epoch: u64) -> PathBuf {
+        self.root.join(format!("epoch-{epoch:06}"))
+    }
+
+    /// Whether there is any state. An interrupted first start may have left an empty first epoch, which does not count.
+    fn has_state(&self) -> io::Result<bool> {
+        for item in fs::read_dir(&self.root)? {
+            let path = item?.path();
+            let is_empty_first = path == self.path_of(1) && fs::read_dir(&path)?.next().is_none();
+            if is_epoch(&path) && !is_empty_first {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Removes old epochs, and checkpoints of exports that a crash has interrupted. They would keep replaced tables for ever.
+    fn remove_leftovers(&self) -> io::Result<()> {
+        for item in fs::read_dir(&self.root)? {
+            let path = item?.path();
+            let is_export = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(EXPORT_PREFIX));
+            if path.is_dir() && (is_export || is_epoch(&path) && path != self.path()) {
+                fs::remove_dir_all(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a snapshot's files into the next epoch, which is not in force yet. Tables never change, so they are linked.
+    /// The other files are copied, because the store writes to them.
+    pub fn stage(&self, snapshot: &SnapshotDir) -> io::Result<PathBuf> {
+        let path = self.path_of(self.epoch + 1);
+        if path.exists() {
+            fs::remove_dir_all(&path)?;
+        }
+        fs::create_dir_all(&path)?;
+        for file in snapshot.files() {
+            let (from, to) = (snapshot.path().join(&file.name), path.join(&file.name));
+            let is_table = Path::new(&file.name).extension().is_some_and(|extension| extension == "sst");
+            if is_table && fs::hard_link(&from, &to).is_ok() {
+                continue;
+            }
+            fs::copy(&from, &to)?;
+            File::open(&to)?.sync_all()?;
+        }
+        File::open(&path)?.sync_all()?;
+        Ok(path)
+    }
+
+    /// Puts the next epoch in force.
+    pub fn advance(&mut self) -> io::Result<()> {
+        let next = self.epoch + 1;
+        write_atomically(&self.root.join(CURRENT), encode_pointer(next).as_bytes())?;
+        self.epoch = next;
+        Ok(())
+    }
+}
+
+/// Other entries do not belong to the store: some file systems show a `.snapshot` in each directory.
+fn is_epoch(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("epoch-"))
+}
+
+fn encode_pointer(epoch: u64) -> String {
+    format!("{epoch}\n")
+}
+
+/// `None` for a pointer that [`encode_pointer`] did not write.
+fn decode_pointer(bytes: &[u8]) -> Option<u64> {
+    let epoch = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?.parse().ok()?;
+    ((1..u64::MAX).contains(&epoch) && encode_pointer(epoch).as_bytes() == bytes).then_some(epoch)
+}
+
+/// Reads a small file. `None`: it does not exist.
+pub fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces a small file as a whole. It is durable when this returns.
+pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_with_mode(path, bytes, 0o666)
+}
+
+/// Like [`write_atomically`], with these permissions less the umask.
+pub fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let new = path.with_extension("new");
+    // A file that a crash has left would keep its permissions.
+    remove_if_exists(&new)?;
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&new, path)?;
+    sync_parent(path)
+}
+
+pub fn remove_if_exists(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+/// Creates a directory and its missing parents. All of them are durable when this returns.
+pub fn create_dir_durably(path: &Path) -> io::Result<()> {
+    create_levels(&std::path::absolute(path)?, sync_parent)
+}
+
+/// Each level is synced before the next one is created. So after a crash, only the last existing level may not be
+/// synced.
+fn create_levels(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|level| !level.exists()).collect();
+    let last = path.ancestors().nth(missing.len()).unwrap_or(path).canonicalize()?;
+    match sync(&last) {
+        // Another user owns this directory, and has created it.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        done => done?,
+    }
+    for level in missing.into_iter().rev() {
+        match fs::create_dir(level) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => sync(level)?,
+        }
+    }
+    Ok(())
+}
+
+/// Makes a created or renamed entry of a directory durable.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+/// The bytes that are free for this user on the disk of `path`.
+pub fn free_bytes_at(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+fn damaged(path: &Path, what: &str) -> io::Error {
+    let text = format!("the state in {} is damaged ({what}); {REJOIN_ADVICE}", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// Explains why a store was not opened. For a damaged store, also says what to do.
+pub fn open_error(path: &Path, error: &StoreError) -> io::Error {
+    let text = error.to_string();
+    // The database reports missing files in different words.
+    let words = ["Corruption: ", "create_if_missing is false", "No such file"];
+    let is_damage = words.iter().any(|word| text.contains(word));
+    if is_damage { damaged(path, &text) } else { io::Error::other(format!("{}: {text}", path.display())) }
+}
+
+/// A store with its caches.
+pub struct CachedStore {
+    pub store: Arc<RocksStore>,
+    pub read_cache: SharedReadCache,
+    /// Caches how many keys a range has.
+    pub counts: RangeCounts,
+}
+
+/// The store in force.
+pub struct CurrentStore(RwLock<Arc<CachedStore>>);
+
+impl CachedStore {
+    /// `read_cache_bytes`: the most that the read cache may take.
+    pub fn of(machine: &Machine<Arc<RocksStore>>, read_cache_bytes: usize) -> Self {
+        let read_cache = SharedReadCache::new(ReadCache::new(machine, read_cache_bytes));
+        Self { store: machine.store().clone(), read_cache, counts: RangeCounts::default() }
+    }
+}
+
+impl CurrentStore {
+    pub fn new(opened: CachedStore) -> Self {
+        Self(RwLock::new(Arc::new(opened)))
+    }
+
+    /// Keep the store only while reading.
+    pub fn get(&self) -> Arc<RocksStore> {
+        self.0.read().store.clone()
+    }
+
+    pub fn cached(&self) -> Arc<CachedStore> {
+        self.0.read().clone()
+    }
+
+    /// Puts another store in force. The old one is deleted with its files when its last reader is gone.
+    pub fn replace(&self, opened: CachedStore) {
+        let old = std::mem::replace(&mut *self.0.write(), Arc::new(opened));
+        old.store.retire();
+    }
+}
+
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+mod tests {
+    /// Only the last level used to be synced. After a power failure, a member that had voted could find itself empty.
+    #[test]
+    fn each_new_level_of_a_path_is_synced_before_the_next_is_made() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().canonicalize().unwrap();
+        let path = root.join("a/b/c");
+        let mut synced = Vec::new();
+        create_levels(&path, |level| {
+            assert!(level.exists() && !level.join("b").exists() && !level.join("c").exists());
+            synced.push(level.to_owned());
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(synced, [root.clone(), root.join("a"), root.join("a/b"), path.clone()]);
+        // An interrupted start may have left the last level unsynced.
+        synced.clear();
+        create_levels(&path, |level| {
+            synced.push(level.to_owned());
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(synced, [path]);
+    }
+
+    use super::*;
+
+    #[test]
+    fn a_staged_epoch_counts_only_once_the_pointer_names_it() {
+        let temp = tempfile::tempdir().unwrap();
+        let (root, from) = (temp.path().join("state"), temp.path().join("from"));
+        fs::create_dir(&from).unwrap();
+        fs::write(from.join("000009.sst"), "table").unwrap();
+        fs::write(from.join("MANIFEST-000005"), "manifest").unwrap();
+        let snapshot = SnapshotDir::open(from.clone()).unwrap();
+
+        let dir = StateDir::open(root.clone()).unwrap();
+        let first = dir.path();
+        let staged = dir.stage(&snapshot).unwrap();
+        assert!(staged.join("000009.sst").exists());
+        drop(dir);
+
+        let mut dir = StateDir::open(root.clone()).unwrap();
+        assert_eq!(dir.path(), first);
+        assert!(!staged.exists(), "a leftover is removed");
+        let staged = dir.stage(&snapshot).unwrap();
+        dir.advance().unwrap();
+        fs::write(staged.join("MANIFEST-000005"), "changed").unwrap();
+        assert_eq!(fs::read_to_string(from.join("MANIFEST-000005")).unwrap(), "manifest", "copied, not linked");
+
+        let dir = StateDir::open(root.clone()).unwrap();
+        assert_eq!(dir.path(), staged);
+        assert!(!first.exists());
+        fs::remove_file(root.join(CURRENT)).unwrap();
+        assert!(StateDir::open(root.clone()).unwrap_err().to_string().contains("CURRENT is missing"));
+        assert!(staged.exists(), "nothing is removed");
+        fs::write(root.join(CURRENT), "3\n").unwrap();
+        fs::remove_dir_all(&staged).unwrap();
+        assert!(StateDir::open(root).unwrap_err().to_string().contains("damaged"));
+    }
+
+    /// A directory without a pointer used to pass for a new one. The member started again with nothing, and its state
+    /// was deleted as a leftover.
+    #[test]
+    fn the_checkpoint_of_an_interrupted_export_is_removed_at_the_next_start() {
+        let temp = tempfile::tempdir().unwrap();
+        let export = temp.path().join("export-a1");
+        drop(StateDir::open(temp.path().to_owned()).unwrap());
+        fs::create_dir_all(export.join("checkpoint")).unwrap();
+        drop(StateDir::open(temp.path().to_owned()).unwrap());
+        assert!(!export.exists());
+    }
+
+    #[test]
+    fn state_without_a_pointer_is_damage_and_stays() {
+        let temp = tempfile::tempdir().unwrap();
+        for epoch in ["epoch-000001", "epoch-000007"] {
+            let root = temp.path().join(epoch);
+            let mut dir = StateDir::open(root.clone()).unwrap();
+            dir.epoch = epoch[6..].parse::<u64>().unwrap() - 1;
+            fs::create_dir_all(root.join(epoch)).unwrap();
+            dir.advance().unwrap();
+            fs::write(root.join(epoch).join("000009.sst"), "table").unwrap();
+            assert_eq!(StateDir::open(root.clone()).unwrap().path(), root.join(epoch));
+
+            for lost in [None, Some(&b"0"[..]), Some(b""), Some(b"\xff\n"), Some(b"+7\n")] {
+                match lost {
+                    None => fs::remove_file(root.join(CURRENT)).unwrap(),
+                    Some(bytes) => fs::write(root.join(CURRENT), bytes).unwrap(),
+                }
+                let error = StateDir::open(root.clone()).unwrap_err().to_string();
+                assert!(error.contains("damaged") && error.contains("--join"), "{error}");
+                assert_eq!(fs::read_to_string(root.join(epoch).join("000009.sst")).unwrap(), "table");
+            }
+        }
+        // A first start that was interrupted before the pointer was written starts again.
+        let root = temp.path().join("begun");
+        fs::create_dir_all(root.join("epoch-000001")).unwrap();
+        assert_eq!(StateDir::open(root.clone()).unwrap().path(), root.join("epoch-000001"));
+    }
+}

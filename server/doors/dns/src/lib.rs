@@ -1,0 +1,200 @@
+//! DNS, for programs that have no other way to find services. UDP and TCP on one address.
+//!
+//! Answers come from this member's own store. They may be old, but they need no quorum.
+//!
+//! Invariants:
+//! - The number of queries in progress is limited. Further queries wait in the kernel, or the kernel drops them.
+//! - An answer leaves from the address that was asked (RFC 2181, 4.1), even if the host has several addresses.
+//! - A socket that fails for one query serves the next one.
+#![deny(clippy::disallowed_macros)]
+
+mod answer;
+mod question;
+mod server;
+
+use std::convert::Infallible;
+use std::io::{self, IoSliceMut};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use hickory_proto::rr::Name;
+use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use quorate_base::net::open_files::{Caller, has_room};
+use quorate_base::net::socket::pause_after;
+use quorate_base::runtime::tasks::{Task, Tasks};
+use quorate_member::discovery::Discovery;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use server::{Answers, Transport};
+
+/// UDP queries that are in progress at the same time.
+const QUERIES_MAX: usize = 64;
+const CONNECTIONS_MAX: usize = 256;
+const QUERY_BYTES_MAX: usize = 4_096;
+/// The kernel may return several packets of one sender at once. This is their largest total size.
+const PACKETS_BYTES_MAX: usize = 64 << 10;
+/// With port 0, the kernel chooses a port that is free for UDP. Another program may use the same port for TCP.
+const FREE_PORT_ATTEMPTS: u32 = 50;
+/// How long a connection may wait for its next query, and for each part of a query.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// Sockets that are bound, but not served yet.
+pub struct Sockets {
+    udp: UdpSocket,
+    tcp: TcpListener,
+}
+
+impl Sockets {
+    pub fn bind(address: &str) -> io::Result<Self> {
+        let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+        let any_port = addresses.iter().any(|address| address.port() == 0);
+        let mut attempts = if any_port { FREE_PORT_ATTEMPTS } else { 1 };
+        let (udp, tcp) = loop {
+            attempts -= 1;
+            let udp = UdpSocket::bind(&addresses[..])?;
+            match TcpListener::bind(udp.local_addr()?) {
+                Ok(tcp) => break (udp, tcp),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && attempts > 0 => {}
+                Err(error) => return Err(error),
+            }
+        };
+        udp.set_nonblocking(true)?;
+        tcp.set_nonblocking(true)?;
+        Ok(Self { udp, tcp })
+    }
+
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.udp.local_addr()
+    }
+
+    /// Answers queries for `domain` until the member stops.
+    pub fn serve(self, discovery: &Arc<Discovery>, domain: &Name, tasks: &Tasks) -> io::Result<()> {
+        let answers = Arc::new(Answers::new(Arc::clone(discovery), domain.clone()));
+        let runtime = discovery.runtime();
+        let _entered = runtime.enter();
+        let udp = tokio::net::UdpSocket::from_std(self.udp)?;
+        let tcp = tokio::net::TcpListener::from_std(self.tcp)?;
+        let state = UdpSocketState::new((&udp).into())?;
+        tasks.spawn(Task::DnsUdp, runtime, packets(udp, state, Arc::clone(&answers), tasks.clone()));
+        tasks.spawn(Task::DnsTcp, runtime, connections(tcp, answers, tasks.clone()));
+        Ok(())
+    }
+}
+
+async fn packets(
+    socket: tokio::net::UdpSocket,
+    state: UdpSocketState,
+    answers: Arc<Answers>,
+    tasks: Tasks,
+) -> Result<(), Infallible> {
+    let mut stopped = std::pin::pin!(tasks.stopped());
+    let mut in_flight = FuturesUnordered::new();
+    let mut buffer = vec![0; PACKETS_BYTES_MAX];
+    loop {
+        let received = tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(()),
+            Some(()) = in_flight.next(), if !in_flight.is_empty() => continue,
+            received = receive(&socket, &state, &mut buffer), if in_flight.len() < QUERIES_MAX => received,
+        };
+        match received {
+            Ok(meta) => {
+                for query in
+                    buffer[..meta.len].chunks(meta.stride.max(1)).filter(|query| query.len() <= QUERY_BYTES_MAX)
+                {
+                    let (socket, state, answers, query) = (&socket, &state, &answers, query.to_vec());
+                    let asked = meta.dst_ip.map(|address| address.to_canonical());
+                    in_flight.push(async move {
+                        if let Some(answer) = answers.answer(&query, Transport::Udp, asked).await {
+                            send(socket, state, &meta, &answer).await;
+                        }
+                    });
+                }
+            }
+            Err(error) => pause_after(&error, "a DNS packet").await,
+        }
+    }
+}
+
+async fn receive(socket: &tokio::net::UdpSocket, state: &UdpSocketState, buffer: &mut [u8]) -> io::Result<RecvMeta> {
+    let mut meta = [RecvMeta::default()];
+    let received =
+        socket.async_io(Interest::READABLE, || state.recv(socket.into(), &mut [IoSliceMut::new(buffer)], &mut meta));
+    received.await?;
+    Ok(meta[0])
+}
+
+/// Sends an answer from the address that was asked.
+async fn send(socket: &tokio::net::UdpSocket, state: &UdpSocketState, asked: &RecvMeta, answer: &[u8]) {
+    let (destination, src_ip) = (asked.addr, asked.dst_ip);
+    let answer = Transmit { destination, ecn: None, contents: answer, segment_size: None, src_ip };
+    let sent = socket.async_io(Interest::WRITABLE, || state.try_send(socket.into(), &answer)).await;
+    // The client may have gone. If not, it asks again.
+    if let Err(error) = sent {
+        tracing::debug!(%error, "a DNS answer was not sent");
+    }
+}
+
+async fn connections(listener: tokio::net::TcpListener, answers: Arc<Answers>, tasks: Tasks) -> Result<(), Infallible> {
+    let mut stopped = std::pin::pin!(tasks.stopped());
+    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(()),
+            accepted = listener.accept() => accepted,
+        };
+        match (accepted, Arc::clone(&room).try_acquire_owned()) {
+            (Ok((stream, _)), Ok(permit)) if has_room(&stream, Caller::Client) => {
+                let answers = Arc::clone(&answers);
+                tasks.spawn_until_stopped(Task::DnsConnection, &Handle::current(), async move {
+                    let _permit = permit;
+                    connection(stream, &answers).await
+                });
+            }
+            (Ok(_), _) => tracing::debug!("too many DNS connections: one is refused"),
+            (Err(error), _) => pause_after(&error, "a DNS connection").await,
+        }
+    }
+}
+
+/// Answers the queries of a connection one after the other. The length of a message comes before it.
+async fn connection(mut stream: TcpStream, answers: &Answers) -> io::Result<()> {
+    let asked = stream.local_addr()?.ip().to_canonical();
+    loop {
+        let mut length = [0; 2];
+        // The client sends nothing more, or not in time.
+        let Ok(Ok(_)) = timeout(IDLE_MAX, stream.read_exact(&mut length)).await else { return Ok(()) };
+        let length = usize::from(u16::from_be_bytes(length));
+        if length > QUERY_BYTES_MAX {
+            return Ok(());
+        }
+        let mut query = vec![0; length];
+        timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
+        let Some(answer) = answers.answer(&query, Transport::Tcp, Some(asked)).await else { return Ok(()) };
+        let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
+        let framed = [&length.to_be_bytes()[..], &answer].concat();
+        timeout(IDLE_MAX, stream.write_all(&framed)).await??;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_0_finds_a_port_that_is_free_for_both_transports() {
+        let address = "127.9.8.6:0";
+        let _others: Vec<TcpListener> = (0..400).map(|_| TcpListener::bind(address).unwrap()).collect();
+        for _ in 0..400 {
+            let sockets = Sockets::bind(address).unwrap();
+            assert_eq!(sockets.tcp.local_addr().unwrap(), sockets.address().unwrap());
+        }
+    }
+}

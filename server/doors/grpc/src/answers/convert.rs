@@ -1,0 +1,115 @@
+//! Converts results of the state machine to messages of the native API.
+
+use quorate_consensus::MemberRecord;
+use quorate_proto::{Key, LeaseId, Revision, v1};
+use quorate_state::command::{RangeQuery, Span, Txn, TxnOp};
+use quorate_state::outcome::{Change, ChangeKind, DeleteDone, KeyValue, Meta, PutDone, RangeDone, TxnDone, TxnResult};
+
+pub fn key_value(kv: KeyValue) -> v1::KeyValue {
+    v1::KeyValue { value: kv.value, ..meta(kv.key, &kv.meta) }
+}
+
+/// A key without its value.
+pub fn meta(key: Key, meta: &Meta) -> v1::KeyValue {
+    v1::KeyValue {
+        key: key.into_bytes(),
+        value: bytes::Bytes::new(),
+        create_revision: meta.create_revision.get(),
+        mod_revision: meta.mod_revision.get(),
+        version: meta.version,
+        lease_id: LeaseId::wire(meta.lease),
+        created_unix_ms: meta.created_ms,
+        modified_unix_ms: meta.modified_ms,
+    }
+}
+
+pub fn range(done: RangeDone, header: Option<v1::Header>) -> v1::RangeResponse {
+    v1::RangeResponse {
+        header,
+        kvs: done.kvs.into_iter().map(key_value).collect(),
+        more: done.more,
+        count: count(done.count),
+    }
+}
+
+pub fn put(done: PutDone, header: Option<v1::Header>, log_index: u64) -> v1::PutResponse {
+    v1::PutResponse {
+        header,
+        key: done.key.into_bytes(),
+        previous: done.previous.map(key_value),
+        lease_id: LeaseId::wire(done.lease),
+        log_index,
+        replayed: false,
+    }
+}
+
+pub fn delete(done: DeleteDone, header: Option<v1::Header>, log_index: u64) -> v1::DeleteResponse {
+    v1::DeleteResponse {
+        header,
+        deleted: count(done.deleted),
+        previous: done.previous.into_iter().map(key_value).collect(),
+        log_index,
+        replayed: false,
+    }
+}
+
+/// `asked` is the transaction of the request.
+pub fn txn(done: TxnDone, asked: &Txn, header: Option<v1::Header>, log_index: u64) -> v1::TxnResponse {
+    let branch = if done.succeeded { &asked.then } else { &asked.otherwise };
+    let results = done.results.into_iter().zip(branch.iter().map(Some).chain(std::iter::repeat(None)));
+    let responses = results.map(|(result, op)| v1::TxnOpResponse { response: Some(op_response(result, op)) }).collect();
+    v1::TxnResponse { header, succeeded: done.succeeded, responses, log_index, replayed: false }
+}
+
+/// A range of one key was a get, whose response has its own type.
+fn op_response(result: TxnResult, op: Option<&TxnOp>) -> v1::txn_op_response::Response {
+    use v1::txn_op_response::Response;
+    match (result, op) {
+        (TxnResult::Range(done), Some(TxnOp::Range(RangeQuery { span: Span::Key(_), .. }))) => {
+            let kv = done.kvs.into_iter().next().map(key_value);
+            Response::Get(v1::GetResponse { header: None, kv })
+        }
+        (TxnResult::Range(done), _) => Response::Range(range(done, None)),
+        (TxnResult::Put(done), _) => Response::Put(put(done, None, 0)),
+        (TxnResult::Delete(done), _) => Response::Delete(delete(done, None, 0)),
+        (TxnResult::Txn(done), Some(TxnOp::Txn(asked))) => Response::Txn(txn(done, asked, None, 0)),
+        (TxnResult::Txn(done), _) => Response::Txn(txn(done, &Txn::default(), None, 0)),
+    }
+}
+
+pub fn count(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+/// `previous` is the key's value before the change, if the client asked for it.
+pub fn event(change: &Change, revision: Revision, previous: Option<KeyValue>) -> v1::Event {
+    let previous = previous.map(key_value);
+    match &change.kind {
+        ChangeKind::Put { meta, value } => v1::Event {
+            kind: v1::event::Kind::Put.into(),
+            kv: Some(v1::KeyValue { value: value.clone(), ..self::meta(change.key.clone(), meta) }),
+            previous,
+            lease_ended: false,
+        },
+        ChangeKind::Delete { lease_ended } => v1::Event {
+            kind: v1::event::Kind::Delete.into(),
+            kv: Some(deleted(&change.key, revision)),
+            previous,
+            lease_ended: *lease_ended,
+        },
+    }
+}
+
+fn deleted(key: &Key, revision: Revision) -> v1::KeyValue {
+    v1::KeyValue { key: key.to_bytes(), mod_revision: revision.get(), ..v1::KeyValue::default() }
+}
+
+pub fn member(member: MemberRecord) -> v1::Member {
+    v1::Member {
+        id: member.id.get(),
+        name: member.name,
+        peer_address: member.peer_address,
+        client_address: member.client_address,
+        learner: member.learner,
+    }
+}

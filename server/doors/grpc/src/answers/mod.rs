@@ -1,0 +1,4 @@
+//! Turns results and errors of the member into messages of the native API.
+
+pub mod convert;
+pub mod errors;

@@ -1,0 +1,154 @@
+//! `Election`: each lease has one contender, whose value is the candidate's.
+//!
+//! Invariants:
+//! - The leader is the contender with the lowest create revision. This revision is its term.
+//! - Error texts are etcd's. The code is `Unknown` where etcd passes on the error of a client library.
+
+use std::sync::Arc;
+
+use futures::future::ready;
+use futures::stream::StreamExt as _;
+use quorate_member::access::caller;
+use quorate_member::locks::{self, Call, Locks, Observed, Observer, created_at};
+use quorate_member::member::Member;
+use quorate_proto::etcd::v3electionpb::election_server::Election;
+use quorate_proto::etcd::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+    ResignRequest, ResignResponse,
+};
+use quorate_proto::{Key, Revision};
+use quorate_state::command::{Command, Delete, Principal, Span, Txn, TxnOp};
+use quorate_state::outcome::KeyValue;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Response, Status};
+
+use super::errors::{EtcdError, Result};
+use super::lock::{acquire, call, refusal, wanted, without_code};
+use super::{answers, deadline_of, etcd_header, header, require_leader, wants_leader};
+use crate::requests::streams::leaders;
+use crate::{Reply, ReplyStream};
+
+pub struct ElectionService(pub Locks);
+
+const NOT_LEADER: &str = "election: not leader";
+
+const fn unknown(text: &'static str) -> EtcdError {
+    EtcdError { code: Code::Unknown, text: std::borrow::Cow::Borrowed(text) }
+}
+
+/// The leadership that the request names.
+fn leadership(leader: Option<LeaderKey>) -> Result<LeaderKey> {
+    leader.ok_or_else(|| unknown("\"leader\" field must be provided"))
+}
+
+/// Refuses a name that no key can begin with, because each read would copy it several times.
+fn checked(name: &[u8]) -> Result<&[u8]> {
+    if name.len() > Key::BYTES_MAX { Err(super::errors::TOO_LARGE) } else { Ok(name) }
+}
+
+async fn campaign(locks: &Locks, who: Principal, call: Call, request: CampaignRequest) -> Result<CampaignResponse> {
+    let handle = locks.election(&who, &request.name);
+    let (lease, wanted) = wanted(&handle.name, request.lease, request.value, true)?;
+    let held = acquire(&handle, call, &wanted, request.lease, NOT_LEADER).await?;
+    let leader =
+        LeaderKey { name: request.name, key: held.key.into_bytes(), rev: held.token.get(), lease: lease.get() };
+    Ok(CampaignResponse { header: Some(header(&locks.member, held.revision)), leader: Some(leader) })
+}
+
+async fn proclaim(locks: &Locks, who: Principal, request: ProclaimRequest, end: Instant) -> Result<ProclaimResponse> {
+    let leader = leadership(request.leader)?;
+    let (handle, key) = (locks.election(&who, &leader.name), Key::new(leader.key)?);
+    // As in etcd, a candidate that still waits can also change its value.
+    let written = locks::proclaim(&handle, &key, Revision(leader.rev), request.value, true, end).await?;
+    let written = written.ok_or_else(|| unknown(NOT_LEADER))?;
+    Ok(ProclaimResponse { header: Some(etcd_header(written.header)) })
+}
+
+/// Deletes the candidate's key if it has the term of the request.
+pub fn resignation(request: ResignRequest) -> Result<Txn> {
+    let leader = leadership(request.leader)?;
+    let key = Key::new(leader.key)?;
+    let delete = Delete::new(Span::Key(key.clone()));
+    let compares = vec![created_at(&key, Revision(leader.rev))];
+    Ok(Txn { compares, then: vec![TxnOp::Delete(delete)], otherwise: Vec::new() })
+}
+
+async fn resign(member: &Member, who: Principal, request: ResignRequest, end: Instant) -> Result<ResignResponse> {
+    let txn = resignation(request)?;
+    let written = member.write(&who, None, Command::Txn(txn), end).await?;
+    Ok(ResignResponse { header: Some(etcd_header(written.header)) })
+}
+
+async fn leader(locks: &Locks, who: Principal, request: LeaderRequest, end: Instant) -> Result<LeaderResponse> {
+    locks.member.barrier(end).await?;
+    match locks.election(&who, checked(&request.name)?).leader().await? {
+        (Some(kv), revision) => Ok(response(&locks.member, revision, kv)),
+        (None, _) => Err(unknown("election: no leader")),
+    }
+}
+
+fn response(member: &Member, revision: Revision, kv: KeyValue) -> LeaderResponse {
+    LeaderResponse { header: Some(header(member, revision)), kv: Some(answers::key_value(kv)) }
+}
+
+type Leaders = ReplyStream<LeaderResponse>;
+
+/// The current leader and each new one. The etcd API does not report that there is no leader.
+async fn observe(
+    locks: &Locks,
+    who: Principal,
+    request: LeaderRequest,
+    metadata: &MetadataMap,
+) -> Result<Leaders, Status> {
+    let end = deadline_of(metadata)?;
+    let handle = locks.election(&who, checked(&request.name)?);
+    let begun = Observer::begin(handle, None, wants_leader(metadata), end).await;
+    let (observer, first) = begun.map_err(|error| without_code(&locks.member, refusal(error, NOT_LEADER)))?;
+    let member = Arc::clone(&locks.member);
+    Ok(Box::pin(leaders(observer, first).filter_map(move |next| {
+        ready(match next {
+            Ok(Observed { revision, leader }) => leader.map(|kv| Ok(response(&member, revision, kv))),
+            Err(Some(error)) => Some(Err(without_code(&member, refusal(error, NOT_LEADER)))),
+            Err(None) => Some(Err(super::errors::STOPPED.into())),
+        })
+    })))
+}
+
+#[tonic::async_trait]
+impl Election for ElectionService {
+    type ObserveStream = Leaders;
+
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
+        let (who, call) = (caller(&request), call(&self.0.member, &request)?);
+        let won = campaign(&self.0, who, call, request.into_inner()).await;
+        won.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+    }
+
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
+        require_leader(&self.0.member, request.metadata())?;
+        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
+        let done = proclaim(&self.0, who, request.into_inner(), end).await;
+        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+    }
+
+    async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
+        require_leader(&self.0.member, request.metadata())?;
+        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
+        let done = leader(&self.0, who, request.into_inner(), end).await;
+        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+    }
+
+    async fn observe(&self, request: Request<LeaderRequest>) -> Reply<Self::ObserveStream> {
+        let who = caller(&request);
+        let (metadata, _, request) = request.into_parts();
+        Ok(Response::new(observe(&self.0, who, request, &metadata).await?))
+    }
+
+    async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
+        require_leader(&self.0.member, request.metadata())?;
+        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
+        let done = resign(&self.0.member, who, request.into_inner(), end).await;
+        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+    }
+}

@@ -1,0 +1,176 @@
+//! etcd's v3 API, for its existing clients.
+//!
+//! A request is translated to the commands and reads of the native API, on the same keys. The crate `quorate-state`
+//! decides what a request means. Differences from etcd, and their reasons, are in `docs/etcd-compatibility.md`.
+//!
+//! Invariants:
+//! - Checks here depend only on the request. All other rules are in the state machine.
+//! - Texts and codes of errors are etcd's. They are in one table, `errors`.
+//! - The revision in a header is that of the store when the response was made, never the revision that was asked for.
+
+mod answers;
+mod auth;
+mod cluster;
+mod election;
+mod errors;
+#[cfg(test)]
+mod fuzz;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
+mod overlaps;
+mod range_stream;
+pub(super) mod requests;
+mod watch;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use quorate_consensus::Leadership;
+use quorate_member::access::caller;
+use quorate_member::locks::Locks;
+use quorate_member::member::Member;
+use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
+use quorate_proto::{Revision, v1};
+use quorate_state::command::Principal;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::service::RoutesBuilder;
+use tonic::{Request, Response, Status};
+
+use crate::requests::deadline;
+use crate::requests::limits::{ETCD_REQUEST_MAX, MESSAGE_EXTRA_BYTES};
+use crate::watches::WatchService;
+use errors::Result;
+pub(super) use errors::{EtcdError, TOO_MANY_OPS};
+
+/// The beginnings of the paths of this API.
+pub const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
+
+/// The version of the etcd API. Clients decide by it which requests they may send.
+pub const WIRE_VERSION: &str = "3.6.0";
+
+/// Adds the services of the etcd API to the client port.
+pub fn add_services(routes: &mut RoutesBuilder, locks: &Locks) {
+    let member = &locks.member;
+    let bytes_max = member.limits.request_bytes_max + MESSAGE_EXTRA_BYTES;
+    let kv = pb::kv_server::KvServer::new(kv::KvService(Arc::clone(member))).max_decoding_message_size(bytes_max);
+    routes
+        .add_service(kv)
+        .add_service(WatchService::<watch::Watches>::new(Arc::clone(member)))
+        .add_service(pb::lease_server::LeaseServer::new(lease::LeaseService(Arc::clone(member))))
+        .add_service(pb::cluster_server::ClusterServer::new(cluster::ClusterService(Arc::clone(member))))
+        .add_service(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService(Arc::clone(
+            member,
+        ))))
+        .add_service(pb::auth_server::AuthServer::new(auth::AuthService(Arc::clone(member))))
+        .add_service(v3lockpb::lock_server::LockServer::new(lock::LockService(locks.clone())))
+        .add_service(
+            v3electionpb::election_server::ElectionServer::new(election::ElectionService(locks.clone()))
+                .max_decoding_message_size(bytes_max),
+        );
+}
+
+/// The deadline of a request: that of its caller, but at most [`ETCD_REQUEST_MAX`].
+/// Unlike in the native API, no time is reserved for the way back. After a time-out before their own deadline, some
+/// clients repeat reads and lease calls.
+fn deadline_of(metadata: &MetadataMap) -> Result<Instant> {
+    let timeout = deadline::timeout(metadata)?.unwrap_or(ETCD_REQUEST_MAX);
+    Ok(Instant::now() + timeout.min(ETCD_REQUEST_MAX))
+}
+
+/// Handles one request for its caller. If the client requires a leader and there is none, it is refused at once.
+async fn unary_for<'r, Q, A, F>(
+    member: &'r Member,
+    request: Request<Q>,
+    run: impl FnOnce(&'r Member, Principal, Q, Instant) -> F,
+) -> Result<Response<A>, Status>
+where
+    F: Future<Output = Result<A>>,
+{
+    let deadline = deadline_of(request.metadata())?;
+    require_leader(member, request.metadata())?;
+    match run(member, caller(&request), request.into_inner(), deadline).await {
+        Ok(answer) => Ok(Response::new(answer)),
+        Err(refused) => Err(or_corrupt(member, refused).into()),
+    }
+}
+
+/// Replaces `UNHEALTHY` by `CORRUPT` if this member cannot serve because members have different digests.
+fn or_corrupt(member: &Member, refused: EtcdError) -> EtcdError {
+    let differs = refused == errors::UNHEALTHY && member.consensus.diverged().is_some();
+    if differs { errors::CORRUPT } else { refused }
+}
+
+/// Whether a request was refused because its client has not logged in. The code of etcd's error does not say so.
+pub fn asks_for_login(status: &Status) -> bool {
+    status.message() == errors::USER_EMPTY.text
+}
+
+/// Whether the client prefers an error to waiting for a leader.
+fn wants_leader(metadata: &MetadataMap) -> bool {
+    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
+}
+
+/// Refuses the request if the client requires a leader and there is none.
+fn require_leader(member: &Member, metadata: &MetadataMap) -> Result<(), Status> {
+    if wants_leader(metadata) && !has_leader(member) { Err(errors::NO_LEADER.into()) } else { Ok(()) }
+}
+
+/// Completes when a stream has to end, with the status for the client. Reasons: this member stops, or the client
+/// requires a leader and contact with it is lost.
+fn stream_over(member: &Arc<Member>, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
+    let (closing, needs_leader) = (member.until_closing(), wants_leader(metadata));
+    let mut contact = member.hub.contact_lost();
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = closing => errors::STOPPED.into(),
+            // An error means that the hub has ended, and with it this member.
+            _ = contact.wait_for(|lost| *lost), if needs_leader => errors::NO_LEADER.into(),
+        }
+    })
+}
+
+/// Whether this member knows a leader, and has recently heard from it.
+pub fn has_leader(member: &Member) -> bool {
+    let known = !matches!(*member.consensus.leadership().borrow(), Leadership::Following { leader: None });
+    known && !*member.hub.contact_lost().borrow()
+}
+
+/// The header of a response that reflects `revision`.
+fn header(member: &Member, revision: Revision) -> pb::ResponseHeader {
+    etcd_header(member.header(revision))
+}
+
+/// The native header has the same fields.
+fn etcd_header(header: v1::Header) -> pb::ResponseHeader {
+    pb::ResponseHeader {
+        cluster_id: header.cluster_id,
+        member_id: header.member_id,
+        revision: header.revision,
+        raft_term: header.raft_term,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// After a time-out before its own deadline, etcd's Go client repeats reads and lease calls.
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_is_answered_at_its_deadline_and_not_before() {
+        let left = |timeout: Option<&str>| {
+            let mut metadata = MetadataMap::new();
+            timeout.map(|timeout| metadata.insert("grpc-timeout", timeout.parse().unwrap()));
+            deadline_of(&metadata).map(|deadline| deadline - Instant::now())
+        };
+        assert_eq!(left(Some("200m")), Ok(Duration::from_millis(200)));
+        assert_eq!(left(Some("300S")), Ok(Duration::from_secs(7)));
+        assert_eq!(left(None), Ok(Duration::from_secs(7)));
+        assert_eq!(left(Some("soon")).unwrap_err().code, tonic::Code::InvalidArgument);
+    }
+}

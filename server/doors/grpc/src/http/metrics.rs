@@ -1,0 +1,165 @@
+//! `/metrics`, in the text format of Prometheus. It has the counters of [`telemetry`](quorate_base::telemetry), the state of
+//! the member at this moment, and copies under the names that dashboards for etcd ask for.
+//!
+//! Invariants:
+//! - The answer needs no quorum and no credentials, and has no keys.
+
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use prometheus::core::Collector;
+use prometheus::process_collector::ProcessCollector;
+use prometheus::proto::MetricFamily;
+use prometheus::{IntCounter, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
+use quorate_base::runtime::tasks::Work;
+use quorate_member::member::Member;
+use quorate_state::store::Store as _;
+use quorate_state::view::View;
+use tokio::sync::Semaphore;
+use tonic::body::Body;
+
+use super::{response, text, whole};
+use crate::answers::convert::count;
+use crate::etcd::WIRE_VERSION;
+
+/// Our name, and etcd's name for the same values.
+const ETCD_NAMES: [(&str, &str); 26] = [
+    ("quorate_has_leader", "etcd_server_has_leader"),
+    ("quorate_is_leader", "etcd_server_is_leader"),
+    ("quorate_is_learner", "etcd_server_is_learner"),
+    ("quorate_leader_changes_total", "etcd_server_leader_changes_seen_total"),
+    ("quorate_log_committed_entries_total", "etcd_server_proposals_committed_total"),
+    ("quorate_log_applied_entries_total", "etcd_server_proposals_applied_total"),
+    ("quorate_writes_failed_total", "etcd_server_proposals_failed_total"),
+    ("quorate_writes_pending", "etcd_server_proposals_pending"),
+    ("quorate_log_sync_duration_seconds", "etcd_disk_wal_fsync_duration_seconds"),
+    ("quorate_apply_duration_seconds", "etcd_disk_backend_commit_duration_seconds"),
+    ("quorate_store_bytes", "etcd_mvcc_db_total_size_in_bytes"),
+    ("quorate_store_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"),
+    ("quorate_store_max_bytes", "etcd_server_quota_backend_bytes"),
+    ("quorate_client_sent_bytes_total", "etcd_network_client_grpc_sent_bytes_total"),
+    ("quorate_client_received_bytes_total", "etcd_network_client_grpc_received_bytes_total"),
+    ("quorate_peer_sent_bytes_total", "etcd_network_peer_sent_bytes_total"),
+    ("quorate_peer_received_bytes_total", "etcd_network_peer_received_bytes_total"),
+    ("quorate_peer_round_trip_seconds", "etcd_network_peer_round_trip_time_seconds"),
+    ("quorate_peer_failures_total", "etcd_network_peer_sent_failures_total"),
+    ("quorate_revision", "etcd_debugging_mvcc_current_revision"),
+    ("quorate_compact_revision", "etcd_debugging_mvcc_compact_revision"),
+    ("quorate_keys", "etcd_debugging_mvcc_keys_total"),
+    ("quorate_watches", "etcd_debugging_mvcc_watcher_total"),
+    ("quorate_slow_watches", "etcd_debugging_mvcc_slow_watcher_total"),
+    ("process_open_fds", "os_fd_used"),
+    ("process_max_fds", "os_fd_limit"),
+];
+
+/// Scrapes share their threads with long reads, and must leave most of them free.
+static SCRAPES: Semaphore = Semaphore::const_new(2);
+
+pub async fn serve(member: &Arc<Member>) -> Response<Body> {
+    let (_turn, measured) = (SCRAPES.acquire().await, Arc::clone(member));
+    // Counting the open files and asking the disk can take long.
+    match member.tasks.blocking(Work::Look, move || page(&measured)).await {
+        Ok(Ok(page)) => response(StatusCode::OK, TEXT_FORMAT, whole(page)),
+        Ok(Err(error)) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+        Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping\n"),
+    }
+}
+
+fn page(member: &Member) -> prometheus::Result<String> {
+    let mut families = member.tasks.metrics.gather();
+    families.extend(ProcessCollector::for_self().collect());
+    families.extend(info(member)?);
+    for (name, help, value) in consensus(member).into_iter().chain(content(member)).chain(resources(member)) {
+        families.extend(single(Opts::new(name, help), value)?);
+    }
+    for (ours, etcds) in ETCD_NAMES {
+        if let Some(mut copy) = families.iter().find(|family| family.name() == ours).cloned() {
+            copy.set_name(etcds.to_owned());
+            families.push(copy);
+        }
+    }
+    TextEncoder::new().encode_to_string(&families)
+}
+
+/// A metric with one value. Names that end with `_total` are counters.
+fn single(options: Opts, value: i64) -> prometheus::Result<Vec<MetricFamily>> {
+    if options.name.ends_with("_total") {
+        let counter = IntCounter::with_opts(options)?;
+        counter.inc_by(value.unsigned_abs());
+        return Ok(counter.collect());
+    }
+    let gauge = IntGauge::with_opts(options)?;
+    gauge.set(value);
+    Ok(gauge.collect())
+}
+
+fn info(member: &Member) -> prometheus::Result<Vec<MetricFamily>> {
+    let options = Opts::new("quorate_info", "Always 1. The labels describe this member.")
+        .const_label("version", env!("CARGO_PKG_VERSION"))
+        .const_label("member_id", member.identity.member_id.to_string())
+        .const_label("cluster_id", format!("{:016x}", member.identity.cluster_id));
+    let mut families = single(options, 1)?;
+    let cluster_version = WIRE_VERSION.rsplit_once('.').map_or(WIRE_VERSION, |(release, _)| release);
+    for (name, label, value) in [
+        ("etcd_server_id", "server_id", format!("{:x}", member.identity.member_id.get())),
+        ("etcd_server_version", "server_version", WIRE_VERSION.to_owned()),
+        ("etcd_cluster_version", "cluster_version", cluster_version.to_owned()),
+    ] {
+        families.extend(single(Opts::new(name, "Always 1. The label is etcd's.").const_label(label, value), 1)?);
+    }
+    Ok(families)
+}
+
+/// The name, the help text and the value of a metric.
+type Reading = (&'static str, &'static str, i64);
+
+fn consensus(member: &Member) -> Vec<Reading> {
+    let (status, own) = (member.consensus.status(), member.identity.member_id);
+    let voters = || status.members.iter().filter(|record| !record.learner);
+    vec![
+        ("quorate_has_leader", "1 if this member hears a leader with a quorum.", status.leader.is_some().into()),
+        ("quorate_is_leader", "1 if this member leads.", (status.leader == Some(own)).into()),
+        ("quorate_is_learner", "1 if this member has no vote.", voters().all(|record| record.id != own).into()),
+        ("quorate_voters", "Members with a vote.", count(voters().count() as u64)),
+        ("quorate_term", "The Raft term.", count(status.term)),
+        ("quorate_log_committed_entries_total", "The last committed log index.", count(status.committed_index)),
+        ("quorate_log_applied_entries_total", "The last applied log index.", count(status.applied_index)),
+        ("quorate_log_bytes", "The size of the log on disk.", count(status.log_bytes)),
+        ("quorate_write_queue_length", "Writes that wait for a batch here.", count(member.consensus.queued_writes())),
+        (
+            "quorate_apply_queue_length",
+            "Committed log entries that are not applied yet.",
+            count(status.committed_index.saturating_sub(status.applied_index)),
+        ),
+        ("quorate_diverged", "1 if members differ without a majority.", member.consensus.diverged().is_some().into()),
+    ]
+}
+
+/// Empty if the store cannot be read. The other metrics matter most then.
+fn content(member: &Member) -> Vec<Reading> {
+    let store = member.consensus.store();
+    let Ok(view) = View::new(store.snapshot()) else { return Vec::new() };
+    vec![
+        ("quorate_revision", "The newest revision.", view.revision().get()),
+        ("quorate_compact_revision", "The oldest readable revision.", view.compact_revision().get()),
+        ("quorate_keys", "Keys in the store.", count(view.counts().keys)),
+        ("quorate_leases", "Leases in the store.", count(view.counts().leases)),
+    ]
+}
+
+fn resources(member: &Member) -> Vec<Reading> {
+    let disk = member.consensus.disk();
+    let mut readings = vec![
+        ("quorate_alarms", "Problems that quorate status names.", count(member.alarms().len() as u64)),
+        ("quorate_watches", "Open watches.", count(member.hub.watches() as u64)),
+        ("quorate_slow_watches", "Watches that read stored history.", count(member.hub.slow_watches() as u64)),
+        ("quorate_store_bytes", "The size of the store.", count(member.consensus.store().bytes())),
+        ("quorate_store_max_bytes", "The quota, or the size that the disk allows.", count(member.store_bytes_max())),
+        ("quorate_disk_free_bytes", "Free space on the disk of the store.", count(member.disk_free_bytes())),
+        ("quorate_disk_reserve_bytes", "With less free space, growth is refused.", count(disk.reserve_bytes())),
+        ("quorate_space_short", "1 if the reserve or the quota is reached.", disk.is_short().into()),
+    ];
+    let expiry = |ends| ("quorate_certificate_expiry_timestamp_seconds", "When the first certificate expires.", ends);
+    readings.extend(member.tls.first_expiry().map(expiry));
+    readings
+}

@@ -1,0 +1,185 @@
+//! Everything on the client port that is not gRPC.
+//!
+//! | file | paths |
+//! |---|---|
+//! | `probes`, `metrics` | `/livez`, `/readyz`, `/health`, `/version`, `/metrics` |
+//! | `etcd` | `/v3/…`: etcd's JSON gateway |
+//! | `native`, `openapi` | `/v1/…`: `quorate.v1` as people type it |
+//! | `transcoder`, `json`, `body`, `status` | turn JSON into a gRPC call of any method, and its answers into JSON |
+//!
+//! Invariants:
+//! - A JSON request becomes a gRPC request of the same connection. So rights, limits, the audit log and the metrics need
+//!   no code here.
+//! - A request from a web page reaches no API, unless `http-origins` has its origin.
+
+mod body;
+mod etcd;
+mod json;
+mod metrics;
+mod native;
+mod openapi;
+mod probes;
+mod status;
+mod transcoder;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{self, HeaderValue};
+use http::request::Parts;
+use http::uri::Authority;
+use http::{Method, Request, Response, StatusCode, Version};
+use http_body_util::Full;
+use quorate_base::config::HttpAccess;
+use quorate_member::access::call::Client;
+use quorate_member::member::Member;
+use quorate_member::port::connection::Connection;
+use serde_json::Value as Json;
+use tonic::body::Body;
+use tonic::service::Routes;
+
+use crate::CompatibleErrors;
+use crate::port::admission::{Counted, Identified};
+use crate::port::layer::Authenticated;
+
+const PROBES: [&str; 3] = ["livez", "readyz", "health"];
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The gRPC services of one connection, with all layers around them.
+pub type GrpcServices = CompatibleErrors<Counted<Authenticated<Identified<Routes>>>>;
+
+/// Serves the requests of one connection that are not gRPC.
+#[derive(Clone)]
+pub struct Gateway {
+    pub grpc: GrpcServices,
+    pub member: Arc<Member>,
+    pub access: Arc<HttpAccess>,
+    pub connection: Connection,
+    pub client: Arc<Client>,
+    pub has_tls: bool,
+    /// False at the address of `metrics-listen`, which has only probes and metrics.
+    pub has_apis: bool,
+}
+
+/// Whether a request is for the gRPC services.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
+
+impl Gateway {
+    pub async fn serve(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        let origin = head.headers.get(header::ORIGIN);
+        if let Some(origin) = origin.filter(|it| !is_listed(&self.access.origins, it.to_str().unwrap_or_default())) {
+            let reason = "web pages of this origin may not use the member; see http-origins";
+            return self.refuse(&head, StatusCode::FORBIDDEN, reason, Some(origin));
+        }
+        let mut response = self.route(&head, body).await;
+        // The library does this only for HTTP/1.
+        if head.method == Method::HEAD && head.version == Version::HTTP_2 {
+            *response.body_mut() = Body::empty();
+        }
+        let headers = response.headers_mut();
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if let Some(origin) = origin {
+            let allowed = HeaderValue::from_static("accept, authorization, content-type, grpc-timeout, traceparent");
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
+            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
+            headers.insert(header::VARY, HeaderValue::from_static("origin"));
+        }
+        response
+    }
+
+    async fn route(&self, head: &Parts, body: Body) -> Response<Body> {
+        // An address that ends with a slash leads to two of them.
+        let path = head.uri.path().trim_start_matches('/');
+        let (first, rest) = path.split_once('/').unwrap_or((path, ""));
+        // Load balancers such as HAProxy send their checks with OPTIONS. A browser only asks what it may send.
+        let is_check = PROBES.contains(&first) && !head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        if head.method == Method::OPTIONS && !is_check {
+            return text(StatusCode::OK, "");
+        }
+        let is_get = matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS);
+        // The gRPC services count the calls of the APIs.
+        if !first.starts_with("v1")
+            && !first.starts_with("v3")
+            && let Err(reached) = self.client.call(None).begin()
+        {
+            return text(StatusCode::TOO_MANY_REQUESTS, format!("{reached}\n"));
+        }
+        match (first, rest.trim_end_matches('/')) {
+            _ if !self.has_apis && !PROBES.contains(&first) && !matches!(first, "metrics" | "version") => {
+                text(StatusCode::NOT_FOUND, "this address has only /livez, /readyz, /health, /version and /metrics\n")
+            }
+            ("v1" | "v3" | "v3beta", _) if !self.is_for_this_host(head) => {
+                let reason = "the member does not answer for this host name; see http-hosts";
+                self.refuse(head, StatusCode::MISDIRECTED_REQUEST, reason, head.headers.get(header::HOST))
+            }
+            ("v3" | "v3beta", call) => etcd::serve(self, call, head, body).await,
+            ("v1", "openapi.json") if is_get => response(StatusCode::OK, JSON, whole(openapi::DOCUMENT.clone())),
+            ("v1", _) => native::serve(self, rest, head, body).await,
+            ("livez" | "readyz", check) if is_get => probes::checks(&self.member, first, check, head).await,
+            ("health", "") if is_get => probes::health(&self.member, head).await,
+            ("version", "") if is_get => probes::version(),
+            ("metrics", "") if is_get => metrics::serve(&self.member).await,
+            ("livez" | "readyz" | "health" | "version" | "metrics", "") => not_allowed("GET"),
+            _ => text(StatusCode::NOT_FOUND, "there is no such path; /v1/openapi.json describes the API\n"),
+        }
+    }
+
+    /// Refuses a request because of a header, and notes that in the audit log.
+    fn refuse(&self, head: &Parts, status: StatusCode, reason: &str, header: Option<&HeaderValue>) -> Response<Body> {
+        let header = header.map(HeaderValue::as_bytes).unwrap_or_default().escape_ascii();
+        self.client.call(head.uri.path_and_query().cloned()).refused(&format!("{header}: {reason}"));
+        text(status, format!("{reason}\n"))
+    }
+
+    /// A web page can point its own host name at this member (DNS rebinding), and then read without an `Origin`. The
+    /// certificate prevents that with TLS, and browsers use HTTP/2 only with TLS.
+    fn is_for_this_host(&self, head: &Parts) -> bool {
+        let Some(named) = head.headers.get(header::HOST).filter(|_| !self.has_tls) else { return true };
+        let named = Authority::try_from(named.as_bytes()).ok();
+        let host = named.as_ref().map_or("", |named| named.host().trim_matches(['[', ']']));
+        is_listed(&self.access.hosts, host) || host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+    }
+}
+
+fn is_listed(list: &[String], name: &str) -> bool {
+    list.iter().any(|listed| listed == "*" || listed.eq_ignore_ascii_case(name))
+}
+
+/// The names and values of the query, in order.
+fn query(head: &Parts) -> Vec<(String, String)> {
+    form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).into_owned().collect()
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+fn whole(bytes: impl Into<Bytes>) -> Body {
+    Body::new(Full::new(bytes.into()))
+}
+
+fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
+    response(status, TEXT, whole(text))
+}
+
+fn json(status: StatusCode, document: &Json) -> Response<Body> {
+    response(status, JSON, whole(format!("{document}\n")))
+}
+
+/// The answer to a known path with another HTTP method.
+fn not_allowed(allowed: &str) -> Response<Body> {
+    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, format!("this path takes {allowed}\n"));
+    response.headers_mut().extend(HeaderValue::from_str(allowed).map(|allowed| (header::ALLOW, allowed)));
+    response
+}

@@ -1,0 +1,116 @@
+//! `/livez`, `/readyz`, `/health` and `/version`, with the answers of etcd.
+//!
+//! Invariants:
+//! - `/livez` asks only this member. If it needed a quorum, the loss of one would restart all remaining members.
+//! - No probe needs credentials, and none shows keys.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use http::request::Parts;
+use http::{Response, StatusCode};
+use quorate_member::member::{Member, Weight};
+use serde_json::json;
+use tokio::time::{Instant, timeout};
+use tonic::body::Body;
+
+use super::{json, query, text};
+use crate::etcd::{WIRE_VERSION, has_leader};
+
+/// A check fails after this time. An election takes less with the default settings.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy)]
+enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+const LIVE: &[(&str, Check)] = &[("serializable_read", Check::SerializableRead)];
+const READY: &[(&str, Check)] = &[
+    ("data_corruption", Check::DataCorruption),
+    ("serializable_read", Check::SerializableRead),
+    ("linearizable_read", Check::LinearizableRead),
+    ("non_learner", Check::NonLearner),
+];
+
+impl Check {
+    async fn run(self, member: &Member) -> Result<(), String> {
+        let fails_if = |fails: bool, reason: &str| if fails { Err(reason.to_owned()) } else { Ok(()) };
+        match self {
+            Self::DataCorruption => fails_if(member.consensus.diverged().is_some(), "alarm activated: CORRUPT"),
+            Self::SerializableRead => {
+                let read = timeout(PATIENCE, member.read(Weight::Light, |view| Ok(view.revision()))).await;
+                read.map_err(|_| "the store does not answer")?.map_err(|error| error.to_string())?;
+                member.tasks.failed().borrow().clone().map_or(Ok(()), Err)
+            }
+            Self::LinearizableRead => {
+                fails_if(!has_leader(member), "etcdserver: no leader")?;
+                member.barrier(Instant::now() + PATIENCE).await.map_err(|error| error.to_string())
+            }
+            Self::NonLearner => {
+                let members = member.consensus.status().members;
+                let votes = members.iter().any(|own| own.id == member.identity.member_id && !own.learner);
+                fails_if(!votes, "not supported for learner")
+            }
+        }
+    }
+}
+
+/// `/livez` or `/readyz`. If `only` is not empty, it names a single check.
+pub async fn checks(member: &Member, probe: &str, only: &str, head: &Parts) -> Response<Body> {
+    let checks = if probe == "livez" { LIVE } else { READY };
+    if !only.is_empty() && checks.iter().all(|(name, _)| *name != only) {
+        return text(StatusCode::NOT_FOUND, "there is no such check; ?verbose lists them\n");
+    }
+    let (query, mut report, mut is_ok) = (query(head), String::new(), true);
+    for (name, check) in checks {
+        if !only.is_empty() && *name != only || has(&query, "exclude", name) {
+            continue;
+        }
+        let result = check.run(member).await;
+        is_ok &= result.is_ok();
+        // Writing to a string cannot fail.
+        let _ = match result {
+            Ok(()) => writeln!(report, "[+]{name} ok"),
+            Err(reason) => writeln!(report, "[-]{name} failed: {reason}"),
+        };
+    }
+    match (is_ok, query.iter().any(|(name, _)| name == "verbose")) {
+        (false, _) => text(StatusCode::SERVICE_UNAVAILABLE, report),
+        (true, true) => text(StatusCode::OK, report + "ok\n"),
+        (true, false) => text(StatusCode::OK, "ok\n"),
+    }
+}
+
+pub async fn health(member: &Member, head: &Parts) -> Response<Body> {
+    let query = query(head);
+    let alarms = [("NOSPACE", member.consensus.disk().is_short()), ("CORRUPT", member.consensus.diverged().is_some())];
+    let alarm = alarms.into_iter().find(|(name, is_raised)| *is_raised && !has(&query, "exclude", name));
+    let reason = match (alarm, has(&query, "serializable", "true")) {
+        (Some((name, _)), _) => Some(format!("ALARM {name}")),
+        (None, false) if !has_leader(member) => Some("RAFT NO LEADER".to_owned()),
+        (None, is_local) => {
+            let check = if is_local { Check::SerializableRead } else { Check::LinearizableRead };
+            check.run(member).await.err().map(|error| format!("RANGE ERROR:{error}"))
+        }
+    };
+    match reason {
+        None => json(StatusCode::OK, &json!({"health": "true", "reason": ""})),
+        Some(reason) => json(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false", "reason": reason})),
+    }
+}
+
+/// Clients of etcd choose their paths by these versions.
+pub fn version() -> Response<Body> {
+    let own = env!("CARGO_PKG_VERSION");
+    let versions =
+        json!({"etcdserver": WIRE_VERSION, "etcdcluster": WIRE_VERSION, "storage": WIRE_VERSION, "quorate": own});
+    json(StatusCode::OK, &versions)
+}
+
+fn has(query: &[(String, String)], name: &str, value: &str) -> bool {
+    query.iter().any(|given| given.0 == name && given.1.eq_ignore_ascii_case(value))
+}

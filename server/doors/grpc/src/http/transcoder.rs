@@ -1,0 +1,266 @@
+//! Calls any gRPC method of this member with JSON, for both APIs.
+//!
+//! A stream of requests is a body with one object after the other. A stream of answers has one object in each line:
+//! `{"result":…}` or `{"error":…}`.
+//!
+//! Invariants:
+//! - A refusal before the first answer decides the HTTP status. A later one is the last line.
+//! - A body that breaks off never looks like a client that has ended its side, because that deregisters an instance.
+
+use std::convert::Infallible;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http_body::{Body as _, Frame};
+use http_body_util::StreamBody;
+use prost::Message as _;
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
+use quorate_base::error::{Happened, RequestError};
+use quorate_base::inbound::{SMALL_BYTES, descriptors};
+use quorate_member::access::caller::Credentials;
+use quorate_proto::v1::auth_client::AuthClient;
+use quorate_proto::v1::{ErrorDetail, LoginRequest};
+use quorate_state::command::Principal;
+use serde_json::{Value as Json, json};
+use tokio::sync::oneshot;
+use tonic::body::Body;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Status};
+
+use super::body::BodyReader;
+use super::json::{self, Style};
+use super::status::{error_body, failure, failure_with};
+use super::{Gateway, JSON, response};
+use crate::answers::errors::Refusal;
+use crate::port::admission;
+use crate::requests::limits::MESSAGE_EXTRA_BYTES;
+
+/// Headers that mean the same in gRPC.
+const PASSED_ON: [&str; 5] = ["authorization", "token", "grpc-timeout", "hasleader", "traceparent"];
+/// Clients of etcd's gateway put this before these names.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+
+pub type Answers = BoxStream<'static, Result<DynamicMessage, Status>>;
+
+impl Gateway {
+    /// Serves a request whose body is the request of the method, or its stream of requests.
+    pub(super) async fn transcode(
+        &self,
+        method: &MethodDescriptor,
+        style: Style,
+        head: &Parts,
+        body: Body,
+    ) -> Response<Body> {
+        let answers = async {
+            if method.is_client_streaming() {
+                return self.call_with_stream(method, style, head, self.reader(method, head, body)).await;
+            }
+            let request = message(method.input(), &self.reader(method, head, body).document().await?, style)?;
+            self.call(method, head, stream::iter([request])).await
+        };
+        if method.is_server_streaming() {
+            return lines(answers.await, style).await;
+        }
+        match async { only(answers.await?).await }.await {
+            Ok(answer) => super::json(StatusCode::OK, &json::write(&answer, style)),
+            Err(status) => failure(&status, style),
+        }
+    }
+
+    pub(super) fn reader(&self, method: &MethodDescriptor, head: &Parts, body: Body) -> BodyReader {
+        // Base64 needs four bytes for three.
+        let bytes_max = self.member.limits.request_bytes_max / 3 * 4 + MESSAGE_EXTRA_BYTES;
+        let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES as u64);
+        let mut reader = BodyReader::new(body, bytes_max, &self.client);
+        if !is_small && self.member.authenticator.is_enabled() {
+            let (gateway, path, head) = (self.clone(), descriptors::path(method), head.clone());
+            reader.admission = Some(Box::pin(async move {
+                gateway.refuse_stranger(path, &head).await.map_err(|status| Refusal {
+                    code: status.code(),
+                    message: status.message().to_owned(),
+                    detail: ErrorDetail::from_status_details(status.details()).unwrap_or_default(),
+                })
+            }));
+        }
+        reader
+    }
+
+    /// Refuses a request without valid credentials, as the gRPC method with this path would.
+    async fn refuse_stranger(&self, path: String, head: &Parts) -> Result<(), Status> {
+        let mut request = http::Request::new(());
+        *request.headers_mut() = self.headers(head).await?;
+        request.extensions_mut().insert(self.connection.clone());
+        let authenticator = &self.member.authenticator;
+        let checked = async {
+            let who = match Credentials::of(&request) {
+                None => Principal::Nobody,
+                Some(credentials) => match authenticator.recognise(credentials)? {
+                    Some(who) => who,
+                    None => authenticator.authenticate(credentials).await?,
+                },
+            };
+            if who == Principal::Nobody { admission::refuse_stranger(&self.member).await } else { Ok(()) }
+        };
+        checked.await.map_err(|error: RequestError| {
+            self.client.call(path.parse().ok()).refused(&error.to_string());
+            crate::refusal(&path, error)
+        })
+    }
+
+    async fn call_with_stream(
+        &self,
+        method: &MethodDescriptor,
+        style: Style,
+        head: &Parts,
+        body: BodyReader,
+    ) -> Result<Answers, Status> {
+        let (refuse, refused) = oneshot::channel::<Refusal>();
+        let state = (body, method.input(), refuse, Happened::No);
+        let requests = stream::unfold(state, move |(mut body, input, refuse, happened)| async move {
+            match body.next_object().await.transpose()?.and_then(|json| message(input.clone(), &json, style)) {
+                // This request may be a write, and a later refusal ends the call before its answer.
+                Ok(request) => Some((request, (body, input, refuse, Happened::Unknown))),
+                Err(mut refusal) => {
+                    refusal.detail.set_happened(happened);
+                    // An error means that the client has gone.
+                    let _ = refuse.send(refusal);
+                    std::future::pending().await
+                }
+            }
+        });
+        let refusal = stream::once(refused).filter_map(async |refusal| Some(Err(Status::from(refusal.ok()?))));
+        let answers = self.call(method, head, requests).await?.map(Some).chain(stream::iter([None]));
+        let mixed = stream::select(answers, refusal.map(Some));
+        Ok(mixed.scan((), |(), answer| std::future::ready(answer)).boxed())
+    }
+
+    /// Calls a method with the credentials and the deadline of an HTTP request.
+    pub(super) async fn call(
+        &self,
+        method: &MethodDescriptor,
+        head: &Parts,
+        requests: impl Stream<Item = DynamicMessage> + Send + 'static,
+    ) -> Result<Answers, Status> {
+        let path =
+            PathAndQuery::try_from(descriptors::path(method)).map_err(|error| Status::internal(error.to_string()))?;
+        let mut extensions = Extensions::new();
+        extensions.insert(self.connection.clone());
+        let metadata = MetadataMap::from_headers(self.headers(head).await?);
+        let mut grpc = tonic::client::Grpc::new(self.grpc.clone()).max_decoding_message_size(usize::MAX);
+        grpc.ready().await.unwrap_or_else(|never: Infallible| match never {});
+        let request = Request::from_parts(metadata, extensions, requests.boxed());
+        Ok(grpc.streaming(request, path, DynamicCodec(method.output())).await?.into_inner().boxed())
+    }
+
+    /// The headers of the gRPC call. A name and a password, as `curl -u` sends them, become the token of a session.
+    async fn headers(&self, head: &Parts) -> Result<HeaderMap, Status> {
+        let mut headers = HeaderMap::new();
+        for name in PASSED_ON {
+            let value = head.headers.get(name).or_else(|| head.headers.get(format!("{METADATA_PREFIX}{name}")));
+            headers.extend(value.map(|value| (HeaderName::from_static(name), value.clone())));
+        }
+        if self.member.authenticator.is_enabled()
+            && let Some(login) = headers.get(AUTHORIZATION).and_then(|header| basic_credentials(header, &self.member))
+        {
+            let token = AuthClient::new(self.grpc.clone()).login(login).await?.into_inner().token;
+            headers.insert(AUTHORIZATION, token.try_into().map_err(|_| Status::internal("the token is not text"))?);
+        }
+        Ok(headers)
+    }
+}
+
+/// The name ends at the first `:`, unless only a longer name is that of a user.
+fn basic_credentials(header: &HeaderValue, member: &quorate_member::member::Member) -> Option<LoginRequest> {
+    let (_, encoded) =
+        header.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let mut splits = decoded.match_indices(':').take(16).map(|(at, _)| (&decoded[..at], &decoded[at + 1..]));
+    let (name, password) = splits.find(|(name, _)| member.authenticator.has_user(name)).or(decoded.split_once(':'))?;
+    Some(LoginRequest { name: name.to_owned(), password: password.to_owned() })
+}
+
+fn message(descriptor: MessageDescriptor, json: &Json, style: Style) -> Result<DynamicMessage, Refusal> {
+    let mut message = DynamicMessage::new(descriptor);
+    json::read(&mut message, json, style)?;
+    Ok(message)
+}
+
+/// The first answer of a call.
+pub async fn first(answers: &mut Answers) -> Result<DynamicMessage, Status> {
+    answers.next().await.unwrap_or_else(|| Err(Refusal::internal("the call has ended without an answer").into()))
+}
+
+/// The answer of a call that ends after it.
+pub async fn only(mut answers: Answers) -> Result<DynamicMessage, Status> {
+    let answer = first(&mut answers).await?;
+    // Without its end, the metrics would count the call as cancelled.
+    answers.next().await;
+    Ok(answer)
+}
+
+/// The response for a stream of answers.
+pub async fn lines(answers: Result<Answers, Status>, style: Style) -> Response<Body> {
+    let error = move |status: &Status| json!({"error": error_body(status, style)});
+    let mut answers = answers.unwrap_or_else(|status| stream::iter([Err(status)]).boxed());
+    let first = answers.next().await;
+    match &first {
+        Some(Err(status)) if style == Style::Etcd => return failure_with(status, style, &error(status)),
+        Some(Err(status)) => return failure(status, style),
+        _ => {}
+    }
+    // Each line is one chunk, because some clients parse each chunk as a document.
+    let lines = stream::unfold(Some(stream::iter(first).chain(answers.fuse())), move |answers| async move {
+        let mut answers = answers?;
+        let (line, rest) = match answers.next().await? {
+            Ok(answer) => (json!({"result": json::write(&answer, style)}), Some(answers)),
+            Err(status) => (error(&status), None),
+        };
+        Some((Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{line}\n")))), rest))
+    });
+    response(StatusCode::OK, JSON, Body::new(StreamBody::new(lines)))
+}
+
+/// Encodes any message, and decodes messages with this descriptor.
+#[derive(Clone)]
+struct DynamicCodec(MessageDescriptor);
+
+impl Codec for DynamicCodec {
+    type Encode = DynamicMessage;
+    type Decode = DynamicMessage;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        self.clone()
+    }
+
+    fn decoder(&mut self) -> Self {
+        self.clone()
+    }
+}
+
+impl Encoder for DynamicCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn encode(&mut self, message: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        message.encode(buffer).map_err(|error| Refusal::internal(error.to_string()).into())
+    }
+}
+
+impl Decoder for DynamicCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
+        let message = DynamicMessage::decode(self.0.clone(), buffer);
+        message.map(Some).map_err(|error| Refusal::internal(error.to_string()).into())
+    }
+}

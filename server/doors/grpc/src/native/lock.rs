@@ -1,0 +1,258 @@
+//! `Lock`: acquire, release, downgrade, describe, force release.
+//!
+//! Invariants:
+//! - Only holders have a token.
+
+use quorate_base::runtime::due;
+use quorate_member::access::caller;
+use quorate_member::locks::{self, AcquireSpec, Call, LockDocument, LockHandle, LockMode, Locks, Name, ReleaseTarget};
+use quorate_member::member::{self, StoreView, Weight};
+use quorate_proto::v1::lock_server::Lock;
+use quorate_proto::{Key, LeaseId, Revision, v1};
+use quorate_state::command::{Owner, Principal, Put};
+use quorate_state::outcome::KeyValue;
+use tonic::{Request, Response};
+
+use super::{Caller, contenders, unary_for};
+use crate::Reply;
+use crate::answers::errors::{Refusal, Result};
+use crate::requests::limits::{
+    METADATA_BYTES_MAX, OWNER_BYTES_MAX, PERMITS_MAX, TTL_MS_MAX, WAITERS_DEFAULT, WAITERS_MAX,
+};
+use crate::requests::validate;
+
+pub struct LockService(pub Locks);
+
+/// A checked acquire.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AcquireParams {
+    pub name: Name,
+    pub acquire: u64,
+    pub mode: LockMode,
+    pub lease: LeaseId,
+    /// The owner of the contender key: the lease above.
+    pub owner: Owner,
+    pub key: Key,
+    pub document: LockDocument,
+    /// The call joins an existing hold of this owner.
+    pub reentrant: Option<String>,
+    /// Fail instead of waiting.
+    pub try_only: bool,
+    /// The lock stays taken for this time after the session has ended.
+    pub delay_ms: u64,
+}
+
+impl AcquireParams {
+    /// Checks a request.
+    pub fn new(request: v1::AcquireRequest) -> Result<Self> {
+        contenders::name(&request.name)?;
+        let name = Name::new(&request.name);
+        let acquire = contenders::id("acquire_id", request.acquire_id)?;
+        let mode = mode(request.mode, request.permits)?;
+        check_texts(&request)?;
+        if request.reentrant && request.owner.is_empty() {
+            return Err(Refusal::invalid("a reentrant acquire needs an owner, by which its hold is known again"));
+        }
+        let (lease, owner) = contenders::owner(&request.name, acquire, request.lease_id, request.ttl_ms)?;
+        let key = name.key(lease, Some(acquire))?;
+        let document = LockDocument::new(mode, request.owner.clone(), request.metadata.into_iter().collect(), acquire);
+        let reentrant = request.reentrant.then_some(request.owner);
+        let (try_only, delay_ms) = (request.try_only, request.lock_delay_ms);
+        Ok(Self { name, acquire, mode, lease, owner, key, document, reentrant, try_only, delay_ms })
+    }
+}
+
+async fn acquire(
+    locks: &Locks,
+    who: Principal,
+    call: Call,
+    request: v1::AcquireRequest,
+) -> Result<v1::AcquireResponse> {
+    let handle = locks.lock(&who, &request.name);
+    let asked = AcquireParams::new(request)?;
+    let AcquireParams { acquire, mode, lease, owner, key, mut document, try_only, reentrant, .. } = asked;
+    let companion = match asked.delay_ms {
+        0 => None,
+        delay_ms => {
+            let ttl_ms = delay_ttl(&handle, owner, delay_ms, &call).await?;
+            let delay = member::new_lease_id();
+            let companion = handle.name.key(delay, Some(acquire))?;
+            let segment = |key| handle.name.segment_of(key).map(str::to_owned);
+            let mut stands = document.clone();
+            stands.stands_for = segment(&key);
+            document.companion = segment(&companion);
+            Some(Put::new(companion, stands.encode(), Owner::Ttl { lease: delay, ttl_ms }))
+        }
+    };
+    let put = Put::new(key, document.encode(), owner);
+    let spec = AcquireSpec { put, companion, renews_value: false, acquire, mode, try_only, reentrant };
+    let held = locks::acquire(&handle, call, &spec).await?;
+    Ok(v1::AcquireResponse {
+        header: Some(locks.member.header(held.revision)),
+        key: held.key.into_bytes(),
+        token: held.token.get(),
+        lease_id: lease.get(),
+        delay_lease_id: LeaseId::wire(held.delay_lease),
+    })
+}
+
+fn mode(mode: i32, permits: u32) -> Result<LockMode> {
+    let mode = v1::LockMode::try_from(mode).map_err(|_| validate::unknown("mode", mode))?;
+    match (mode, permits) {
+        (v1::LockMode::Exclusive, 0) => Ok(LockMode::Exclusive),
+        (v1::LockMode::Shared, 0) => Ok(LockMode::Shared),
+        (v1::LockMode::Permit, 1..=PERMITS_MAX) => Ok(LockMode::Permit(permits)),
+        (v1::LockMode::Permit, _) => Err(Refusal::invalid(format!("permits is not between 1 and {PERMITS_MAX}"))),
+        _ => Err(Refusal::invalid("permits is for the mode PERMIT only")),
+    }
+}
+
+fn check_texts(request: &v1::AcquireRequest) -> Result<()> {
+    if request.owner.len() > OWNER_BYTES_MAX {
+        return Err(Refusal::invalid(format!("owner has more than {OWNER_BYTES_MAX} bytes")));
+    }
+    let bytes: usize = request.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > METADATA_BYTES_MAX {
+        return Err(Refusal::invalid(format!("metadata has {bytes} bytes, at most {METADATA_BYTES_MAX} are allowed")));
+    }
+    Ok(())
+}
+
+/// The time to live of a contender's companion key: that of the session, plus the delay.
+async fn delay_ttl(handle: &LockHandle, owner: Owner, delay_ms: u64, call: &Call) -> Result<u64> {
+    let session_ms = match owner {
+        Owner::Ttl { ttl_ms, .. } => ttl_ms,
+        Owner::Lease(lease) => {
+            handle.member.barrier(call.deadline.unwrap_or_else(due::default)).await?;
+            let who = handle.who.clone();
+            let may = move |view: &StoreView<'_>| view.may_renew(&who, lease);
+            let record = handle.member.read_if(may, Weight::Light, move |view| Ok(view.lease(lease)?)).await?;
+            let missing = quorate_state::outcome::Rejection::LeaseNotFound { lease };
+            record.ok_or_else(|| Refusal::from(missing))?.ttl_ms
+        }
+        Owner::None | Owner::Keep => 0,
+    };
+    match session_ms.checked_add(delay_ms) {
+        Some(ttl_ms) if ttl_ms <= TTL_MS_MAX => Ok(ttl_ms),
+        _ => Err(Refusal::invalid("lock_delay_ms and the lease's time to live are over ten years together")),
+    }
+}
+
+async fn release(locks: &Locks, caller: Caller, request: v1::ReleaseRequest) -> Result<v1::ReleaseResponse> {
+    contenders::name(&request.name)?;
+    let acquire = contenders::id("acquire_id", request.acquire_id)?;
+    let token = contenders::token("token", request.token)?;
+    let lease = contenders::lease(&request.name, acquire, request.lease_id);
+    let handle = locks.lock(&caller.who, &request.name);
+    let (revision, released) = locks::release(&handle, lease, acquire, token, caller.deadline).await?;
+    Ok(v1::ReleaseResponse { header: Some(locks.member.header(revision)), released })
+}
+
+async fn downgrade(locks: &Locks, caller: Caller, request: v1::DowngradeRequest) -> Result<v1::DowngradeResponse> {
+    contenders::name(&request.name)?;
+    let acquire = contenders::id("acquire_id", request.acquire_id)?;
+    let token = contenders::token("token", request.token)?;
+    let lease = contenders::lease(&request.name, acquire, request.lease_id);
+    let handle = locks.lock(&caller.who, &request.name);
+    let revision = locks::downgrade(&handle, lease, acquire, token, caller.deadline).await?;
+    Ok(v1::DowngradeResponse { header: Some(locks.member.header(revision)) })
+}
+
+async fn describe(locks: &Locks, caller: Caller, request: v1::DescribeLockRequest) -> Result<v1::DescribeLockResponse> {
+    contenders::name(&request.name)?;
+    let waiters_max = match usize::try_from(request.waiters_max).unwrap_or(usize::MAX) {
+        0 => WAITERS_DEFAULT,
+        max if max <= WAITERS_MAX => max,
+        _ => return Err(Refusal::invalid(format!("waiters_max is over the bound of {WAITERS_MAX}"))),
+    };
+    locks.member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let handle = locks.lock(&caller.who, &request.name);
+    let view = handle.read_queue().await?;
+    let (mut holders, mut waiters, mut waiting) = (Vec::new(), Vec::new(), 0);
+    for entry in view.queue.entries() {
+        let Some(kv) = entry.first().and_then(|first| view.kvs.get(&first.key)) else { continue };
+        let shown = || shown_as(&handle, kv, entry.holds, entry.contender.is_none());
+        if entry.holds {
+            holders.push(shown());
+            continue;
+        }
+        waiting += 1;
+        if waiters.len() < waiters_max {
+            waiters.push(shown());
+        }
+    }
+    Ok(v1::DescribeLockResponse { header: Some(locks.member.header(view.revision)), holders, waiters, waiting })
+}
+
+fn shown_as(handle: &LockHandle, kv: &KeyValue, holds: bool, delaying: bool) -> v1::Contender {
+    let document = handle.document(kv);
+    let (mode, permits) = match document.as_ref().map_or(LockMode::Exclusive, LockDocument::mode) {
+        LockMode::Exclusive => (v1::LockMode::Exclusive, 0),
+        LockMode::Shared => (v1::LockMode::Shared, 0),
+        LockMode::Permit(permits) => (v1::LockMode::Permit, permits),
+    };
+    let foreign = document.is_none();
+    let (owner, metadata) = document.map(|document| (document.owner, document.metadata)).unwrap_or_default();
+    v1::Contender {
+        key: kv.key.to_bytes(),
+        lease_id: LeaseId::wire(kv.meta.lease),
+        mode: mode.into(),
+        permits,
+        owner,
+        metadata: metadata.into_iter().collect(),
+        token: if holds { kv.meta.create_revision.get() } else { 0 },
+        since_unix_ms: kv.meta.created_ms,
+        delaying,
+        foreign,
+    }
+}
+
+/// The contender that a forced release is for.
+pub fn contender_to_release(request: &v1::ForceReleaseRequest) -> Result<ReleaseTarget> {
+    use v1::force_release_request::Which as Wire;
+    contenders::name(&request.name)?;
+    match &request.which {
+        Some(Wire::Token(token @ 1..)) => Ok(ReleaseTarget::Token(Revision(*token))),
+        Some(Wire::Key(key)) if !key.is_empty() => Ok(ReleaseTarget::Key(key.clone())),
+        _ => Err(Refusal::invalid("name the hold by its token, or any contender by its key")),
+    }
+}
+
+async fn force_release(
+    locks: &Locks,
+    caller: Caller,
+    request: v1::ForceReleaseRequest,
+) -> Result<v1::ForceReleaseResponse> {
+    let which = contender_to_release(&request)?;
+    let handle = locks.lock(&caller.who, &request.name);
+    let (revision, taken) = locks::force_release(&handle, &which, caller.deadline).await?;
+    let released = taken.map(|taken| {
+        let delaying = handle.document(&taken.kv).is_some_and(|document| document.stands_for.is_some());
+        shown_as(&handle, &taken.kv, taken.held, delaying)
+    });
+    Ok(v1::ForceReleaseResponse { header: Some(locks.member.header(revision)), released })
+}
+
+#[tonic::async_trait]
+impl Lock for LockService {
+    async fn acquire(&self, request: Request<v1::AcquireRequest>) -> Reply<v1::AcquireResponse> {
+        let (who, call) = (caller(&request), contenders::call(&self.0.member, &request, request.get_ref().wait_ms)?);
+        Ok(Response::new(acquire(&self.0, who, call, request.into_inner()).await?))
+    }
+
+    async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::ReleaseResponse> {
+        unary_for(&self.0, request, release).await
+    }
+
+    async fn downgrade(&self, request: Request<v1::DowngradeRequest>) -> Reply<v1::DowngradeResponse> {
+        unary_for(&self.0, request, downgrade).await
+    }
+
+    async fn describe(&self, request: Request<v1::DescribeLockRequest>) -> Reply<v1::DescribeLockResponse> {
+        unary_for(&self.0, request, describe).await
+    }
+
+    async fn force_release(&self, request: Request<v1::ForceReleaseRequest>) -> Reply<v1::ForceReleaseResponse> {
+        unary_for(&self.0, request, force_release).await
+    }
+}

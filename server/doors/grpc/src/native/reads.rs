@@ -1,0 +1,158 @@
+//! The reads of `Kv`.
+//!
+//! Invariants:
+//! - Each answer comes from one view of the store.
+//! - All pages of a listing have the revision of the first page. If that revision is compacted meanwhile, the next page
+//!   is refused as compacted.
+
+use bytes::Bytes;
+use quorate_member::member::{Member, StoreView, Weight};
+use quorate_proto::{Key, Path, Revision, v1};
+use quorate_state::command::Span;
+use quorate_state::view::{Child, ListQuery, ReadError};
+
+use super::Caller;
+use crate::answers::convert;
+use crate::answers::errors::{Refusal, Result};
+use crate::requests::cursor::Cursor;
+use crate::requests::limits::ANSWER_BYTES_MAX;
+use crate::requests::validate;
+
+/// A read of at most this many keys runs on the client runtime.
+const LIGHT_MAX: usize = 100;
+/// If values are wanted, this many children are read at a time.
+const CHILDREN_STEP: usize = 256;
+
+pub async fn get(member: &Member, caller: Caller, request: v1::GetRequest) -> Result<v1::GetResponse> {
+    let key = Key::new(request.key)?;
+    let at = validate::at_revision(request.revision)?;
+    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let read = member.read_keys(&caller.who, Span::Key(key.clone()), Weight::Light, move |view| {
+        Ok((view.get(&key, at)?, view.revision()))
+    });
+    let (kv, revision) = read.await?;
+    Ok(v1::GetResponse { header: Some(member.header(revision)), kv: kv.map(convert::key_value) })
+}
+
+pub async fn range(member: &Member, caller: Caller, request: v1::RangeRequest) -> Result<v1::RangeResponse> {
+    let read = request.read;
+    let query = validate::range(request)?;
+    member.wait_until_fresh(read.as_ref(), caller.deadline).await?;
+    let weight = if query.limit.is_some_and(|limit| limit <= LIGHT_MAX) { Weight::Light } else { Weight::Heavy };
+    let read = member.read_keys(&caller.who, query.span.clone(), weight, move |view| {
+        Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())))
+    });
+    let (done, revision) = read.await?;
+    Ok(convert::range(done, Some(member.header(revision))))
+}
+
+/// Lists the direct children of a directory.
+pub async fn list(member: &Member, caller: Caller, request: v1::ListRequest) -> Result<v1::ListResponse> {
+    let directory = validate::directory(request.path)?;
+    let at = validate::at_revision(request.revision)?;
+    let limit = validate::page(request.page_size)?;
+    let cursor = Cursor::given(&request.cursor, &directory)?;
+    if let (Some(cursor), Some(at)) = (&cursor, at)
+        && cursor.revision != at
+    {
+        return Err(Refusal::invalid("revision differs from the one that the page cursor is for; leave it out"));
+    }
+    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let query = ListQuery {
+        dir: directory.clone(),
+        revision: cursor.as_ref().map(|cursor| cursor.revision).or(at),
+        after: cursor.map(|cursor| cursor.after),
+        limit,
+        with_values: false,
+    };
+    let weight = if limit <= LIGHT_MAX && !request.with_values && query.revision.is_none() {
+        Weight::Light
+    } else {
+        Weight::Heavy
+    };
+    let with_values = request.with_values;
+    let span = Span::below(&directory);
+    let page = member.read_keys(&caller.who, span, weight, move |view| page(view, query.clone(), with_values)).await?;
+    let next_cursor = match page.children.last() {
+        Some(last) if page.more => {
+            Cursor { revision: page.revision, after: last.name.clone().into_bytes().into() }.encode(&directory)
+        }
+        _ => Bytes::new(),
+    };
+    Ok(v1::ListResponse { header: Some(member.header(page.revision)), children: page.children, next_cursor })
+}
+
+struct Page {
+    children: Vec<v1::list_response::Child>,
+    more: bool,
+    revision: Revision,
+}
+
+fn page(view: &StoreView<'_>, mut query: ListQuery, with_values: bool) -> Result<Page, ReadError> {
+    let mut page = Page { children: Vec::new(), more: false, revision: query.revision.unwrap_or(view.revision()) };
+    let (limit, mut bytes) = (query.limit, 0);
+    loop {
+        let left = limit - page.children.len();
+        query.limit = if with_values { left.min(CHILDREN_STEP) } else { left };
+        let done = view.list(&query)?;
+        page.more = done.more;
+        page.revision = done.revision;
+        query.after = done.children.last().map(|last| last.name.clone()).or(query.after);
+        for child in done.children {
+            if bytes >= ANSWER_BYTES_MAX {
+                page.more = true;
+                return Ok(page);
+            }
+            let kv = if with_values { value_of(view, &query, &child)? } else { None };
+            let child = v1::list_response::Child {
+                name: String::from_utf8_lossy(&child.name).into_owned(),
+                is_key: child.is_key,
+                is_directory: child.is_directory,
+                kv,
+            };
+            bytes += child.name.len() + child.kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
+            page.children.push(child);
+        }
+        if !page.more || page.children.len() >= limit {
+            return Ok(page);
+        }
+    }
+}
+
+/// The key of a child at the listing's revision. `None` if the child is only a directory.
+fn value_of(view: &StoreView<'_>, query: &ListQuery, child: &Child) -> Result<Option<v1::KeyValue>, ReadError> {
+    if !child.is_key {
+        return Ok(None);
+    }
+    let parent = query.dir.strip_suffix(b"/").unwrap_or(&query.dir);
+    // An error is impossible: names in the tree of directories are parts of valid keys.
+    let Ok(key) = Key::new([parent, &child.name[..]].join(&b'/')) else { return Ok(None) };
+    Ok(view.get(&key, query.revision)?.map(convert::key_value))
+}
+
+/// The key and the directory at a path. The number of children tells something about all keys below, so the caller must
+/// be able to read them.
+pub async fn stat(member: &Member, caller: Caller, request: v1::StatRequest) -> Result<v1::StatResponse> {
+    let path = validate::directory(request.path)?;
+    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
+    let (span, key) = match Path::new(path.clone()) {
+        Ok(path) => (Span::Subtree(path.clone()), Some(path.into_key())),
+        Err(_) => (Span::below(&path), None),
+    };
+    let read = member.read_keys(&caller.who, span, Weight::Light, move |view| Ok((view.stat(&path)?, view.revision())));
+    let (stat, revision) = read.await?;
+    let (kv, value_bytes) = match (stat.meta, key) {
+        (Some((meta, value_bytes)), Some(key)) => (Some(convert::meta(key, &meta)), value_bytes),
+        _ => (None, 0),
+    };
+    Ok(v1::StatResponse {
+        header: Some(member.header(revision)),
+        kv,
+        directory: stat.directory.map(|directory| v1::Directory {
+            children: convert::count(directory.children),
+            children_revision: directory.children_revision.get(),
+            next_sequence: convert::count(directory.next_sequence),
+        }),
+        value_bytes: convert::count(value_bytes),
+    })
+}

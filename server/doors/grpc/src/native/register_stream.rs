@@ -1,0 +1,119 @@
+//! One registration stream: an instance stays registered as long as it sends heartbeats.
+//!
+//! The stream runs as a task of its own. So a deregistration is completed even if the client has gone.
+//!
+//! Invariants:
+//! - Only a heartbeat renews the lease. If a host vanishes, its instance is gone after its time to live.
+//! - A client that ends its side properly is deregistered. If the stream breaks or this member stops, the instance
+//!   stays until its time to live is over. The client can meanwhile continue at another member (see
+//!   [`super::broken_streams`]).
+
+use std::sync::Arc;
+
+use futures::stream::Stream;
+use quorate_base::runtime::due;
+use quorate_base::runtime::tasks::Task;
+use quorate_member::access::call::carry;
+use quorate_member::discovery::{Discovery, Registration};
+use quorate_proto::v1::register_request::Message;
+use quorate_proto::{LeaseId, v1};
+use quorate_state::command::Principal;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use crate::answers::errors::Refusal;
+
+/// Answers that wait for the client.
+const ANSWERS_MAX: usize = 4;
+
+pub fn serve(
+    discovery: &Arc<Discovery>,
+    who: Principal,
+    requests: Streaming<v1::RegisterRequest>,
+) -> impl Stream<Item = Result<v1::RegisterResponse, Status>> + Send + use<> {
+    let (answers, received) = mpsc::channel(ANSWERS_MAX);
+    let stream = RegisterStream { discovery: Arc::clone(discovery), who, registration: None, lease: None };
+    discovery.member.tasks.spawn(Task::Stream, &Handle::current(), carry(stream.run(requests, answers)));
+    ReceiverStream::new(received)
+}
+
+struct RegisterStream {
+    discovery: Arc<Discovery>,
+    /// The client that opened the stream.
+    who: Principal,
+    registration: Option<Registration>,
+    lease: Option<LeaseId>,
+}
+
+impl RegisterStream {
+    /// Runs until the client has ended its side, or until the client or this member has gone.
+    async fn run(
+        mut self,
+        mut requests: Streaming<v1::RegisterRequest>,
+        answers: mpsc::Sender<Result<v1::RegisterResponse, Status>>,
+    ) -> Result<(), Status> {
+        let mut closing = self.discovery.member.until_closing();
+        loop {
+            let message = tokio::select! {
+                biased;
+                // Requests come first. So the end of the client's side is noticed even if the client disappears right
+                // after it.
+                message = requests.message() => message.inspect_err(|status| drop(answers.try_send(Err(status.clone()))))?,
+                () = &mut closing => {
+                    let refusal = Refusal::shutting_down();
+                    // An error means that the client has gone.
+                    let _ = answers.send(Err(refusal.into())).await;
+                    return Ok(());
+                }
+                () = answers.closed() => return Ok(()),
+            };
+            let Some(message) = message else { return self.leave().await };
+            let answer = self.answer(message).await;
+            let is_over = answer.is_err();
+            if answers.send(answer.map_err(Status::from)).await.is_err() || is_over {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn answer(&mut self, request: v1::RegisterRequest) -> Result<v1::RegisterResponse, Refusal> {
+        let (deadline, who) = (due::default(), self.discovery.member.current(&self.who).await?);
+        let response = match (request.message, &self.registration) {
+            (Some(Message::Register(register)), before) => {
+                let asked = Registration::new(register)?;
+                if before.as_ref().is_some_and(|before| before.name != asked.name) {
+                    return Err(Refusal::invalid(
+                        "this stream registers another instance: service and id stay; open another stream",
+                    ));
+                }
+                let held = asked.lease.or(self.lease).filter(|_| asked.ttl_ms.is_some());
+                let registered = self.discovery.register(&who, &asked, held, deadline).await?;
+                let warnings = self.discovery.warnings(&asked).await;
+                self.registration = Some(asked);
+                v1::RegisterResponse { warnings, ..registered }
+            }
+            (Some(Message::Heartbeat(_)), Some(asked)) => {
+                self.discovery.heartbeat(&who, asked, self.lease, deadline).await?
+            }
+            (Some(Message::Heartbeat(_)), None) => {
+                return Err(Refusal::invalid("nothing is registered in this stream yet; send register first"));
+            }
+            (None, _) => return Err(Refusal::invalid("the message is empty; send register or heartbeat")),
+        };
+        self.lease = LeaseId::new(response.lease_id);
+        Ok(response)
+    }
+
+    /// The client has ended its side properly. A permanent registration stays.
+    async fn leave(self) -> Result<(), Status> {
+        if let (Some(registration), Some(lease)) = (self.registration, self.lease) {
+            let who = self.discovery.member.current(&self.who).await.map_err(Refusal::from)?;
+            let left = self.discovery.leave(&who, &registration.name, lease, due::default()).await;
+            // If this fails, the instance is removed when its time to live is over.
+            left.map_err(Refusal::from)?;
+        }
+        Ok(())
+    }
+}

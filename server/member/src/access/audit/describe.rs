@@ -1,0 +1,172 @@
+//! What the audit log says about a command: its kind, the names of its keys, and what else it changes.
+//!
+//! Invariants:
+//! - Nothing here reads a value or the hash of a password.
+
+use quorate_base::error::shorten::shortened;
+use quorate_proto::{Key, LeaseId};
+use quorate_state::accounts::AccountChange;
+use quorate_state::command::{Command, Span, Txn, TxnOp};
+use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
+
+/// The names of keys in a line. A transaction may have many more.
+const KEYS_MAX: usize = 32;
+/// A longer name of a key or a range loses its middle.
+const NAME_BYTES_MAX: usize = 384;
+
+/// The names of the first keys, and the number of the others.
+#[derive(Debug, Default)]
+pub struct KeyNames {
+    shown: Vec<String>,
+    more: usize,
+}
+
+impl KeyNames {
+    /// The keys that a command writes, without an outcome those that it might write.
+    pub fn written(command: &Command, done: Option<&Done>) -> Self {
+        let mut names = Self::default();
+        match (command, done) {
+            (Command::Put(_), Some(Done::Put(PutDone { key, .. }))) => names.add_key(key),
+            (Command::Put(put), _) => names.add_key(&put.key),
+            (Command::Delete(delete), _) => names.add(&delete.span),
+            (Command::Txn(txn), Some(Done::Txn(done))) => names.add_txn(txn, Some(done)),
+            (Command::Txn(txn), _) => names.add_txn(txn, None),
+            (Command::CopyTree(copy), _) => {
+                names.add(&Span::Subtree(copy.to.clone()));
+                if copy.remove_source {
+                    names.add(&Span::Subtree(copy.from.clone()));
+                }
+            }
+            _ => {}
+        }
+        names
+    }
+
+    pub fn add(&mut self, span: &Span) {
+        self.add_name(|| name(span));
+    }
+
+    /// Adds the keys that a transaction without writes reads, in both branches.
+    pub fn add_read(&mut self, txn: &Txn) {
+        txn.compares.iter().for_each(|compare| self.add(&compare.span));
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            match op {
+                TxnOp::Range(query) => self.add(&query.span),
+                TxnOp::Txn(txn) => self.add_read(txn),
+                TxnOp::Put(_) | TxnOp::Delete(_) => {}
+            }
+        }
+    }
+
+    fn add_name(&mut self, name: impl FnOnce() -> String) {
+        if self.shown.len() < KEYS_MAX {
+            self.shown.push(shortened(name(), NAME_BYTES_MAX));
+        } else {
+            self.more += 1;
+        }
+    }
+
+    fn add_key(&mut self, key: &Key) {
+        self.add_name(|| text(key.as_bytes()));
+    }
+
+    fn add_txn(&mut self, txn: &Txn, done: Option<&TxnDone>) {
+        let (then, otherwise): (&[TxnOp], &[TxnOp]) = match done {
+            Some(TxnDone { succeeded: true, .. }) => (&txn.then, &[]),
+            Some(_) => (&[], &txn.otherwise),
+            None => (&txn.then, &txn.otherwise),
+        };
+        let results = done.map_or(&[][..], |done| &done.results[..]);
+        for (i, op) in then.iter().chain(otherwise).enumerate() {
+            match (op, results.get(i)) {
+                (TxnOp::Put(_), Some(TxnResult::Put(PutDone { key, .. }))) => self.add_key(key),
+                (TxnOp::Put(put), _) => self.add_key(&put.key),
+                (TxnOp::Delete(delete), _) => self.add(&delete.span),
+                (TxnOp::Txn(txn), Some(TxnResult::Txn(done))) => self.add_txn(txn, Some(done)),
+                (TxnOp::Txn(txn), _) => self.add_txn(txn, None),
+                (TxnOp::Range(_), _) => {}
+            }
+        }
+    }
+
+    pub fn shown(&self) -> &[String] {
+        &self.shown
+    }
+
+    /// `None`: all are shown.
+    pub fn more(&self) -> Option<usize> {
+        Some(self.more).filter(|more| *more > 0)
+    }
+}
+
+/// Keys as in the grants of the command line: `/a/b` is a key, `/a/b/` a subtree, `/a/b*` a prefix, `/a../b` a range.
+fn name(span: &Span) -> String {
+    match span {
+        Span::Key(key) => text(key.as_bytes()),
+        Span::Subtree(path) => format!("{}/", text(path.as_bytes())),
+        Span::Range { start, end: None } => format!("{}..", text(start)),
+        Span::Range { start, end: Some(end) } if Key::prefix_end(start).as_ref() == Some(end) => {
+            format!("{}*", text(start))
+        }
+        Span::Range { start, end: Some(end) } => format!("{}..{}", text(start), text(end)),
+    }
+}
+
+/// Text as it is. Other bytes are escaped.
+fn text(bytes: &[u8]) -> String {
+    // In etcd's API, the bounds of a range may be far longer than any key.
+    let bytes = &bytes[..bytes.len().min(Key::BYTES_MAX)];
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+pub fn kind(command: &Command) -> &'static str {
+    match command {
+        Command::Put(_) => "put",
+        Command::Delete(_) => "delete",
+        Command::Txn(_) => "txn",
+        Command::CopyTree(copy) if copy.remove_source => "move",
+        Command::CopyTree(_) => "copy",
+        Command::LeaseGrant { .. } => "grant-lease",
+        Command::LeaseRevoke { .. } => "revoke-lease",
+        Command::LeaseCheckpoint(_) => "checkpoint-leases",
+        Command::Compact { .. } => "compact",
+        Command::SetStateVersion(_) => "raise-state-version",
+        Command::Scrub => "scrub",
+        Command::Accounts(_) => "accounts",
+        Command::Refused(_) => "refused",
+    }
+}
+
+/// What a command changes besides keys.
+pub fn detail(command: &Command) -> Option<String> {
+    Some(match command {
+        Command::LeaseGrant { lease, ttl_ms } => format!("lease {lease} for {ttl_ms} ms"),
+        Command::LeaseRevoke { leases, .. } => {
+            format!("lease {}", leases.iter().map(LeaseId::to_string).collect::<Vec<_>>().join(", "))
+        }
+        Command::Compact { revision, .. } => format!("up to revision {revision}"),
+        Command::Accounts(change) => account(change),
+        _ => return None,
+    })
+}
+
+fn account(change: &AccountChange) -> String {
+    match change {
+        AccountChange::Enable => "enable access control".to_owned(),
+        AccountChange::Disable => "disable access control".to_owned(),
+        AccountChange::UserAdd { name, .. } => format!("add the user {name}"),
+        AccountChange::UserDelete { name } => format!("delete the user {name}"),
+        AccountChange::UserPassword { name, password: Some(_) } => format!("set the password of {name}"),
+        AccountChange::UserPassword { name, password: None } => format!("remove the password of {name}"),
+        AccountChange::UserGrantRole { name, role } => format!("give the role {role} to {name}"),
+        AccountChange::UserRevokeRole { name, role } => format!("take the role {role} from {name}"),
+        AccountChange::RoleAdd { name } => format!("add the role {name}"),
+        AccountChange::RoleDelete { name } => format!("delete the role {name}"),
+        AccountChange::RoleGrant { name, right } => format!("allow the role {name} to {right}"),
+        AccountChange::RoleRevoke { name, right } => format!("no longer allow the role {name} to {right}"),
+        AccountChange::TokenAdd { id, token } => format!("add the API token {id} with the role {}", token.role),
+        AccountChange::TokenDelete { id } => format!("delete the API token {id}"),
+        AccountChange::SessionKey { member, public_key: Some(_) } => format!("store the session key of {member}"),
+        AccountChange::SessionKey { member, public_key: None } => format!("delete the session key of {member}"),
+    }
+}

@@ -1,0 +1,89 @@
+//! The key by which the other members know that this member makes health checks. It exists while there are checks.
+//!
+//! Invariants:
+//! - When the member dies, the key ends with its lease. When the member stops in order, it deletes the key.
+//! - A cluster without checks has no such key and no traffic for it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::runtime::latest;
+use quorate_proto::{Key, LeaseId};
+use quorate_state::command::{Command, Delete, Owner, Principal, Put, Span};
+use tokio::time::{Instant, sleep};
+
+use crate::discovery::names::checker;
+use crate::discovery::{Discovery, DiscoveryError};
+use crate::member::new_lease_id;
+
+/// The other members take over the checks of a dead member after this time.
+const TTL: Duration = Duration::from_secs(4);
+const RENEWED_EVERY: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Keeps the key while `wanted` is true, until the member stops.
+pub async fn run(discovery: &Discovery, mut wanted: latest::Receiver<bool>) {
+    let key = checker(discovery.member.identity.member_id);
+    let mut closing = discovery.member.until_closing();
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut closing => return,
+            // The sender lives longer than this future.
+            _ = wanted.wait_for(|wanted| *wanted) => {}
+        }
+        let is_over = tokio::select! {
+            biased;
+            () = &mut closing => true,
+            _ = wanted.wait_for(|wanted| !*wanted) => false,
+            never = keep(discovery, &key) => match never {},
+        };
+        // If this fails, the key ends with its lease.
+        if let Err(error) = delete(discovery, key.clone()).await {
+            tracing::debug!(%error, "the key of this member's checks was not deleted");
+        }
+        if is_over {
+            return;
+        }
+    }
+}
+
+async fn keep(discovery: &Discovery, key: &Key) -> std::convert::Infallible {
+    let mut held = None;
+    loop {
+        let done = match held {
+            Some(lease) => renew(discovery, lease).await.map(|alive| Some(lease).filter(|_| alive)),
+            None => put(discovery, key.clone()).await.map(Some),
+        };
+        match done {
+            Ok(Some(lease)) => held = Some(lease),
+            // The lease has ended: put a new key at once.
+            Ok(None) => {
+                held = None;
+                continue;
+            }
+            Err(error) => tracing::debug!(%error, "the key of this member's checks was not renewed"),
+        }
+        sleep(RENEWED_EVERY).await;
+    }
+}
+
+async fn put(discovery: &Discovery, key: Key) -> Result<LeaseId, DiscoveryError> {
+    let lease = new_lease_id();
+    let ttl_ms = u64::try_from(TTL.as_millis()).unwrap_or(u64::MAX);
+    let put = Put::new(key, Bytes::new(), Owner::Ttl { lease, ttl_ms });
+    discovery.member.write(&Principal::Cluster, None, Command::Put(put), Instant::now() + PATIENCE).await?;
+    Ok(lease)
+}
+
+async fn renew(discovery: &Discovery, lease: LeaseId) -> Result<bool, DiscoveryError> {
+    Ok(discovery.keep_alive(&Principal::Cluster, Some(lease), Instant::now() + PATIENCE).await? > 0)
+}
+
+async fn delete(discovery: &Discovery, key: Key) -> Result<(), DiscoveryError> {
+    discovery
+        .member
+        .write(&Principal::Cluster, None, Command::Delete(Delete::new(Span::Key(key))), Instant::now() + PATIENCE)
+        .await?;
+    Ok(())
+}

@@ -1,0 +1,336 @@
+//! Health checks that the cluster makes. One member makes each check, and writes the result into the instance's
+//! document.
+//!
+//! Every member watches all instances with checks, and all members that make checks. From this it knows which checks
+//! are its own ([`assignment`]). When a member dies, its key ends ([`checker_key`]), and the others make its checks.
+//!
+//! Invariants:
+//! - A document is written only when the status of a check changes.
+//! - For a moment two members may make the same check. This does no harm, because a write compares that the document is
+//!   as it was read.
+//! - The number of running jobs is bounded. Other checks that are due wait.
+//! - No check removes an instance that is in maintenance.
+
+mod assignment;
+mod checker_key;
+mod jobs;
+pub(super) mod networks;
+mod probe;
+mod tracked;
+mod trust;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use quorate_base::runtime::{chance, due, latest};
+use quorate_proto::{Key, MemberId, Revision};
+use quorate_state::command::Principal;
+use quorate_state::outcome::{Change, ChangeKind};
+use quorate_state::view::ReadError;
+use tokio::time::{Instant, sleep};
+
+use super::Discovery;
+use super::check::{Check, Kind};
+use super::document::Document;
+use super::faults::{LoggedFaults, fault};
+use super::names::{
+    CHECKERS_PREFIX, InstanceName, ROOT, ServiceKey, TTL_PREFIX, checker_of, parse_key, span_of_prefix, ttl_check_of,
+};
+use crate::member::{StoreView, Weight, scan};
+use crate::watch::{MatchedRevision, OnContactLoss, Scope, Session, WatchNotice, WatchSpec};
+use jobs::{FinishedJob, Job, JobResult};
+use probe::Prober;
+use tracked::TrackedCheck;
+
+/// The jobs that run at once.
+const JOBS_MAX: usize = 64;
+/// A new check is made within this time.
+const FIRST_WITHIN: Duration = Duration::from_secs(1);
+/// How often a member asks whether the check of another member has become its own.
+const ASSIGNMENT_PERIOD: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The tags of the three watches.
+const INSTANCES: u64 = 1;
+const MEMBERS: u64 = 2;
+const TTLS: u64 = 3;
+
+/// The instance, and the position of the check in its document.
+type CheckId = (InstanceName, usize);
+
+/// Makes checks until the member stops.
+pub async fn run(discovery: Arc<Discovery>) -> Result<(), Infallible> {
+    let mut closing = discovery.member.until_closing();
+    let wanted = latest::Sender::new(false);
+    let key = checker_key::run(&discovery, wanted.subscribe());
+    let checker = async {
+        tokio::select! {
+            biased;
+            () = &mut closing => {}
+            () = follow(&discovery, &wanted) => {}
+        }
+    };
+    tokio::join!(key, checker);
+    Ok(())
+}
+
+async fn follow(discovery: &Arc<Discovery>, wanted: &latest::Sender<bool>) {
+    let prober = Arc::new(Prober::new(discovery.networks.clone()));
+    loop {
+        let mut checker = Checker {
+            discovery: Arc::clone(discovery),
+            prober: Arc::clone(&prober),
+            me: discovery.member.identity.member_id,
+            checks: BTreeMap::new(),
+            members: BTreeSet::new(),
+            due: BTreeSet::new(),
+            jobs: FuturesUnordered::new(),
+            faults: LoggedFaults::default(),
+        };
+        match discovery.member.read(Weight::Heavy, load).await {
+            Ok(loaded) => checker.run(loaded, wanted).await,
+            Err(error) => tracing::warn!(%error, "the instances with health checks cannot be read"),
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The checks of one instance.
+#[derive(Default)]
+struct InstanceChecks {
+    checks: Vec<Check>,
+    in_maintenance: bool,
+}
+
+impl InstanceChecks {
+    fn read(document: &[u8]) -> Self {
+        let document = Document::read(document).map(|document| {
+            let in_maintenance = document.maintenance.is_some();
+            Self { checks: document.checks, in_maintenance }
+        });
+        document.unwrap_or_default()
+    }
+}
+
+/// The state of the store when a member starts to check.
+struct Loaded {
+    checked: Vec<(InstanceName, InstanceChecks)>,
+    /// Documents that cannot be read.
+    faulty: Vec<(Key, Bytes)>,
+    members: BTreeSet<MemberId>,
+    revision: Revision,
+}
+
+fn load(view: &StoreView<'_>) -> Result<Loaded, ReadError> {
+    let (checked, faulty) = (Vec::new(), Vec::new());
+    let mut loaded = Loaded { checked, faulty, members: BTreeSet::new(), revision: view.revision() };
+    scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
+        if let Some(name) = instance_at(&kv.key) {
+            let checked = InstanceChecks::read(&kv.value);
+            if !checked.checks.is_empty() {
+                loaded.checked.push((name, checked));
+            }
+        }
+        if fault(&kv.key, &kv.value).is_some() {
+            loaded.faulty.push((kv.key, kv.value));
+        }
+        true
+    })?;
+    scan(view, span_of_prefix(CHECKERS_PREFIX), None, |kv| {
+        loaded.members.extend(checker_of(&kv.key));
+        true
+    })?;
+    Ok(loaded)
+}
+
+struct Checker {
+    discovery: Arc<Discovery>,
+    prober: Arc<Prober>,
+    me: MemberId,
+    checks: BTreeMap<CheckId, TrackedCheck>,
+    members: BTreeSet<MemberId>,
+    due: BTreeSet<(Instant, CheckId)>,
+    jobs: FuturesUnordered<BoxFuture<'static, FinishedJob>>,
+    faults: LoggedFaults,
+}
+
+impl Checker {
+    /// Makes checks until a watch ends.
+    async fn run(&mut self, loaded: Loaded, wanted: &latest::Sender<bool>) {
+        let mut session = self.open(loaded.revision);
+        self.members = loaded.members;
+        for (name, checked) in loaded.checked {
+            self.set(&name, checked);
+        }
+        for (key, document) in loaded.faulty {
+            self.faults.check(&key, Some(&document));
+        }
+        loop {
+            wanted.send_if_modified(|wanted| {
+                std::mem::replace(wanted, !self.checks.is_empty()) == self.checks.is_empty()
+            });
+            let next = self.due.first().map(|(due, _)| *due).filter(|_| self.jobs.len() < JOBS_MAX);
+            tokio::select! {
+                biased;
+                notice = session.next() => match notice {
+                    WatchNotice::Events { items, .. } => {
+                        for change in items.iter().flat_map(MatchedRevision::matching) {
+                            self.apply(change);
+                        }
+                    }
+                    WatchNotice::Ended { over, .. } => {
+                        tracing::debug!(?over, "a watch of the health checks ended and is started again");
+                        return;
+                    }
+                    WatchNotice::Created { .. } | WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => {}
+                },
+                Some(done) = self.jobs.next(), if !self.jobs.is_empty() => self.finished(done),
+                () = due::at(next) => self.start_jobs(),
+            }
+        }
+    }
+
+    fn open(&self, revision: Revision) -> Session {
+        let mut session = self.discovery.member.watches(&Principal::Cluster, OnContactLoss::Wait).internal();
+        let range = |prefix| {
+            let (start, end) = span_of_prefix(prefix);
+            Scope::Range { start, end: Some(end) }
+        };
+        let scopes =
+            [(INSTANCES, Scope::Subtree(ROOT.into())), (MEMBERS, range(CHECKERS_PREFIX)), (TTLS, range(TTL_PREFIX))];
+        for (tag, scope) in scopes {
+            let mut spec = WatchSpec::new(scope, Some(revision.next()));
+            spec.interest.puts = tag != TTLS;
+            session.create(tag, spec);
+        }
+        session
+    }
+
+    fn apply(&mut self, change: &Change) {
+        if let Some(member) = checker_of(&change.key) {
+            match change.kind {
+                ChangeKind::Put { .. } => self.members.insert(member),
+                ChangeKind::Delete { .. } => self.members.remove(&member),
+            };
+        } else if let Some(id) = ttl_check_of(&change.key) {
+            // No report came in time: the check is due.
+            if self.checks.contains_key(&id) {
+                self.schedule(&id, Instant::now());
+            }
+        } else {
+            let document = match &change.kind {
+                ChangeKind::Put { value, .. } => Some(&value[..]),
+                ChangeKind::Delete { .. } => None,
+            };
+            self.faults.check(&change.key, document);
+            if let Some(name) = instance_at(&change.key) {
+                self.set(&name, document.map(InstanceChecks::read).unwrap_or_default());
+            }
+        }
+    }
+
+    /// Replaces the checks of an instance.
+    fn set(&mut self, name: &InstanceName, checked: InstanceChecks) {
+        let (now, InstanceChecks { checks, in_maintenance }) = (Instant::now(), checked);
+        let count = checks.len();
+        for (at, check) in checks.into_iter().enumerate() {
+            let id = (name.clone(), at);
+            match self.checks.get_mut(&id) {
+                Some(tracked) if tracked.check.is_same(&check) => tracked.update(check, now),
+                _ => {
+                    self.forget(&id);
+                    let interval = Duration::from_millis(check.interval_ms);
+                    let due = now + interval.min(FIRST_WITHIN).mul_f64(chance::fraction());
+                    self.checks.insert(id.clone(), TrackedCheck::new(check, due, now));
+                    self.due.insert((due, id.clone()));
+                }
+            }
+            if let Some(tracked) = self.checks.get_mut(&id) {
+                tracked.set_maintenance(in_maintenance, now);
+            }
+        }
+        let beyond = self.checks.range((name.clone(), count)..).take_while(|((other, _), _)| other == name);
+        let gone: Vec<CheckId> = beyond.map(|(id, _)| id.clone()).collect();
+        for id in gone {
+            self.forget(&id);
+        }
+    }
+
+    fn forget(&mut self, id: &CheckId) {
+        if let Some(tracked) = self.checks.remove(id) {
+            self.due.remove(&(tracked.due, id.clone()));
+        }
+    }
+
+    fn schedule(&mut self, id: &CheckId, at: Instant) {
+        if let Some(tracked) = self.checks.get_mut(id) {
+            self.due.remove(&(tracked.due, id.clone()));
+            tracked.due = at;
+            self.due.insert((at, id.clone()));
+        }
+    }
+
+    /// Starts the jobs that are due, up to the bound.
+    fn start_jobs(&mut self) {
+        let now = Instant::now();
+        while self.jobs.len() < JOBS_MAX {
+            let Some((_, id)) = self.due.first().filter(|(due, _)| *due <= now).cloned() else { return };
+            let mine = assignment::member_for(&id.0, id.1, &self.members) == Some(self.me);
+            let Some(tracked) = self.checks.get_mut(&id) else { return };
+            let interval = Duration::from_millis(tracked.check.interval_ms).mul_f64(0.9 + 0.2 * chance::fraction());
+            let removal = tracked.removal();
+            let mut next = removal.filter(|removal| *removal > now).map_or(now + interval, |at| at.min(now + interval));
+            if !mine {
+                tracked.reset();
+                next = now + interval.min(ASSIGNMENT_PERIOD);
+            } else if !tracked.busy {
+                tracked.busy = true;
+                let job = match tracked.check.kind() {
+                    _ if removal.is_some_and(|at| at <= now) => Job::RemoveInstance,
+                    Some(Kind::Ttl(_)) => Job::FindReport,
+                    _ => Job::Probe(Arc::clone(&self.prober)),
+                };
+                let check = tracked.check.clone();
+                self.jobs.push(job.run(Arc::clone(&self.discovery), id.clone(), check));
+            }
+            self.schedule(&id, next);
+        }
+    }
+
+    fn finished(&mut self, job: FinishedJob) {
+        let FinishedJob { id, check, result } = job;
+        // The document may have another check at this position now.
+        let Some(tracked) = self.checks.get_mut(&id).filter(|tracked| tracked.check.is_same(&check)) else {
+            return;
+        };
+        tracked.busy = false;
+        let next = match result {
+            JobResult::Outcome(outcome) => {
+                tracked.count(outcome).map(|(status, note)| Job::WriteResult { status, note })
+            }
+            JobResult::MissingReport => Some(Job::WriteMissingReport),
+            JobResult::Written(check) => {
+                tracked.finish_write(check, Instant::now());
+                None
+            }
+            JobResult::Nothing => None,
+        };
+        if let Some(job) = next {
+            let check = tracked.start_write();
+            self.jobs.push(job.run(Arc::clone(&self.discovery), id, check));
+        }
+    }
+}
+
+/// The instance at a key. `None` for an invalid id, which may be so long that the keys of its checks would be too long.
+/// Such an instance is shown as malformed and not checked.
+fn instance_at(key: &Key) -> Option<InstanceName> {
+    match parse_key(key)? {
+        ServiceKey::Instance(service, id) => InstanceName::new(service.as_str(), id).ok(),
+        ServiceKey::Settings(_) => None,
+    }
+}

@@ -1,0 +1,275 @@
+//! Makes one check: connects, asks, and judges the answer.
+//!
+//! Invariants:
+//! - A check connects to allowed addresses only, follows no redirects, and reads only the head of an answer.
+//! - Any answer leads to an [`Outcome`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Request, StatusCode, Uri};
+use http_body_util::Empty;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tonic::transport::Endpoint;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use super::networks::CheckNetworks;
+use super::trust::client_config;
+use crate::discovery::check::{Check, Kind};
+
+/// The longest head of an answer.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The trusted certificates of the machine are loaded again after this time.
+const TRUST_AGE_MAX: Duration = Duration::from_mins(1);
+const AGENT: &str = concat!("quorate-check/", env!("CARGO_PKG_VERSION"));
+
+/// The beginning of the note for a service that answers that it does not serve.
+const NOT_SERVING: &str = "grpc.health.v1 says";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    Pass,
+    Warn(String),
+    Fail(String),
+}
+
+#[derive(Default)]
+pub struct Prober {
+    networks: CheckNetworks,
+    /// Built from the machine's trusted certificates at that time.
+    tls: Mutex<Option<(Instant, Arc<ClientConfig>)>>,
+}
+
+impl Prober {
+    pub fn new(networks: CheckNetworks) -> Self {
+        Self { networks, tls: Mutex::default() }
+    }
+
+    pub async fn probe(&self, check: &Check) -> Outcome {
+        let limit = Duration::from_millis(check.timeout_ms);
+        let made = async {
+            let (host, port) = check.address().ok_or("there is nothing to ask")?;
+            let stream = self.networks.connect(&host, port).await?;
+            match check.kind() {
+                Some(Kind::Http(url)) => self.http(url, host, stream).await,
+                Some(Kind::Grpc { target, service }) => ask_health(stream, target, service).await,
+                _ => Ok(Outcome::Pass),
+            }
+        };
+        match timeout(limit, made).await {
+            Ok(outcome) => outcome.unwrap_or_else(Outcome::Fail),
+            Err(_) => Outcome::Fail(format!("no answer within {} ms", limit.as_millis())),
+        }
+    }
+
+    async fn http(&self, url: &str, host: String, stream: TcpStream) -> Result<Outcome, String> {
+        let uri: Uri = url.parse().map_err(|error| format!("the URL is none: {error}"))?;
+        let authority = uri.authority().ok_or("the URL names no host")?;
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        let request = Request::builder()
+            .method(Method::GET)
+            .uri(path)
+            .header(http::header::HOST, authority.as_str())
+            .header(http::header::USER_AGENT, AGENT)
+            .header(http::header::CONNECTION, "close")
+            .body(Empty::<Bytes>::new())
+            .map_err(|error| error.to_string())?;
+        let status = if uri.scheme_str() == Some("https") {
+            let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
+            let connector = TlsConnector::from(self.tls().await?);
+            let stream = connector.connect(name, stream).await.map_err(|error| format!("TLS: {error}"))?;
+            get(stream, request).await?
+        } else {
+            get(stream, request).await?
+        };
+        Ok(judge(status))
+    }
+
+    /// Trusts the certificates that this machine trusts.
+    async fn tls(&self) -> Result<Arc<ClientConfig>, String> {
+        let known = self.tls.lock().clone().filter(|(at, _)| at.elapsed() < TRUST_AGE_MAX);
+        if let Some((_, tls)) = known {
+            return Ok(tls);
+        }
+        let loaded = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
+        let loaded = loaded.map_err(|_| "the member is stopping")?;
+        let tls = Arc::new(client_config(loaded.certs)?);
+        *self.tls.lock() = Some((Instant::now(), Arc::clone(&tls)));
+        Ok(tls)
+    }
+}
+
+/// Asks the gRPC health service.
+async fn ask_health<S>(stream: S, target: &str, service: &str) -> Result<Outcome, String>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let endpoint = Endpoint::from_shared(format!("http://{target}")).map_err(|error| error.to_string())?;
+    let mut stream = Some(TokioIo::new(stream));
+    // The client gets one connection, to the allowed address. It must not open another.
+    let connector = tower::service_fn(move |_: Uri| {
+        let stream = stream.take().ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotConnected));
+        std::future::ready(stream)
+    });
+    let channel = endpoint.connect_with_connector(connector).await.map_err(|error| error.to_string())?;
+    let mut client = HealthClient::new(channel).max_decoding_message_size(HEAD_BYTES_MAX);
+    let answer = client.check(HealthCheckRequest { service: service.to_owned() }).await;
+    let answer = answer.map_err(|status| format!("gRPC {}: {}", status.code(), status.message()))?;
+    match answer.into_inner().status() {
+        ServingStatus::Serving => Ok(Outcome::Pass),
+        status => Err(format!("{NOT_SERVING} {}", status.as_str_name())),
+    }
+}
+
+async fn get<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<StatusCode, String>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    let handshake = builder.max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
+    let mut answer = std::pin::pin!(sender.send_request(request));
+    let answer = tokio::select! {
+        biased;
+        answer = &mut answer => answer,
+        // The connection may end after it has delivered the answer.
+        _ = connection => answer.await,
+    };
+    Ok(answer.map_err(|error| error.to_string())?.status())
+}
+
+fn judge(status: StatusCode) -> Outcome {
+    match status.as_u16() {
+        200..=299 => Outcome::Pass,
+        429 => Outcome::Warn(format!("HTTP {status}")),
+        300..=399 => Outcome::Fail(format!("HTTP {status}; redirects are not followed")),
+        _ => Outcome::Fail(format!("HTTP {status}")),
+    }
+}
+
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+    use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use tokio_rustls::rustls::{self, ServerConfig};
+
+    use super::*;
+
+    fn loopback() -> CheckNetworks {
+        CheckNetworks::new(quorate_base::config::Networks(vec!["127.0.0.0/8".parse().unwrap()]))
+    }
+
+    fn http(url: String) -> Check {
+        let mut check = Check { http: Some(url), timeout_ms: 5_000, ..Check::default() };
+        check.fill_defaults();
+        check
+    }
+
+    /// Reads one request and answers it with this status.
+    async fn answer<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, status: &str) -> String {
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.unwrap());
+        }
+        let head = format!("HTTP/1.1 {status}\r\nContent-Length: 2\r\nLocation: http://127.0.0.1:1/\r\n\r\nhi");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        String::from_utf8(request).unwrap()
+    }
+
+    async fn listener() -> (TcpListener, SocketAddr) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        (listener, address)
+    }
+
+    #[tokio::test]
+    async fn the_status_of_an_answer_is_judged() {
+        let prober = Prober::new(loopback());
+        let (listener, address) = listener().await;
+        let check = http(format!("http://{address}/health?deep=1"));
+        for (status, expected) in [
+            ("204 No Content", Outcome::Pass),
+            ("429 Too Many Requests", Outcome::Warn("HTTP 429 Too Many Requests".to_owned())),
+            ("500 Internal Server Error", Outcome::Fail("HTTP 500 Internal Server Error".to_owned())),
+        ] {
+            let served = async { answer(listener.accept().await.unwrap().0, status).await };
+            let (outcome, request) = tokio::join!(prober.probe(&check), served);
+            assert_eq!(outcome, expected);
+            let request = request.to_ascii_lowercase();
+            assert!(
+                request.starts_with("get /health?deep=1 http/1.1") && request.contains(&format!("host: {address}"))
+            );
+        }
+        let served = async { answer(listener.accept().await.unwrap().0, "302 Found").await };
+        let (outcome, _) = tokio::join!(prober.probe(&check), served);
+        assert!(matches!(outcome, Outcome::Fail(text) if text.contains("redirects")));
+    }
+
+    #[tokio::test]
+    async fn a_check_without_an_answer_ends_after_its_timeout() {
+        let prober = Prober::new(loopback());
+        let (_listener, address) = listener().await;
+        let check = Check { timeout_ms: 100, ..http(format!("http://{address}/")) };
+        assert!(matches!(prober.probe(&check).await, Outcome::Fail(text) if text.contains("within 100 ms")));
+        let nowhere = Check { tcp: Some("127.0.0.1:1".to_owned()), timeout_ms: 5_000, ..Check::default() };
+        assert!(matches!(prober.probe(&nowhere).await, Outcome::Fail(text) if text.contains("127.0.0.1:1")));
+    }
+
+    /// A server with a self-signed certificate for `localhost`, which may be that of a certificate authority.
+    async fn secure(is_ca: rcgen::IsCa) -> (TcpListener, TlsAcceptor, CertificateDer<'static>) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut wanted = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        wanted.is_ca = is_ca;
+        let certificate = wanted.self_signed(&key).unwrap().der().clone();
+        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        let config = config.with_no_client_auth().with_single_cert(vec![certificate.clone()], key).unwrap();
+        (listener().await.0, TlsAcceptor::from(Arc::new(config)), certificate)
+    }
+
+    #[tokio::test]
+    async fn a_certificate_is_checked_by_name_and_root() {
+        for is_ca in [rcgen::IsCa::NoCa, rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained)] {
+            let (listener, acceptor, certificate) = secure(is_ca).await;
+            let (_, _, another) = secure(is_ca).await;
+            let address = listener.local_addr().unwrap();
+            let serve = async || {
+                let (stream, _) = listener.accept().await.unwrap();
+                if let Ok(stream) = acceptor.accept(stream).await {
+                    answer(stream, "200 OK").await;
+                }
+            };
+            let by_name = http(format!("https://localhost:{}/", address.port()));
+            let by_address = http(format!("https://{address}/"));
+            for (trusted, check, passes) in
+                [(&certificate, &by_name, true), (&certificate, &by_address, false), (&another, &by_name, false)]
+            {
+                let prober = Prober::new(loopback());
+                let tls = client_config(vec![trusted.clone()]).unwrap();
+                *prober.tls.lock() = Some((Instant::now(), Arc::new(tls)));
+                match tokio::join!(prober.probe(check), serve()).0 {
+                    Outcome::Pass => assert!(passes),
+                    outcome => assert!(!passes && matches!(&outcome, Outcome::Fail(text) if text.starts_with("TLS"))),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Registration: the document of an instance is owned by a lease of its own, so it disappears with its program.
+//!
+//! One put creates the key and the lease ([`Owner::Ttl`]), and a delete of the key ends both. A stream that reconnects
+//! with the same lease keeps its registration. If it asks for the same document, nothing is written.
+//!
+//! Invariants:
+//! - A registration never overwrites the document of another live lease.
+//! - Every write compares that the keys are as they were read.
+//! - An instance in maintenance is registered in maintenance, even if its earlier registration has ended.
+
+use quorate_base::error::RequestError;
+use quorate_proto::{LeaseId, Revision, v1};
+use quorate_state::command::{Command, Compare, Delete, Expect, Owner, Principal, Span, Target, Txn, TxnOp};
+use quorate_state::outcome::{Done, Meta, Rejection, TxnResult};
+use quorate_state::view::LeaseRecord;
+use tokio::time::Instant;
+
+use super::document::Document;
+use super::error::DiscoveryError;
+use super::instance::{Registration, StoredInstance, new_meta};
+use super::maintenance::{self, Record};
+use super::names::InstanceName;
+use super::{ATTEMPTS_MAX, Discovery, changing, get, put};
+use crate::member::{Weight, new_lease_id};
+
+#[derive(Debug)]
+pub(super) struct Found {
+    pub stored: Option<StoredInstance>,
+    pub maintenance: Option<Record>,
+    /// The lease that the caller claims to have.
+    lease: Option<LeaseRecord>,
+    pub revision: Revision,
+}
+
+struct PlannedWrite {
+    owner: Owner,
+    lease: Option<LeaseId>,
+    document: Document,
+    renewed: bool,
+}
+
+impl Discovery {
+    /// Registers an instance, or keeps the registration of the lease `held`.
+    pub async fn register(
+        &self,
+        who: &Principal,
+        asked: &Registration,
+        held: Option<LeaseId>,
+        deadline: Instant,
+    ) -> Result<v1::RegisterResponse, DiscoveryError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let alive = self.keep_alive(who, held, deadline).await? > 0;
+            self.barrier(deadline).await?;
+            let found = self.find(who, &asked.name, held).await?;
+            let Some(PlannedWrite { owner, lease, document, renewed }) = plan(asked, held, alive, &found)? else {
+                let Some(stored) = &found.stored else { continue };
+                let ttl_ms = found.lease.map_or(0, |lease| lease.ttl_ms);
+                return Ok(v1::RegisterResponse { ttl_ms, ..self.registered(asked, stored, found.revision) });
+            };
+            let old = found.stored.as_ref().map(|stored| stored.meta);
+            let expect = old.map_or(Expect::Absent, |meta| Expect::ModRevision(meta.mod_revision));
+            let record = found.maintenance.as_ref();
+            let mut then = vec![TxnOp::Put(put(asked.name.key(), &document, owner, expect)?)];
+            then.extend(maintenance::update_record(&asked.name, document.maintenance.as_ref(), record)?);
+            let txn = Txn { compares: vec![maintenance::unchanged(&asked.name, record)], then, otherwise: Vec::new() };
+            match self.member.write_if(who, txn, deadline).await {
+                Ok(None) => {}
+                Ok(Some(done)) => {
+                    let revision = Revision(done.header.revision);
+                    let stored =
+                        StoredInstance { document: Ok(document), meta: new_meta(old.as_ref(), revision, lease) };
+                    let granted = found.lease.filter(|_| lease == held).map(|lease| lease.ttl_ms);
+                    let ttl_ms = granted.or(asked.ttl_ms).unwrap_or(0);
+                    return Ok(v1::RegisterResponse { ttl_ms, renewed, ..self.registered(asked, &stored, revision) });
+                }
+                Err(RequestError::Rejected(rejection)) if is_race(&rejection) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(DiscoveryError::Contended { name: asked.name.to_string() })
+    }
+
+    /// A heartbeat renews the lease. A registration that was lost is made again.
+    pub async fn heartbeat(
+        &self,
+        who: &Principal,
+        asked: &Registration,
+        held: Option<LeaseId>,
+        deadline: Instant,
+    ) -> Result<v1::RegisterResponse, DiscoveryError> {
+        let ttl_ms = self.keep_alive(who, held, deadline).await?;
+        if ttl_ms > 0 || asked.ttl_ms.is_none() {
+            let found = self.find(who, &asked.name, None).await?;
+            let is_recorded = found.is_recorded();
+            if let Some(stored) = found.stored.filter(|stored| stored.meta.lease == held && is_recorded) {
+                return Ok(v1::RegisterResponse { ttl_ms, ..self.registered(asked, &stored, found.revision) });
+            }
+            // The registration was lost or is not applied here yet, or the document and the maintenance record differ.
+        }
+        let mut response = self.register(who, asked, held, deadline).await?;
+        // For a permanent instance, only the revisions show that it was lost.
+        let created = response.instance.as_ref().map(|instance| instance.create_revision);
+        response.renewed |= asked.ttl_ms.is_none() && created == response.header.map(|header| header.revision);
+        Ok(response)
+    }
+
+    fn registered(&self, asked: &Registration, stored: &StoredInstance, revision: Revision) -> v1::RegisterResponse {
+        v1::RegisterResponse {
+            header: Some(self.member.header(revision)),
+            lease_id: LeaseId::wire(stored.meta.lease),
+            instance: Some(stored.to_wire(asked.name.service.as_str(), &asked.name.id)),
+            ..v1::RegisterResponse::default()
+        }
+    }
+
+    /// The problems of a valid registration: checks that the cluster will never make.
+    pub async fn warnings(&self, asked: &Registration) -> Vec<String> {
+        self.networks.refused(&asked.document.checks).await
+    }
+
+    /// Removes an instance, whatever lease owns it.
+    pub async fn deregister(
+        &self,
+        who: &Principal,
+        name: &InstanceName,
+        deadline: Instant,
+    ) -> Result<(v1::Header, bool), DiscoveryError> {
+        self.remove(who, name, Vec::new(), deadline).await
+    }
+
+    /// Removes an instance if `lease` still owns it.
+    pub async fn leave(
+        &self,
+        who: &Principal,
+        name: &InstanceName,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> Result<(v1::Header, bool), DiscoveryError> {
+        let ours = Compare::equal(name.key(), Target::Lease(Some(lease)));
+        self.remove(who, name, vec![ours], deadline).await
+    }
+
+    /// Removes an instance if the compares hold.
+    pub(super) async fn remove(
+        &self,
+        who: &Principal,
+        name: &InstanceName,
+        compares: Vec<Compare>,
+        deadline: Instant,
+    ) -> Result<(v1::Header, bool), DiscoveryError> {
+        let delete = |span| TxnOp::Delete(Delete::new(span));
+        let (start, end) = name.ttl_span();
+        let then = vec![delete(Span::Key(name.key())), delete(Span::Range { start, end: Some(end) })];
+        let txn = Txn { compares, then, otherwise: Vec::new() };
+        let written = self.member.write(who, None, Command::Txn(txn), deadline).await?;
+        let deleted = match &written.done {
+            Done::Txn(done) => matches!(done.results.first(), Some(TxnResult::Delete(done)) if done.deleted > 0),
+            _ => false,
+        };
+        Ok((written.header, deleted))
+    }
+
+    /// Renews a lease. Returns its time to live, or 0 if there is no lease or it has ended.
+    pub(super) async fn keep_alive(
+        &self,
+        who: &Principal,
+        lease: Option<LeaseId>,
+        deadline: Instant,
+    ) -> Result<u64, DiscoveryError> {
+        let Some(lease) = lease else { return Ok(0) };
+        Ok(self.member.renew(who, lease, deadline).await?)
+    }
+
+    pub(super) async fn find(
+        &self,
+        who: &Principal,
+        name: &InstanceName,
+        lease: Option<LeaseId>,
+    ) -> Result<Found, DiscoveryError> {
+        let (key, reader) = (name.key(), name.clone());
+        let read = self.member.read_if(changing(who, name), Weight::Light, move |view| {
+            let (stored, maintenance) = (get(view, &key)?, maintenance::record(view, &reader)?);
+            let lease = lease.map(|lease| view.lease(lease)).transpose()?.flatten();
+            Ok(Found { stored, maintenance, lease, revision: view.revision() })
+        });
+        Ok(read.await?)
+    }
+}
+
+impl Found {
+    /// Whether the document and the maintenance record agree. They differ after a write by another program or by an
+    /// earlier version of Quorate.
+    fn is_recorded(&self) -> bool {
+        let document = self.stored.as_ref().and_then(|stored| stored.document.as_ref().ok());
+        let maintenance = document.and_then(|document| document.maintenance.as_ref());
+        maintenance == self.maintenance.as_ref().map(Record::maintenance)
+    }
+
+    /// Copies the maintenance record into the document.
+    fn with_maintenance(&self, mut document: Document) -> Document {
+        if let Some(record) = &self.maintenance {
+            document.maintenance = Some(record.maintenance().clone());
+            document.settle();
+        }
+        document
+    }
+}
+
+/// The write that a registration needs. `None`: the stored document is as requested.
+fn plan(
+    asked: &Registration,
+    held: Option<LeaseId>,
+    alive: bool,
+    found: &Found,
+) -> Result<Option<PlannedWrite>, DiscoveryError> {
+    let document = match &found.stored {
+        None => asked.document.clone(),
+        Some(stored) if stored.meta.lease != held || held.is_some() != asked.ttl_ms.is_some() => {
+            return Err(already_registered(asked, stored));
+        }
+        Some(stored) => stored.document.as_ref().map_or_else(|_| asked.document.clone(), |old| asked.over(old)),
+    };
+    let document = found.with_maintenance(document);
+    let keeps_lease = match (asked.ttl_ms, &found.lease) {
+        (None, _) => true,
+        // A lease that the client was granted separately keeps its own time to live.
+        (Some(ttl_ms), Some(lease)) => alive && (lease.ttl_ms == ttl_ms || !lease.own_key),
+        (Some(_), None) => false,
+    };
+    if let Some(stored) = found.stored.as_ref().filter(|_| keeps_lease) {
+        let is_current = stored.document.as_ref() == Ok(&document) && found.is_recorded();
+        let write = PlannedWrite { owner: Owner::Keep, lease: held, document, renewed: false };
+        return Ok((!is_current).then_some(write));
+    }
+    let (owner, lease) = match (asked.ttl_ms, held, &found.lease) {
+        (None, ..) => (Owner::None, None),
+        // The client was granted this lease separately, and may use it for other keys, too.
+        (Some(_), Some(held), Some(lease)) if alive && !lease.own_key => (Owner::Lease(held), Some(held)),
+        (Some(ttl_ms), held, existing) => {
+            let lease = held.filter(|_| existing.is_none()).unwrap_or_else(new_lease_id);
+            (Owner::Ttl { lease, ttl_ms }, Some(lease))
+        }
+    };
+    let renewed = held.is_some() && (found.stored.is_none() || !alive);
+    Ok(Some(PlannedWrite { owner, lease, document, renewed }))
+}
+
+fn already_registered(asked: &Registration, stored: &StoredInstance) -> DiscoveryError {
+    let at = match &stored.document {
+        Ok(document) => format!("{}:{}", document.address, document.port),
+        Err(reason) => format!("a document that cannot be read ({reason})"),
+    };
+    let owner = match stored.meta.lease {
+        Some(lease) => format!("under lease {lease}"),
+        None => "permanently".to_owned(),
+    };
+    let Meta { create_revision, created_ms, .. } = stored.meta;
+    let by = format!("{at}, {owner}, since revision {create_revision} (Unix time {created_ms} ms)");
+    DiscoveryError::Exists { name: asked.name.to_string(), by }
+}
+
+fn is_race(rejection: &Rejection) -> bool {
+    matches!(
+        rejection,
+        Rejection::Precondition { .. } | Rejection::LeaseExists { .. } | Rejection::LeaseNotFound { .. }
+    )
+}

@@ -1,0 +1,348 @@
+//! Lists the instances of a service, and the services.
+//!
+//! Invariants:
+//! - An answer comes from one view of the store. Only the expired instances of a protected service do not.
+//! - An answer is complete, or is refused as too large.
+//! - A reader sees only services whose instances it may read. A cursor names no other one. The right is checked in the
+//!   view of the answer, and after the expired instances were added.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::{Revision, v1};
+use quorate_state::accounts::Verdict;
+use quorate_state::command::Principal;
+use quorate_state::view::{ListQuery, ReadError};
+use tokio::time::Instant;
+
+use super::Discovery;
+use super::error::DiscoveryError;
+use super::instance_cache::InstanceCache;
+use super::maintenance::{self, Records};
+use super::names::{ROOT, ServiceName};
+use super::protection::Protection;
+use super::settings::ServiceSettings;
+use crate::access::call;
+use crate::member::{StoreView, Weight, scan};
+
+/// DNS has the rights of this role.
+const DNS_ROLE: &str = "dns";
+const INSTANCES_MAX: usize = 10_000;
+/// The bytes of one answer. gRPC clients accept 4 MiB.
+const ANSWER_BYTES_MAX: usize = 3 << 20;
+/// A page of services ends when it has counted this many instances.
+const COUNTED_MAX: u64 = 50_000;
+/// How long a read waits until the protection task has seen the newest expiries. The store has them already.
+const EXPIRY_PATIENCE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Filter {
+    pub service: ServiceName,
+    tags: Vec<String>,
+    zone: String,
+    worst: v1::Health,
+}
+
+/// Who reads services.
+#[derive(Debug, Clone)]
+pub enum Reader {
+    Client(Principal),
+    /// Clients of DNS have no credentials.
+    Dns,
+}
+
+/// The instances of a service.
+#[derive(Debug)]
+pub struct Resolved {
+    pub revision: Revision,
+    /// In order of their ids.
+    pub instances: Vec<v1::Instance>,
+    /// The service is protected, so the list has expired instances.
+    pub protected: bool,
+    pub(super) records: Records,
+}
+
+/// A service as DNS needs it.
+#[derive(Debug)]
+pub struct FoundService {
+    /// In order of their ids, with any health. A protected service has expired instances, too.
+    pub instances: Vec<v1::Instance>,
+    pub settings: ServiceSettings,
+}
+
+#[derive(Debug)]
+pub struct ServicePage {
+    pub revision: Revision,
+    /// In order of their names.
+    pub services: Vec<v1::services_response::Service>,
+    /// The page ends after this name, and more services follow.
+    pub more_after: Option<Bytes>,
+}
+
+impl Filter {
+    pub fn new(service: String, tags: Vec<String>, zone: String, worst: i32) -> Result<Self, DiscoveryError> {
+        let service = ServiceName::new(service)?;
+        let worst = v1::Health::try_from(worst)
+            .map_err(|_| DiscoveryError::invalid(format!("worst {worst} is not known to this version")))?;
+        let worst = if worst == v1::Health::Unspecified { v1::Health::Warning } else { worst };
+        Ok(Self { service, tags, zone, worst })
+    }
+
+    pub fn wants(&self, instance: &v1::Instance) -> bool {
+        if !instance.malformed.is_empty() {
+            return self.worst == v1::Health::Maintenance && self.tags.is_empty() && self.zone.is_empty();
+        }
+        instance.health <= self.worst.into()
+            && (self.zone.is_empty() || self.zone == instance.zone)
+            && self.tags.iter().all(|tag| instance.tags.contains(tag))
+    }
+}
+
+impl Reader {
+    /// Whether the reader may see the instances of a service, and their maintenance.
+    pub fn may_see(&self, view: &StoreView<'_>, service: &ServiceName) -> Verdict {
+        // The span of the instances would be made in vain.
+        if !view.auth().enabled {
+            return Ok(Ok(()));
+        }
+        match self {
+            Self::Client(who) => view.may_read(who, &service.instances()),
+            Self::Dns => view.role_may_read(DNS_ROLE, &service.instances()),
+        }
+    }
+
+    /// The check for a read of this service.
+    pub(super) fn seeing(&self, service: &ServiceName) -> impl Fn(&StoreView<'_>) -> Verdict + Send + 'static + use<> {
+        let (reader, service) = (self.clone(), service.clone());
+        move |view| reader.may_see(view, &service)
+    }
+}
+
+impl Resolved {
+    /// Adds the expired instances of a protected service.
+    pub(super) fn add_expired(&mut self, protection: &Protection, filter: &Filter) {
+        self.protected = true;
+        let expired = protection.expired.values().map(|instance| {
+            let mut instance = v1::Instance::clone(instance);
+            if let Some(record) = self.records.get(&instance.id) {
+                record.show(&mut instance);
+            }
+            instance
+        });
+        self.instances.extend(expired.filter(|instance| filter.wants(instance)));
+        // An instance that is registered again is listed as it is. An expired instance tells more than an absent one.
+        let rank = |instance: &v1::Instance| (instance.absent, instance.expired);
+        self.instances.sort_by(|left, right| left.id.cmp(&right.id).then(rank(left).cmp(&rank(right))));
+        self.instances.dedup_by(|later, earlier| later.id == earlier.id);
+    }
+}
+
+/// Whether an instance is usable: passing or with a warning.
+pub fn is_healthy(instance: &v1::Instance) -> bool {
+    instance.malformed.is_empty() && matches!(instance.health(), v1::Health::Passing | v1::Health::Warning)
+}
+
+impl Discovery {
+    /// The instances that match the filter.
+    pub async fn resolve(
+        &self,
+        who: &Principal,
+        filter: &Filter,
+        options: Option<&v1::ReadOptions>,
+        deadline: Instant,
+    ) -> Result<Resolved, DiscoveryError> {
+        let reader = Reader::Client(who.clone());
+        call::reads(&filter.service.instances());
+        self.member.wait_until_fresh(options, deadline).await?;
+        let (mut resolved, changed) = self.stored_instances(&reader, filter, None).await?;
+        if let Some(protection) = self.protection(&filter.service, changed).await {
+            resolved.add_expired(&protection, filter);
+            self.check_reader(&reader, &filter.service).await?;
+        }
+        Ok(resolved)
+    }
+
+    /// The matching instances in the store, and the revision at which an instance was last added or removed.
+    pub(super) async fn stored_instances(
+        &self,
+        reader: &Reader,
+        filter: &Filter,
+        at: Option<Revision>,
+    ) -> Result<(Resolved, Revision), DiscoveryError> {
+        let (may_see, wanted) = (reader.seeing(&filter.service), filter.clone());
+        let cache = Arc::clone(&self.instances);
+        let read = self.member.read_if(may_see, Weight::Heavy, move |view| {
+            let changed = children_revision(view, &wanted.service)?;
+            let records = maintenance::records(view, &wanted.service, at)?;
+            let mut absent: BTreeSet<&str> = records.keys().map(String::as_str).collect();
+            let (mut instances, mut bytes) = (Vec::new(), 0);
+            each(view, &cache, &wanted.service, at, |mut instance| {
+                if let Some(record) = records.get(&instance.id) {
+                    absent.remove(&*instance.id);
+                    record.show(&mut instance);
+                }
+                if wanted.wants(&instance) {
+                    bytes += instance.encoded_len();
+                    instances.push(instance);
+                }
+                instances.len() <= INSTANCES_MAX && bytes <= ANSWER_BYTES_MAX
+            })?;
+            let fits = instances.len() <= INSTANCES_MAX && bytes <= ANSWER_BYTES_MAX;
+            let absent = absent.into_iter().filter_map(|id| Some(records.get(id)?.absent(&wanted.service, id)));
+            instances.extend(absent.filter(|instance| wanted.wants(instance)));
+            instances.sort_by(|left, right| left.id.cmp(&right.id));
+            let revision = at.unwrap_or(view.revision());
+            Ok((fits, Resolved { revision, instances, protected: false, records }, changed))
+        });
+        let (fits, resolved, changed) = read.await?;
+        if !fits {
+            return Err(DiscoveryError::TooLarge(format!(
+                "service {} has more than {INSTANCES_MAX} instances, or {ANSWER_BYTES_MAX} bytes of them, that match; \
+                 name tags or a zone",
+                filter.service
+            )));
+        }
+        Ok((resolved, changed))
+    }
+
+    /// Refuses a reader that may not see a service now.
+    pub(super) async fn check_reader(&self, reader: &Reader, service: &ServiceName) -> Result<(), DiscoveryError> {
+        Ok(self.member.read_if(reader.seeing(service), Weight::Light, |_| Ok(())).await?)
+    }
+
+    /// The protection of a service, with all expiries up to a revision taken into account.
+    pub(super) async fn protection(&self, service: &ServiceName, upto: Revision) -> Option<Protection> {
+        self.protections.reached(upto, EXPIRY_PATIENCE).await;
+        self.protections.of(service)
+    }
+
+    /// Reads a service for DNS from this member's store, without a barrier. `None`: there is no such service. Refused if
+    /// the role `dns` may not read it.
+    pub async fn find_service(&self, service: &ServiceName) -> Result<Option<FoundService>, DiscoveryError> {
+        let (service_name, worst) = (service.clone(), v1::Health::Maintenance);
+        let filter = Filter { service: service_name, tags: Vec::new(), zone: String::new(), worst };
+        let (mut resolved, _) = self.stored_instances(&Reader::Dns, &filter, None).await?;
+        if let Some(protection) = self.protections.of(service) {
+            resolved.add_expired(&protection, &filter);
+        }
+        resolved.instances.retain(|instance| !instance.absent);
+        let (reader, is_empty) = (service.clone(), resolved.instances.is_empty());
+        let read = self.member.read_if(Reader::Dns.seeing(service), Weight::Light, move |view| {
+            let is_known = !is_empty || view.get(&reader.key(), None)?.is_some();
+            is_known.then(|| settings(view, &reader)).transpose()
+        });
+        Ok(read.await?.map(|settings| FoundService { instances: resolved.instances, settings }))
+    }
+
+    /// A page of services that follow the name `after`.
+    pub async fn services(
+        &self,
+        who: &Principal,
+        after: Option<Bytes>,
+        limit: usize,
+        options: Option<&v1::ReadOptions>,
+        deadline: Instant,
+    ) -> Result<ServicePage, DiscoveryError> {
+        self.member.wait_until_fresh(options, deadline).await?;
+        let (asker, reader, cache) = (who.clone(), Reader::Client(who.clone()), Arc::clone(&self.instances));
+        let read = self.member.read_if(
+            move |view| view.may_ask(&asker),
+            Weight::Heavy,
+            move |view| services(view, &reader, &cache, after.clone(), limit),
+        );
+        Ok(read.await?)
+    }
+}
+
+/// The next services that the reader may see. The page is empty only if there are none.
+fn services(
+    view: &StoreView<'_>,
+    reader: &Reader,
+    cache: &InstanceCache,
+    mut after: Option<Bytes>,
+    limit: usize,
+) -> Result<ServicePage, ReadError> {
+    loop {
+        let mut page = some_services(view, reader, cache, after.as_ref(), limit)?;
+        if page.more_after.is_none() {
+            return Ok(page);
+        }
+        let last = page.services.last().map(|service| Bytes::from(service.name.clone()));
+        if last.is_some() {
+            page.more_after = last;
+            return Ok(page);
+        }
+        after = page.more_after;
+    }
+}
+
+/// Those of the next `limit` services that the reader may see.
+fn some_services(
+    view: &StoreView<'_>,
+    reader: &Reader,
+    cache: &InstanceCache,
+    after: Option<&Bytes>,
+    limit: usize,
+) -> Result<ServicePage, ReadError> {
+    let dir = Bytes::from_static(ROOT.as_bytes());
+    let listed = view.list(&ListQuery { dir, after: after.cloned(), limit, with_values: false, revision: None })?;
+    let mut page = ServicePage { revision: view.revision(), services: Vec::new(), more_after: None };
+    let last = listed.children.last().map(|last| last.name.clone()).filter(|_| listed.more);
+    let mut counted = 0;
+    let maintained = maintenance::services(view)?;
+    let is_here =
+        |name: &[u8]| after.is_none_or(|after| name > &after[..]) && last.as_ref().is_none_or(|last| name <= &last[..]);
+    let mut names: BTreeSet<Bytes> = listed.children.into_iter().map(|child| child.name).collect();
+    names.extend(maintained.keys().map(|name| Bytes::from(name.to_string())).filter(|name| is_here(name)));
+    for listed in names {
+        let name = std::str::from_utf8(&listed).ok().and_then(|name| ServiceName::new(name).ok());
+        let Some(name) = name else { continue };
+        if reader.may_see(view, &name)?.is_err() {
+            continue;
+        }
+        let records = maintained.get(&name);
+        let mut service = v1::services_response::Service {
+            name: name.as_str().to_owned(),
+            ..v1::services_response::Service::default()
+        };
+        each(view, cache, &name, None, |instance| {
+            let in_maintenance = records.is_some_and(|records| records.contains_key(&instance.id));
+            service.instances += 1;
+            service.healthy += u64::from(is_healthy(&instance) && !in_maintenance);
+            service.unreadable += u64::from(!instance.malformed.is_empty());
+            true
+        })?;
+        counted += service.instances;
+        page.services.push(service);
+        if counted > COUNTED_MAX {
+            page.more_after = Some(listed);
+            return Ok(page);
+        }
+    }
+    page.more_after = last;
+    Ok(page)
+}
+
+/// Visits the instances of a service in order of their ids, until `visit` says false.
+fn each(
+    view: &StoreView<'_>,
+    cache: &InstanceCache,
+    service: &ServiceName,
+    at: Option<Revision>,
+    mut visit: impl FnMut(v1::Instance) -> bool,
+) -> Result<(), ReadError> {
+    scan(view, service.span(), at, |kv| cache.at(&kv.key, &kv.value, kv.meta).is_none_or(&mut visit))
+}
+
+fn children_revision(view: &StoreView<'_>, service: &ServiceName) -> Result<Revision, ReadError> {
+    let directory = view.stat(service.directory().as_bytes())?.directory;
+    Ok(directory.map_or(Revision::ZERO, |directory| directory.children_revision))
+}
+
+pub(super) fn settings(view: &StoreView<'_>, service: &ServiceName) -> Result<ServiceSettings, ReadError> {
+    let found = view.get(&service.key(), None)?;
+    Ok(found.map_or_else(ServiceSettings::default, |kv| ServiceSettings::read(&kv.value).0))
+}

@@ -1,0 +1,105 @@
+//! Jobs that run only while this member leads: expiry of leases, checkpoints of their remaining time, compaction of
+//! history, and scrubs.
+//!
+//! Invariants:
+//! - The jobs start when this member leads and has applied the first entry of its own term. They end before the jobs of
+//!   the next term start: all jobs of a term are one future, and dropping it ends them.
+//! - Their proposals are bound to their term.
+
+mod checkpoint;
+mod clocks;
+mod compactor;
+mod expiry;
+mod lessor;
+mod listeners;
+mod quorum;
+mod scrub;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use quorate_base::config::AutoCompaction;
+use quorate_base::runtime::latest;
+use quorate_base::runtime::tasks::{Task, Tasks, Work};
+use quorate_consensus::{Consensus, Leadership, LeaseClock};
+use quorate_proto::{LeaseId, Revision};
+use quorate_state::store::Store as _;
+use quorate_state::view::{LeaseRecord, ReadError, View};
+use tokio::runtime::Handle;
+
+pub use lessor::Lessor;
+pub use listeners::Listeners;
+pub use quorum::Quorum;
+
+pub struct LeaderJobs {
+    pub consensus: Arc<Consensus>,
+    pub lessor: Arc<Lessor>,
+    pub retention: AutoCompaction,
+}
+
+impl LeaderJobs {
+    /// Runs the jobs whenever this member leads, until the member stops.
+    pub fn start(self, tasks: &Tasks, runtime: &Handle) {
+        self.consensus.set_lease_clock(Arc::clone(&self.lessor) as Arc<dyn LeaseClock>);
+        let quorum: Arc<dyn Quorum> = Arc::clone(&self.consensus) as Arc<dyn Quorum>;
+        self.lessor.attach(&quorum);
+        let stopping = tasks.clone();
+        tasks.spawn(Task::LeaderJobs, runtime, async move {
+            let leadership = self.consensus.leadership();
+            tokio::select! {
+                biased;
+                () = stopping.stopped() => {}
+                () = self.follow(leadership, &*quorum, &stopping) => {}
+            }
+            self.lessor.end_term();
+            Ok::<(), Infallible>(())
+        });
+    }
+
+    async fn follow(&self, mut leadership: latest::Receiver<Leadership>, quorum: &dyn Quorum, tasks: &Tasks) {
+        loop {
+            let now = *leadership.borrow_and_update();
+            if let Leadership::Leading { term } = now {
+                tokio::select! {
+                    biased;
+                    _ = leadership.wait_for(|other| *other != now) => {}
+                    () = self.lead(term, quorum, tasks) => {}
+                }
+                self.lessor.end_term();
+            } else if leadership.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn lead(&self, term: u64, quorum: &dyn Quorum, tasks: &Tasks) {
+        self.lessor.begin_term(term);
+        let consensus = Arc::clone(&self.consensus);
+        let stored = tasks.blocking(Work::Read, move || stored_leases(&consensus)).await;
+        match stored {
+            Ok(Ok(stored)) => self.lessor.load(term, &stored),
+            Ok(Err(error)) => tracing::error!(%error, "leases cannot be read; none is kept alive or ended"),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => {}
+        }
+        let newest = || {
+            let store = self.consensus.store();
+            let view = View::new(store.snapshot()).ok()?;
+            Some::<(Revision, Revision)>((view.revision(), view.compact_revision()))
+        };
+        tokio::join!(
+            expiry::run(&self.lessor, quorum, term),
+            checkpoint::run(&self.lessor, quorum, term),
+            compactor::run(quorum, term, self.retention, newest),
+            scrub::run(quorum, term, || self.consensus.scrubs().asked()),
+        );
+    }
+}
+
+fn stored_leases(consensus: &Consensus) -> Result<Vec<(LeaseId, LeaseRecord)>, ReadError> {
+    let store = consensus.store();
+    Ok(View::new(store.snapshot())?.leases(None, usize::MAX)?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,35 @@
+//! Locks and elections, built from keys, transactions, leases and watches only. The state machine knows nothing of
+//! them.
+//!
+//! Each call that wants a lock has a contender key below the lock's name. The contenders form a queue, and the first of
+//! them hold. An election is a lock whose holder is the leader. Begin with `acquire.rs`.
+//!
+//! Invariants:
+//! - The keys below the name alone decide which contenders hold, by the rule in `queue.rs`. So a client that knows the
+//!   rule takes part through any API.
+//! - A hold is reported only after its key was written, or was seen behind a quorum round that began after the call.
+//! - A waiting call gets one message when its contender holds, not one for each release.
+
+mod acquire;
+mod call;
+mod contender;
+mod error;
+mod follower;
+mod handle;
+mod leaders;
+mod pending;
+mod queue;
+mod queues;
+mod recent_holds;
+mod reenter;
+mod release;
+
+pub use acquire::{AcquireSpec, Held, acquire};
+pub use call::Call;
+pub use contender::{Kind, LockDocument, LockMode, Name};
+pub use error::LockError;
+pub use handle::LockHandle;
+pub use handle::Locks;
+pub use leaders::{Observed, Observer, created_at, proclaim};
+pub use queues::Cost;
+pub use release::{ReleaseTarget, downgrade, force_release, release};

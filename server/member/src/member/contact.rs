@@ -1,0 +1,74 @@
+//! Finds out whether this member has contact with a leader.
+//!
+//! Invariants:
+//! - A member stops serving when it has not heard of a leader for three election timeouts. Its watches end at the same
+//!   moment.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::runtime::tasks::{Task, Tasks};
+use quorate_consensus::Consensus;
+use quorate_proto::MemberId;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
+
+use crate::watch::Hub;
+
+/// Contact with the leader counts as lost after this many election timeouts.
+const TIMEOUTS: u32 = 3;
+
+/// Reports to the hub whether contact with the leader is lost. Logs this, and who leads.
+pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout: Duration, tasks: &Tasks, on: &Handle) {
+    let metrics = Arc::clone(&tasks.metrics);
+    tasks.spawn_until_stopped(Task::Contact, on, async move {
+        let mut heard = Instant::now();
+        let mut leadership = consensus.leadership();
+        let mut logged = None;
+        loop {
+            // A member that has just handed over leadership has not heard of its successor yet. Its own quorum counts.
+            heard = consensus.leader_contact().map_or(heard, |contact| contact.max(heard));
+            let lost = heard.elapsed() > TIMEOUTS * election_timeout;
+            // An empty member waits for its cluster, and logs that elsewhere.
+            if hub.set_contact_lost(lost) && consensus.is_initialised() {
+                log_quorum(lost);
+            }
+            let before = logged;
+            log_leader(&consensus, &mut logged);
+            metrics.leader_changes.inc_by(u64::from(logged != before));
+            // An error means that consensus has ended, and with it this member.
+            if let Ok(Err(_)) = timeout(election_timeout / 2, leadership.changed()).await {
+                return Ok::<(), Infallible>(());
+            }
+        }
+    });
+}
+
+fn log_quorum(lost: bool) {
+    if lost {
+        tracing::warn!(
+            "no quorum: a majority of the members does not answer; writes and linearizable reads wait for it"
+        );
+    } else {
+        tracing::info!("a quorum answers again");
+    }
+}
+
+/// Logs the leader once in each term. A restarted member remembers an old leader, and logs it only when it hears from
+/// it.
+fn log_leader(consensus: &Consensus, logged: &mut Option<(MemberId, u64)>) {
+    let status = consensus.status();
+    let Some(leader) = status.leader else { return };
+    let now = Some((leader, status.term));
+    if *logged == now {
+        return;
+    }
+    *logged = now;
+    let name = status.members.into_iter().find(|member| member.id == leader).map(|member| member.name);
+    if leader == consensus.id() {
+        tracing::info!(%leader, name, term = status.term, "this member leads");
+    } else {
+        tracing::info!(%leader, name, term = status.term, "another member leads");
+    }
+}

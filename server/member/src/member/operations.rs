@@ -1,0 +1,72 @@
+//! What operators ask of one member: the state of its disk and its backups, and a reload of its settings.
+
+use std::io::{self, Write as _};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_consensus::store::state_dir::free_bytes_at;
+
+use super::Member;
+
+/// Writes in a measurement of the disk. The median of this many ignores a short disturbance.
+const SYNCS: usize = 9;
+
+/// The result of a reload: names of the settings whose values have changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reloaded {
+    /// These have their new values.
+    pub applied: Vec<String>,
+    /// These keep their old values until the member restarts.
+    pub need_restart: Vec<String>,
+}
+
+type Reload = Box<dyn Fn() -> Result<Reloaded, String> + Send + Sync>;
+
+#[derive(Default)]
+pub struct Operations {
+    reload: OnceLock<Reload>,
+    /// Why the last scheduled backup has failed.
+    pub backup_failure: Mutex<Option<String>>,
+}
+
+impl Operations {
+    /// Only the first call has an effect.
+    pub fn on_reload(&self, reload: Reload) {
+        self.reload.get_or_init(|| reload);
+    }
+
+    /// Reads the settings again, and applies those that can change. After an error, nothing has changed. It reads
+    /// files, and so blocks its thread.
+    pub fn reload(&self) -> Result<Reloaded, String> {
+        self.reload.get().ok_or("this member is part of another program, and has no settings to read")?()
+    }
+}
+
+impl Member {
+    /// The free bytes of the disk that holds the store. 0 if this is unknown.
+    pub fn disk_free_bytes(&self) -> u64 {
+        free_bytes_at(self.consensus.store().path()).unwrap_or(0)
+    }
+
+    /// The size that the store can reach: its quota, or what the disk allows.
+    pub fn store_bytes_max(&self) -> u64 {
+        let on_disk = self.consensus.store().bytes().saturating_add(self.disk_free_bytes());
+        self.consensus.disk().quota_bytes().unwrap_or(on_disk)
+    }
+
+    /// The median time to write and sync one page, as the log does for each entry. It blocks its thread.
+    pub fn measure_disk(&self) -> io::Result<Duration> {
+        let store = self.consensus.store();
+        let mut file = tempfile::tempfile_in(store.path().parent().unwrap_or(store.path()))?;
+        let mut times = [Duration::ZERO; SYNCS];
+        for time in &mut times {
+            let began = Instant::now();
+            file.write_all(&[1; 4096])?;
+            file.sync_data()?;
+            *time = began.elapsed();
+        }
+        times.sort_unstable();
+        Ok(times[SYNCS / 2])
+    }
+}

@@ -1,0 +1,5 @@
+//! The connections of clients.
+
+pub mod connection;
+pub mod newcomers;
+pub mod overflow;

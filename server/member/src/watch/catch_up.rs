@@ -1,0 +1,144 @@
+//! Reads the changes that a watch has missed from history.
+//!
+//! Invariants:
+//! - Each chunk comes from a new view of the store. The same view decides whether its first revision is compacted and
+//!   whether the client may read it, and the chunk covers no revision after the view.
+//! - A chunk makes progress: `next` is greater than `from`, unless the view has not reached `from`.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use quorate_base::error::{ConsensusError, RequestError};
+use quorate_consensus::Consensus;
+use quorate_proto::{Key, Revision};
+use quorate_state::accounts::AuthStatus;
+use quorate_state::command::Principal;
+use quorate_state::flaw::Flaw;
+use quorate_state::outcome::{KeyValue, RevisionChanges};
+use quorate_state::store::{Pinned, Read, Store as _};
+use quorate_state::view::{ReadError, View};
+use tokio::time::Instant;
+
+use super::interest::{Interest, Scope};
+use super::notice::MatchedRevision;
+use super::watcher::Watcher;
+use super::window::Published;
+
+/// The size of a chunk. Each slow reader may have one in memory.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug)]
+pub struct Chunk {
+    /// All changes of matching keys, whatever their kind. Revisions are complete.
+    pub revisions: Vec<RevisionChanges>,
+    /// The first revision that is not covered.
+    pub next: Revision,
+}
+
+/// The source of changes that are no longer in the window, as one client may see them. `chunk` and `previous` block, so
+/// they run on blocking threads.
+pub trait History: Send + Sync + 'static {
+    /// Checks whether the client may watch these keys. Returns the state of access control for which this holds.
+    fn may_watch(&self, scope: &Scope) -> Result<AuthStatus, RequestError>;
+    /// Changes from the revision `from` on, up to about `bytes_max`.
+    fn chunk(&self, from: Revision, interest: &Interest, bytes_max: usize) -> Result<Chunk, RequestError>;
+    /// The values of keys before their change at the revision `changed`. Each key comes with the revision of its old
+    /// value. `None`: that revision is compacted.
+    fn previous(&self, wanted: &[(Key, Revision)], changed: Revision) -> Result<Vec<Option<KeyValue>>, ReadError>;
+    /// Waits until the store has reached the revision.
+    fn reached(&self, revision: Revision, deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>>;
+}
+
+/// The history in this member's store.
+pub struct ConsensusHistory {
+    pub consensus: Arc<Consensus>,
+    /// The client.
+    pub who: Principal,
+}
+
+impl ConsensusHistory {
+    fn check<R: Read>(&self, view: &View<R>, scope: &Scope) -> Result<AuthStatus, RequestError> {
+        let auth = view.auth();
+        if auth.enabled && self.who != Principal::Cluster {
+            for span in scope.spans() {
+                view.may_read(&self.who, &span).map_err(ReadError::from)??;
+            }
+        }
+        Ok(auth)
+    }
+}
+
+impl History for ConsensusHistory {
+    fn may_watch(&self, scope: &Scope) -> Result<AuthStatus, RequestError> {
+        let opened = self.consensus.cached_store();
+        // The read cache has all accounts. Without it, for example during a write, they come from the store.
+        if let Some(read_cache) = opened.read_cache.current() {
+            let store = Pinned::late(&*opened.store, read_cache.applied());
+            return self.check(&View::of_read_cache(read_cache, store), scope);
+        }
+        self.check(&View::new(opened.store.snapshot()).map_err(ReadError::from)?, scope)
+    }
+
+    fn chunk(&self, from: Revision, interest: &Interest, bytes_max: usize) -> Result<Chunk, RequestError> {
+        let store = self.consensus.store();
+        let view = View::new(store.snapshot()).map_err(ReadError::from)?;
+        self.check(&view, &interest.scope)?;
+        if from > view.revision() {
+            return Ok(Chunk { revisions: Vec::new(), next: from });
+        }
+        let chunk = view.changes(from, bytes_max, |key| interest.scope.holds(key))?;
+        assert!(chunk.next > from && chunk.next <= view.revision().next(), "a chunk covers what it read, no more");
+        Ok(Chunk { revisions: chunk.revisions, next: chunk.next })
+    }
+
+    fn previous(&self, wanted: &[(Key, Revision)], changed: Revision) -> Result<Vec<Option<KeyValue>>, ReadError> {
+        let store = self.consensus.store();
+        let view = View::new(store.snapshot())?;
+        let of = |revision: Revision| if Flaw::WrongPrevious.is_put_in() { changed } else { revision };
+        wanted.iter().map(|(key, revision)| view.previous(key, of(*revision), changed)).collect()
+    }
+
+    fn reached(&self, revision: Revision, deadline: Instant) -> BoxFuture<'static, Result<(), ConsensusError>> {
+        let consensus = Arc::clone(&self.consensus);
+        Box::pin(async move { consensus.wait_revision(revision, deadline).await })
+    }
+}
+
+/// Reads history for a watch from the revision `from` on. Also returns the first revision that is not covered.
+pub fn read(
+    history: &dyn History,
+    watcher: &Watcher,
+    from: Revision,
+    previous_values: bool,
+) -> Result<(Vec<MatchedRevision>, Revision), RequestError> {
+    let Chunk { revisions, next } = history.chunk(from, watcher.interest(), CHUNK_BYTES_MAX)?;
+    let mut items = Vec::with_capacity(revisions.len());
+    for revision in revisions {
+        assert!(revision.revision >= from && revision.revision < next, "history gives what was asked for");
+        let item = Arc::new(Published::new(revision));
+        let wanted = (0..).zip(&item.changes).filter(|(_, change)| watcher.interest().wants(change));
+        let changes: Vec<u32> = wanted.map(|(at, _)| at).collect();
+        if !changes.is_empty() {
+            items.push(MatchedRevision { item, changes, previous: Vec::new() });
+        }
+    }
+    if previous_values {
+        fill_previous(history, &mut items)?;
+    }
+    Ok((items, next))
+}
+
+/// Reads the value before each change.
+pub fn fill_previous(history: &dyn History, items: &mut [MatchedRevision]) -> Result<(), ReadError> {
+    for matched in items {
+        let wanted: Vec<(Key, Revision)> =
+            matched.matching().map(|change| (change.key.clone(), change.previous)).collect();
+        let created = |(_, previous): &&(Key, Revision)| previous.get() == 0;
+        if wanted.iter().filter(created).count() == wanted.len() {
+            matched.previous = vec![None; wanted.len()];
+        } else {
+            matched.previous = history.previous(&wanted, matched.item.revision)?;
+        }
+    }
+    Ok(())
+}

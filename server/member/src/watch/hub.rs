@@ -1,0 +1,273 @@
+//! The hub receives every applied change, keeps the recent ones in a window, and wakes the live watches that match.
+//!
+//! Invariants:
+//! - Each revision is published once, without gaps. Revisions that the store had when the hub began (`base`) may come
+//!   again and are skipped.
+//! - A watch goes live at a revision only if the window has everything from there on. This is decided under the lock
+//!   that publishing takes, so no change is lost between history and the window.
+//! - A watch gets no change from after a change of accounts before the rights of its client are checked again.
+//! - Lock order: the hub's state, then a watcher's queue.
+
+mod marks;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use quorate_base::runtime::latest;
+use quorate_proto::Revision;
+use quorate_state::accounts::AuthStatus;
+use quorate_state::flaw::Flaw;
+use quorate_state::outcome::{Changes, RevisionChanges};
+
+use super::index::Index;
+use super::interest::Interest;
+use super::notice::MatchedRevision;
+use super::watcher::{Mailbox, Watcher, WindowPosition};
+use super::window::{Published, Window};
+
+/// The size of the recent window.
+pub const WINDOW_BYTES_MAX: usize = 16 << 20;
+
+/// Each member has one.
+pub struct Hub {
+    state: Mutex<State>,
+    /// The newest published revision, which can be read without the lock.
+    newest: AtomicI64,
+    next_id: AtomicU64,
+    open: AtomicUsize,
+    open_internal: AtomicUsize,
+    contact_lost: latest::Sender<bool>,
+    accounts: latest::Sender<AuthStatus>,
+}
+
+struct State {
+    window: Window,
+    index: Index,
+    /// The revision of the store when the hub began. Zero: it has not begun.
+    base: Revision,
+    /// The state of access control. It is as new as the changes in the window, or newer.
+    auth: AuthStatus,
+}
+
+/// The changes that the window has for a watch.
+#[derive(Debug)]
+pub enum Taken {
+    /// The watch has received everything.
+    Nothing,
+    /// The accounts have changed since the rights of the client were checked.
+    Unchecked,
+    /// Whole revisions, in order.
+    Some {
+        items: Vec<MatchedRevision>,
+        /// More revisions are pending.
+        more: bool,
+    },
+    /// The window has moved on: the watch must read history from this revision.
+    Behind(Revision),
+}
+
+impl Default for Hub {
+    fn default() -> Self {
+        Self::new(WINDOW_BYTES_MAX)
+    }
+}
+
+impl Hub {
+    pub fn new(window_bytes_max: usize) -> Self {
+        let window = Window::new(window_bytes_max, Revision::ZERO);
+        let auth = AuthStatus::default();
+        Self {
+            state: Mutex::new(State { window, index: Index::default(), base: Revision::ZERO, auth }),
+            newest: AtomicI64::new(Revision::ZERO.get()),
+            next_id: AtomicU64::new(1),
+            open: AtomicUsize::new(0),
+            open_internal: AtomicUsize::new(0),
+            contact_lost: latest::Sender::new(false),
+            accounts: latest::Sender::new(auth),
+        }
+    }
+
+    /// Sets the revision of the store before any watch is opened. Does nothing if a change was published before.
+    pub fn begin(&self, revision: Revision) {
+        let mut state = self.state.lock();
+        if state.base == Revision::ZERO {
+            state.base = revision;
+            state.window.reset(revision);
+            self.newest.store(revision.get(), Ordering::Release);
+        }
+    }
+
+    pub fn revision(&self) -> Revision {
+        Revision(self.newest.load(Ordering::Acquire))
+    }
+
+    /// True while this member has had no contact with a leader for so long that its clients must watch at another
+    /// member.
+    pub fn contact_lost(&self) -> latest::Receiver<bool> {
+        self.contact_lost.subscribe()
+    }
+
+    /// Returns whether the value has changed.
+    pub fn set_contact_lost(&self, lost: bool) -> bool {
+        self.contact_lost.send_if_modified(|was| std::mem::replace(was, lost) != lost)
+    }
+
+    /// Rights may have ended. Call this before the changes of the same log entry are published.
+    pub fn accounts_changed(&self, auth: AuthStatus) {
+        self.state.lock().auth = auth;
+        self.accounts.send_replace(auth);
+    }
+
+    /// The state of access control. Receivers hear of each change of users, roles and API tokens once the store has it.
+    pub fn accounts(&self) -> latest::Receiver<AuthStatus> {
+        self.accounts.subscribe()
+    }
+
+    /// Creates a watch. It gets changes after [`Hub::join`].
+    pub(super) fn open(&self, tag: u64, interest: Interest, mailbox: &Arc<Mailbox>, is_internal: bool) -> Arc<Watcher> {
+        self.count(is_internal).fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Watcher::new(id, tag, interest, Arc::clone(mailbox)))
+    }
+
+    pub(super) fn close(&self, watcher: &Watcher, is_internal: bool) {
+        self.state.lock().index.remove(watcher);
+        self.count(is_internal).fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Makes the watch live from the revision `from` on, or from the next one. Returns the newest revision. `None`: the
+    /// window begins later.
+    pub(super) fn join(&self, watcher: &Arc<Watcher>, from: Option<Revision>) -> Option<Revision> {
+        let mut state = self.state.lock();
+        let newest = state.window.revision();
+        let from = from.unwrap_or(newest.next());
+        let from = flawed(from, state.window.first());
+        if from < state.window.first() {
+            return None;
+        }
+        {
+            let mut queue = watcher.queue();
+            assert!(queue.pending.is_empty() && !queue.live, "a watch that joins has nothing pending");
+            assert!(from >= queue.next, "a watch never goes back: {from} after {}", queue.next);
+            queue.next = from;
+            queue.live = true;
+        }
+        for item in state.window.since(from) {
+            for (at, change) in (0..).zip(&item.changes) {
+                if watcher.interest().wants(change)
+                    && !watcher.offer(WindowPosition { revision: item.revision, change: at })
+                {
+                    watcher.queue().next = from;
+                    return None;
+                }
+            }
+        }
+        state.index.insert(watcher);
+        Some(newest)
+    }
+
+    /// Takes pending revisions of the watch, up to about `bytes_max`. The rights of its client were checked at `checked`.
+    pub(super) fn take(&self, watcher: &Watcher, bytes_max: usize, checked: AuthStatus) -> Taken {
+        let mut state = self.state.lock();
+        let mut queue = watcher.queue();
+        // The session has taken the watch out of its mailbox.
+        queue.in_mailbox = false;
+        if !queue.live {
+            return Taken::Behind(queue.next);
+        }
+        if state.auth > checked {
+            return Taken::Unchecked;
+        }
+        let Some(first) = queue.pending.front().copied() else { return Taken::Nothing };
+        if first.revision < state.window.first() {
+            queue.fall_behind(first.revision);
+            state.index.remove(watcher);
+            return Taken::Behind(first.revision);
+        }
+        let mut items: Vec<MatchedRevision> = Vec::new();
+        let mut bytes = 0;
+        while let Some(position) = queue.pending.front().copied() {
+            match items.last_mut() {
+                Some(matched) if matched.item.revision == position.revision => matched.changes.push(position.change),
+                _ if bytes >= bytes_max => break,
+                _ => {
+                    assert!(position.revision >= queue.next, "a change is taken once");
+                    let item = state.window.get(position.revision).cloned();
+                    let Some(item) = item else { unreachable!("the window has all revisions from its first on") };
+                    bytes += item.bytes;
+                    queue.next = position.revision.next();
+                    items.push(MatchedRevision { item, changes: vec![position.change], previous: Vec::new() });
+                }
+            }
+            queue.pending.pop_front();
+        }
+        let more = !queue.pending.is_empty();
+        if more {
+            watcher.wake(&mut queue);
+        }
+        Taken::Some { items, more }
+    }
+
+    pub fn publish(&self, changes: Changes) {
+        if changes.revisions.is_empty() {
+            return;
+        }
+        let mut state = self.state.lock();
+        for revision in changes.revisions {
+            state.publish(revision);
+        }
+        self.newest.store(state.window.revision().get(), Ordering::Release);
+    }
+
+    /// A snapshot has replaced the store. Live watches read history from the first revision that they have not
+    /// received.
+    pub fn replace(&self, revision: Revision) {
+        let mut state = self.state.lock();
+        let unseen = state.window.revision().next();
+        state.window.reset(revision);
+        state.base = revision;
+        self.newest.store(revision.get(), Ordering::Release);
+        for watcher in state.index.drain().values() {
+            let mut queue = watcher.queue();
+            queue.fall_behind(unseen);
+            watcher.wake(&mut queue);
+        }
+    }
+}
+
+/// Puts in the bugs of [`Flaw`], which tests must find.
+fn flawed(from: Revision, first: Revision) -> Revision {
+    match from {
+        from if from.next() == first && Flaw::WindowEdge.is_put_in() => first,
+        from if Flaw::JointGap.is_put_in() => from.next(),
+        from if Flaw::JointRepeat.is_put_in() && from.get() > 1 => Revision(from.get() - 1),
+        from => from,
+    }
+}
+
+impl State {
+    fn publish(&mut self, revision: RevisionChanges) {
+        if self.base == Revision::ZERO {
+            self.base = Revision(revision.revision.get() - 1);
+            self.window.reset(self.base);
+        }
+        if revision.revision <= self.base {
+            return;
+        }
+        let item = Arc::new(Published::new(revision));
+        self.window.push(Arc::clone(&item));
+        let mut behind = Vec::new();
+        for (at, change) in (0..).zip(&item.changes) {
+            self.index.matching(&change.key, |watcher| {
+                let position = WindowPosition { revision: item.revision, change: at };
+                if watcher.interest().wants_kind(change) && !watcher.offer(position) {
+                    behind.push(Arc::clone(watcher));
+                }
+            });
+        }
+        for watcher in behind {
+            self.index.remove(&watcher);
+        }
+    }
+}

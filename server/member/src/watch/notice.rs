@@ -1,0 +1,120 @@
+//! The requests to a [`Session`](super::Session) and its notices.
+//!
+//! Invariants:
+//! - Events are complete revisions: one [`MatchedRevision`] has all changes that a transaction made to the keys of a
+//!   watch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::error::RequestError;
+use quorate_proto::Revision;
+use quorate_state::outcome::{AccessError, Change, KeyValue, Rejection};
+use quorate_state::view::ReadError;
+use tokio::time::Instant;
+
+use super::interest::{Interest, Scope};
+use super::window::Published;
+
+#[derive(Debug, Clone)]
+pub struct WatchSpec {
+    pub interest: Interest,
+    /// The first revision to deliver. `None`: the next one.
+    pub start: Option<Revision>,
+    /// Deliver the value before each change, too.
+    pub previous_values: bool,
+    /// How often to send a mark while nothing matches.
+    pub progress_interval: Option<Duration>,
+    /// Wait until the store has reached this revision, but not longer than this time.
+    pub min_revision: Option<(Revision, Instant)>,
+}
+
+impl WatchSpec {
+    /// A watch of all changes in a scope.
+    pub fn new(scope: Scope, start: Option<Revision>) -> Self {
+        let interest = Interest { scope, puts: true, deletes: true };
+        Self { interest, start, previous_values: false, progress_interval: None, min_revision: None }
+    }
+}
+
+/// A revision with the changes that match a watch.
+#[derive(Debug)]
+pub struct MatchedRevision {
+    /// All changes of the revision.
+    pub item: Arc<Published>,
+    /// The positions of the matching changes.
+    pub changes: Vec<u32>,
+    /// The value before each of `changes`. Empty if the watch does not want these.
+    pub previous: Vec<Option<KeyValue>>,
+}
+
+impl MatchedRevision {
+    pub fn matching(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter_map(|at| self.item.changes.get(*at as usize))
+    }
+}
+
+/// Why a watch has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WatchOver {
+    Cancelled,
+    /// The next revision to deliver is compacted.
+    Compacted {
+        compacted: Revision,
+    },
+    /// The client may not watch these keys, or not any longer.
+    Refused(AccessError),
+    /// This member cannot serve the watch now.
+    Unavailable(String),
+}
+
+impl WatchOver {
+    pub fn contact_lost() -> Self {
+        Self::Unavailable("this member has lost contact with the leader; resume at another".to_owned())
+    }
+}
+
+impl From<RequestError> for WatchOver {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Unreadable(ReadError::Compacted { compacted, .. }) => Self::Compacted { compacted },
+            RequestError::Rejected(Rejection::Access(refused)) => Self::Refused(refused),
+            error => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+/// `tag` identifies the watch.
+#[derive(Debug)]
+pub enum WatchNotice {
+    Created {
+        tag: u64,
+        /// The newest revision at that time.
+        revision: Revision,
+    },
+    Events {
+        tag: u64,
+        items: Vec<MatchedRevision>,
+    },
+    /// The watch has delivered all changes up to `revision`, inclusive.
+    Mark {
+        tag: u64,
+        revision: Revision,
+    },
+    /// All watches of the session have delivered all changes up to `revision`, inclusive.
+    SessionMark {
+        revision: Revision,
+    },
+    Ended {
+        tag: u64,
+        over: WatchOver,
+    },
+}
+
+/// What watches do when the member loses contact with the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnContactLoss {
+    /// They end, so that the client resumes at another member.
+    End,
+    Wait,
+}
