@@ -6,6 +6,7 @@
 //! Other programs may use [`Server`], [`StartError`], [`Reloaded`], [`config`] and [`ephemeral`].
 #![deny(clippy::disallowed_macros)]
 
+mod doors;
 #[warn(missing_docs)]
 mod ephemeral;
 pub mod restore;
@@ -15,5 +16,5 @@ mod server;
 pub use ephemeral::{Ephemeral, ephemeral};
 pub use quorate_base::config;
 pub use quorate_consensus as consensus;
-pub use quorate_member::member::Reloaded;
+pub use quorate_member::Reloaded;
 pub use server::{Server, StartError};

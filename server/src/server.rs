@@ -28,31 +28,28 @@ use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::store::state_dir::with_advice;
 use quorate_consensus::{Consensus, StartError as ConsensusStartError};
-use quorate_door_grpc::port::{ClientPort, Services};
-use quorate_member::access::call::Calls;
+use quorate_member::access::Meters;
 use quorate_member::access::sessions::SessionKey;
-use quorate_member::discovery::Discovery;
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
-use quorate_member::locks::Locks;
-use quorate_member::member::{Identity, Member, Reloaded, backups};
 use quorate_member::watch::Hub;
+use quorate_member::{Identity, MemberOwner, MemberParts, Port, Reloaded};
 use quorate_proto::{ClusterId, MemberId, Revision};
 use quorate_state::versions::STATE_VERSION;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use crate::doors::{BoundDoors, Doors};
+
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member that stops waits this long until all accepted requests are answered.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running member. Stop it with [`Server::stop`]: dropping it ends requests without an answer.
 pub struct Server {
     peer_address: SocketAddr,
-    dns_address: Option<SocketAddr>,
-    client_port: ClientPort,
-    calls: Arc<Calls>,
-    member: Arc<Member>,
+    doors: Doors,
+    meters: Arc<Meters>,
+    consensus: Arc<Consensus>,
+    owner: MemberOwner,
     reloadable: Reloadable,
     tasks: Tasks,
     _runtime: MemberRuntime,
@@ -82,7 +79,7 @@ impl Server {
     /// Waits until this member has found a quorum, and has applied the entries that were committed before.
     pub fn caught_up(&self) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
         // A borrowed `Server` would keep programs from spawning `start`.
-        let (tasks, consensus) = (self.tasks.clone(), Arc::clone(&self.member.consensus));
+        let (tasks, consensus) = (self.tasks.clone(), Arc::clone(&self.consensus));
         async move { unless_failed(&tasks, async { consensus.caught_up().await.map_err(StartError::Recovery) }).await }
     }
 
@@ -90,33 +87,27 @@ impl Server {
     async fn open_once(config: Config) -> Result<Option<Self>, StartError> {
         let mut tls = MemberTls::open(&config)?;
         let tasks = Tasks::default();
-        let calls = Calls::open(&config, Arc::clone(&tasks.metrics))?;
+        let meters = Meters::open(&config, Arc::clone(&tasks.metrics))?;
         check_new_member(&config)?;
         let data_dir = Arc::new(DataDir::open(&config.data_dir, &config.name)?);
         let ports = Ports::bind(&config)?;
         let peer_address = ports.peers.local_addr()?;
-        tls.check_ports(ports.clients.local_addr()?, peer_address);
+        tls.check_ports(ports.doors.clients.local_addr()?, peer_address);
 
         let runtime = tasks.start_runtime()?;
         let hub = Arc::new(Hub::new(config.watch_window_bytes));
         let lessor = Arc::new(Lessor::default());
-        let sink = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor)).counting(calls.leases());
+        let sink = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor)).counting(meters.leases());
         let addresses = advertised(&config, &ports)?;
         tls.check_hosts(&addresses.client, &addresses.peer);
         tasks.spawn_until_stopped(Task::Certificates, runtime.handle(), tls.clone().watch());
         let assembly = assembly(&config, &tls, &data_dir, ports.peers, addresses, sink, (&tasks, &runtime))?;
         let Assembled { consensus, local, bootstrap, .. } = assembly.start().await?;
-        consensus.audit_claims(Arc::downgrade(&calls));
+        consensus.audit_claims(Arc::downgrade(&meters));
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied_now().revision));
         let election_max = config.timing.election_max;
-        quorate_member::member::watch_contact(
-            Arc::clone(&consensus),
-            Arc::clone(&hub),
-            election_max,
-            &tasks,
-            runtime.handle(),
-        );
+        quorate_member::watch_contact(Arc::clone(&consensus), Arc::clone(&hub), election_max, &tasks, runtime.handle());
         if unless_failed(&tasks, enter_cluster(bootstrap, &consensus, &hub)).await? == Data::SetAside {
             consensus.stop().await;
             tasks.ended().await;
@@ -126,28 +117,28 @@ impl Server {
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: config.auto_compaction };
         jobs.start(&tasks, runtime.handle());
         let identity = Identity { cluster_id: local.cluster().map_or(0, ClusterId::get), member_id: local.id };
-        let member = Member::new(consensus, hub, identity, config.limits, election_max, tls.clone(), tasks.clone());
-        member.authenticator.use_key(SessionKey::open(data_dir.path())?, config.session_ttl);
-        let announced = Arc::clone(&member.authenticator).announce_key();
-        tasks.spawn_until_stopped(Task::SessionKey, runtime.handle(), announced);
-        if let Some(warning) = tls.without_users().filter(|_| !member.authenticator.is_enabled()) {
-            tracing::warn!("{warning}");
-        }
-        let discovery = Discovery::start(&member, config.check_networks.clone())?;
-        let dns_address = ports.dns.map(|sockets| serve_dns(sockets, &discovery, &config, &tasks)).transpose()?;
-        let reloadable = Reloadable::start(&config, &member, &calls, runtime.handle())?;
-        let services = Services::new(&Locks::new(&member), &discovery, &calls, &config.http)
-            .map_err(|error| StartError::Services(error.to_string()))?
-            .with_metrics_port(ports.metrics);
-        let client_port = ClientPort::open(ports.clients, services, config.door_threads, runtime.handle())?;
-        let (id, clients) = (identity.member_id, client_port.address());
+        let owner = MemberOwner::new(MemberParts {
+            consensus: Arc::clone(&consensus),
+            hub,
+            identity,
+            limits: config.limits,
+            election_timeout: election_max,
+            tls,
+            tasks: tasks.clone(),
+            meters: Arc::clone(&meters),
+            check_networks: config.check_networks.clone(),
+        });
+        owner.use_key(SessionKey::open(data_dir.path())?, config.session_ttl);
+        let reloadable = Reloadable::start(&config, &owner, &consensus, &meters, runtime.handle())?;
+        let doors = Doors::open(ports.doors, &owner, &config, runtime.handle())?;
+        let (id, clients) = (identity.member_id, doors.clients.address());
         tracing::info!(%id, name = config.name, %clients, peers = %peer_address, "serving");
         Ok(Some(Self {
             peer_address,
-            dns_address,
-            client_port,
-            calls,
-            member,
+            doors,
+            meters,
+            consensus,
+            owner,
             reloadable,
             tasks,
             _runtime: runtime,
@@ -163,12 +154,12 @@ impl Server {
 
     /// The id of this member.
     pub fn id(&self) -> MemberId {
-        self.member.identity.member_id
+        self.owner.member().identity().member_id
     }
 
     /// The address at which this member serves clients.
     pub fn client_address(&self) -> SocketAddr {
-        self.client_port.address()
+        self.doors.clients.address()
     }
 
     /// The address at which this member serves other members.
@@ -178,12 +169,12 @@ impl Server {
 
     /// The address at which this member answers DNS queries, if `dns-listen` is set.
     pub fn dns_address(&self) -> Option<SocketAddr> {
-        self.dns_address
+        self.doors.dns.as_ref().map(Port::address)
     }
 
     /// Consensus, for programs that embed a member and want to look inside.
     pub fn consensus(&self) -> &Arc<Consensus> {
-        &self.member.consensus
+        &self.consensus
     }
 
     /// Says how to read the settings again, for [`Server::reload`] and `quorate reload`. `read` returns the new
@@ -191,19 +182,19 @@ impl Server {
     /// it, except `log`. Only the first call has an effect.
     pub fn on_reload(&self, read: impl Fn() -> Result<(Config, Reloaded), String> + Send + Sync + 'static) {
         let reloadable = self.reloadable.clone();
-        self.member.operations.on_reload(Box::new(move || {
+        self.owner.on_reload(move || {
             let read = read().inspect_err(|error| tracing::warn!(error, "the settings stay as they are"));
             let (config, reloaded) = read?;
             reloadable.apply(&config);
             let (applied, need_restart) = (reloaded.applied.join(","), reloaded.need_restart.join(","));
             tracing::info!(applied, need_restart, "the settings were read again");
             Ok(reloaded)
-        }));
+        });
     }
 
     /// Reads the settings again, as [`Server::on_reload`] has said. After an error, nothing has changed.
     pub fn reload(&self) -> Result<Reloaded, String> {
-        self.member.operations.reload()
+        self.owner.reload()
     }
 
     /// Completes when the member cannot go on, with the reason. Stop the member then.
@@ -213,13 +204,13 @@ impl Server {
 
     /// Hands leadership over, answers all accepted requests, ends the streams, and closes everything.
     pub async fn stop(self) {
-        self.member.consensus.hand_over_before_stop().await;
-        self.member.close();
-        self.client_port.drain(DRAIN_TIMEOUT).await;
-        self.member.consensus.stop().await;
+        self.consensus.hand_over_before_stop().await;
+        self.owner.close();
+        self.doors.drain().await;
+        self.consensus.stop().await;
         self.tasks.stop();
         self.tasks.ended().await;
-        self.calls.flush();
+        self.meters.flush();
         tracing::info!(id = %self.id(), "stopped");
     }
 }
@@ -227,27 +218,31 @@ impl Server {
 /// The parts whose settings can change while the member runs.
 #[derive(Clone)]
 struct Reloadable {
-    calls: Arc<Calls>,
+    meters: Arc<Meters>,
     disk: Arc<DiskSpace>,
     backups: Arc<latest::Sender<Option<Backups>>>,
 }
 
 impl Reloadable {
-    fn start(config: &Config, member: &Arc<Member>, calls: &Arc<Calls>, raft: &Handle) -> io::Result<Self> {
-        let disk = Arc::clone(member.consensus.disk());
-        let parts = Self { calls: Arc::clone(calls), disk, backups: Arc::default() };
+    fn start(
+        config: &Config,
+        owner: &MemberOwner,
+        consensus: &Consensus,
+        meters: &Arc<Meters>,
+        raft: &Handle,
+    ) -> io::Result<Self> {
+        let parts = Self { meters: Arc::clone(meters), disk: Arc::clone(consensus.disk()), backups: Arc::default() };
         parts.apply(config);
-        let (tasks, name) = (&member.tasks, || config.name.clone());
-        let backups = backups::run(Arc::clone(member), name(), parts.backups.subscribe());
-        tasks.spawn_until_stopped(Task::Backups, raft, backups);
+        let (tasks, name) = (owner.member().tasks(), || config.name.clone());
+        owner.start_jobs(name(), parts.backups.subscribe(), raft);
         // Encoding a message of traces takes milliseconds, which must not delay a heartbeat.
         let own = tasks.own_runtime(Task::Traces, "q-traces")?;
-        tasks.spawn_until_stopped(Task::Traces, &own, calls.requests.tracer().export(name()));
+        tasks.spawn_until_stopped(Task::Traces, &own, meters.requests().tracer().export(name()));
         Ok(parts)
     }
 
     fn apply(&self, config: &Config) {
-        self.calls.requests.configure(config);
+        self.meters.requests().configure(config);
         self.disk.set_quota(config.quota_bytes);
         self.backups.send_replace(config.backups.clone());
     }
@@ -268,9 +263,7 @@ fn check_new_member(config: &Config) -> Result<(), StartError> {
 
 /// The ports of a member: bound, but not served yet.
 struct Ports {
-    clients: TcpListener,
-    dns: Option<quorate_door_dns::Sockets>,
-    metrics: Option<TcpListener>,
+    doors: BoundDoors,
     peers: TcpListener,
 }
 
@@ -279,15 +272,7 @@ impl Ports {
         let listen = |address: &str| {
             TcpListener::bind(&resolve(address)?[..]).map_err(|error| StartError::listen(address, error))
         };
-        let dns = |address: &str| {
-            quorate_door_dns::Sockets::bind(address).map_err(|error| StartError::listen(address, error))
-        };
-        Ok(Self {
-            clients: listen(&config.listen)?,
-            dns: config.dns_listen.as_deref().map(dns).transpose()?,
-            metrics: config.metrics_listen.as_deref().map(listen).transpose()?,
-            peers: listen(&config.peer_listen)?,
-        })
+        Ok(Self { doors: BoundDoors::bind(config, listen)?, peers: listen(&config.peer_listen)? })
     }
 }
 
@@ -302,7 +287,7 @@ fn resolve(address: &str) -> Result<Vec<SocketAddr>, StartError> {
 
 /// The addresses that this member announces.
 fn advertised(config: &Config, ports: &Ports) -> io::Result<Addresses> {
-    let addresses = Addresses::new(config, ports.clients.local_addr()?, ports.peers.local_addr()?);
+    let addresses = Addresses::new(config, ports.doors.clients.local_addr()?, ports.peers.local_addr()?);
     if let Err(unknown) = addresses.check(config) {
         tracing::warn!("{unknown}; until then the list of members keeps the address that it has");
     }
@@ -384,19 +369,6 @@ async fn failure(tasks: &Tasks) -> String {
     }
 }
 
-/// Answers DNS queries. Returns the address.
-fn serve_dns(
-    sockets: quorate_door_dns::Sockets,
-    discovery: &Arc<Discovery>,
-    config: &Config,
-    tasks: &Tasks,
-) -> io::Result<SocketAddr> {
-    let address = sockets.address()?;
-    sockets.serve(discovery, &config.dns_domain, tasks)?;
-    tracing::info!(%address, domain = %config.dns_domain, "answering names of services");
-    Ok(address)
-}
-
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -438,7 +410,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    fn listen(address: &str, error: io::Error) -> Self {
+    pub(crate) fn listen(address: &str, error: io::Error) -> Self {
         Self::Listen { address: address.to_owned(), error }
     }
 }

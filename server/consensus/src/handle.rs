@@ -69,6 +69,15 @@ impl Consensus {
     pub async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Committed, ConsensusError> {
         let command = EncodedCommand::new(&envelope);
         drop(envelope);
+        self.submit_encoded(command, deadline).await
+    }
+
+    /// Like [`Self::submit`], for a caller that has encoded the command.
+    pub async fn submit_encoded(
+        &self,
+        command: EncodedCommand,
+        deadline: Instant,
+    ) -> Result<Committed, ConsensusError> {
         self.check_state_version(command.state_version, deadline).await?;
         match self.ask_leader(LeaderCall::Write(command), deadline).await? {
             LeaderAnswer::Written(committed) => Ok(committed),

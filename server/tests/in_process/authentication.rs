@@ -1,16 +1,14 @@
 //! Who sends a request at the client port: logins, tokens and certificates, at one member and at another.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use http::{Request, Response, request};
 use quorate_base::error::RequestError;
-use quorate_door_grpc::port::layer::Authenticated;
+use quorate_member::access::LoginError;
 use quorate_member::access::sessions::SessionKey;
-use quorate_member::access::{LoginError, caller};
-use quorate_member::port::connection::Connection;
-use quorate_proto::Key;
+use quorate_member::{Connection, Login, Method};
+use quorate_proto::etcd::{etcdserverpb as pb, v3lockpb};
 use quorate_proto::v1::error_detail::Kind;
+use quorate_proto::{Key, v1};
 use quorate_state::accounts::{AccountChange, ROOT, SecretHash};
 use quorate_state::command::{Command, Owner, Principal, Put};
 use quorate_state::outcome::{AccessError, Rejection};
@@ -18,16 +16,10 @@ use quorate_state::versions::STATE_VERSION;
 use quorate_tests::certificates::Authority;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tonic::body::Body;
-use tonic::{Code, Status};
-use tower::ServiceExt as _;
+use tonic::Code;
 
-use crate::support::soon;
 use crate::test_server::cluster::TestCluster;
 use crate::test_server::{TestServer, detail};
-
-const NATIVE: &str = "/quorate.v1.Kv/Get";
-const ETCD: &str = "/v3lockpb.Lock/Lock";
 
 pub async fn change(server: &TestServer, change: AccountChange) {
     run(server, Command::Accounts(change)).await;
@@ -35,7 +27,7 @@ pub async fn change(server: &TestServer, change: AccountChange) {
 
 /// Runs a command of the cluster itself. Returns the revision of the store after it.
 pub async fn run(server: &TestServer, command: Command) -> i64 {
-    server.member.write(&Principal::Cluster, None, command, soon()).await.unwrap().header.revision
+    server.call_as(Principal::Cluster).write(None, command).await.unwrap().header.revision
 }
 
 /// Adds a user with the role `root` and a password that equals its name.
@@ -45,7 +37,7 @@ async fn add_user(server: &TestServer, name: &str) {
 }
 
 async fn set_password(server: &TestServer, name: &str, set: impl FnOnce(String, Option<SecretHash>) -> AccountChange) {
-    let hash = server.member.authenticator.hash_password(name.to_owned(), soon()).await.unwrap();
+    let hash = server.call_as(Principal::Cluster).hash_password(name.to_owned()).await.unwrap();
     change(server, set(name.to_owned(), Some(hash))).await;
 }
 
@@ -56,49 +48,54 @@ pub async fn secure(server: &TestServer) {
 }
 
 pub async fn log_in(server: &TestServer, name: &str, password: &str) -> Result<String, LoginError> {
-    server.member.authenticator.log_in(name, password, soon()).await
+    server.call_as(Principal::Nobody).log_in(name, password).await
 }
 
 /// The sender of a request with this token.
-async fn sender(server: &TestServer, path: &str, token: &str) -> Result<String, Status> {
-    sender_of(server, Request::builder().uri(path).header("token", token)).await
+async fn sender(server: &TestServer, token: &str) -> Result<String, RequestError> {
+    sender_of(&server.member.connect(None, None), Login::Needed, Some(token)).await
 }
 
-/// The sender of a request, as a service behind the layer sees it.
-async fn sender_of(server: &TestServer, request: request::Builder) -> Result<String, Status> {
-    let service = tower::service_fn(|request: Request<Body>| {
-        let who = caller(&tonic::Request::from_http(request)).to_string();
-        let response = Response::builder().header("who", who).body(Body::empty()).unwrap();
-        std::future::ready(Ok::<_, Infallible>(response))
-    });
-    let request = request.body(Body::empty()).unwrap();
-    let response = Authenticated::new(service, &server.member.authenticator).oneshot(request).await.unwrap();
-    match response.headers().get("who") {
-        Some(who) => Ok(who.to_str().unwrap().to_owned()),
-        None => Err(Status::from_header_map(response.headers()).unwrap()),
-    }
+async fn sender_of(connection: &Connection, login: Login, token: Option<&str>) -> Result<String, RequestError> {
+    let method = connection.member().register(Method { login, ..Method::new("/test/Call") });
+    connection.call(&method, token, None).await.map(|call| call.who().to_string()).map_err(|refused| refused.error)
+}
+
+async fn has_ended(server: &TestServer, token: &str) -> bool {
+    matches!(sender(server, token).await, Err(RequestError::Rejected(Rejection::Access(AccessError::TokenEnded))))
+}
+
+fn with_wrong_token<T: Default>() -> tonic::Request<T> {
+    let mut request = tonic::Request::new(T::default());
+    request.metadata_mut().insert("token", "wrong".parse().unwrap());
+    request
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_are_refused_only_while_access_control_is_enabled() {
     let server = TestServer::single().await;
     let nobody = Principal::Nobody.to_string();
-    assert_eq!(sender(&server, NATIVE, "wrong").await.unwrap(), nobody);
+    assert_eq!(sender(&server, "wrong").await.unwrap(), nobody);
     assert!(matches!(log_in(&server, ROOT, ROOT).await, Err(LoginError::Disabled)));
     secure(&server).await;
     let session = log_in(&server, ROOT, ROOT).await.unwrap();
-    assert_eq!(sender(&server, NATIVE, &session).await.unwrap(), ROOT);
+    assert_eq!(sender(&server, &session).await.unwrap(), ROOT);
 
-    let refused = sender(&server, NATIVE, "wrong").await.unwrap_err();
+    let refused = server.kv().get(with_wrong_token()).await.unwrap_err();
     assert_eq!((refused.code(), detail(&refused).kind()), (Code::Unauthenticated, Kind::Unauthenticated));
-    let refused = sender(&server, ETCD, "wrong").await.unwrap_err();
+    let refused = v3lockpb::lock_client::LockClient::new(server.channel()).lock(with_wrong_token()).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
-    for open in ["/quorate.v1.Auth/Login", "/etcdserverpb.Auth/Authenticate", "/grpc.health.v1.Health/Check"] {
-        assert_eq!(sender(&server, open, "wrong").await.unwrap(), nobody, "{open}");
-    }
+    assert_eq!(sender_of(&server.member.connect(None, None), Login::Optional, Some("wrong")).await.unwrap(), nobody);
+    let mut login = with_wrong_token::<v1::LoginRequest>();
+    (login.get_mut().name, login.get_mut().password) = (ROOT.to_owned(), ROOT.to_owned());
+    v1::auth_client::AuthClient::new(server.channel()).login(login).await.unwrap();
+    let mut login = with_wrong_token::<pb::AuthenticateRequest>();
+    (login.get_mut().name, login.get_mut().password) = (ROOT.to_owned(), ROOT.to_owned());
+    pb::auth_client::AuthClient::new(server.channel()).authenticate(login).await.unwrap();
+    tonic_health::pb::health_client::HealthClient::new(server.channel()).check(with_wrong_token()).await.unwrap();
     change(&server, AccountChange::Disable).await;
-    assert_eq!(sender(&server, NATIVE, "wrong").await.unwrap(), nobody);
-    assert_eq!(sender(&server, NATIVE, &session).await.unwrap(), ROOT, "its open calls will go on");
+    assert_eq!(sender(&server, "wrong").await.unwrap(), nobody);
+    assert_eq!(sender(&server, &session).await.unwrap(), ROOT, "its open calls will go on");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,27 +107,27 @@ async fn another_password_and_a_deleted_user_end_a_session() {
         assert!(matches!(log_in(&server, name, password).await, Err(LoginError::Refused)), "{name} {password}");
     }
     let first = log_in(&server, "alice", "alice").await.unwrap();
-    assert_eq!(sender(&server, NATIVE, &first).await.unwrap(), "alice");
+    assert_eq!(sender(&server, &first).await.unwrap(), "alice");
     set_password(&server, "alice", |name, password| AccountChange::UserPassword { name, password }).await;
-    assert_eq!(sender(&server, NATIVE, &first).await.unwrap_err().code(), Code::Unauthenticated);
+    assert!(has_ended(&server, &first).await);
     let second = log_in(&server, "alice", "alice").await.unwrap();
-    assert_eq!(sender(&server, NATIVE, &second).await.unwrap(), "alice");
+    assert_eq!(sender(&server, &second).await.unwrap(), "alice");
     change(&server, AccountChange::UserDelete { name: "alice".to_owned() }).await;
-    assert_eq!(sender(&server, NATIVE, &second).await.unwrap_err().code(), Code::Unauthenticated);
+    assert!(has_ended(&server, &second).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_and_api_tokens_expire() {
     let server = TestServer::single().await;
-    server.member.authenticator.use_key(SessionKey::temporary(), Duration::ZERO);
+    server.owner.use_key(SessionKey::temporary(), Duration::ZERO);
     secure(&server).await;
     let ended = log_in(&server, ROOT, ROOT).await.unwrap();
-    assert_eq!(sender(&server, NATIVE, &ended).await.unwrap_err().code(), Code::Unauthenticated);
+    assert!(has_ended(&server, &ended).await);
     for (expires_ms, is_valid) in [(None, true), (Some(server.tasks.wall_ms() + 3_600_000), true), (Some(1), false)] {
         let (id, token, text) =
             quorate_member::access::api_tokens::create(ROOT.to_owned(), expires_ms, "test".to_owned());
         change(&server, AccountChange::TokenAdd { id, token }).await;
-        let sender = sender(&server, NATIVE, &text).await;
+        let sender = sender(&server, &text).await;
         let expected = is_valid.then(|| Principal::ApiToken(id).to_string());
         assert_eq!(sender.ok(), expected, "{expires_ms:?}");
     }
@@ -142,11 +139,11 @@ async fn a_write_survives_a_change_of_roles_but_not_of_the_password() {
     let server = TestServer::single().await;
     secure(&server).await;
     add_user(&server, "alice").await;
-    let auth_revision = server.member.consensus.applied_now().auth.revision;
+    let auth_revision = server.consensus.applied_now().auth.revision;
     let alice = Principal::User { name: "alice".to_owned(), auth_revision };
     let write = async || {
         let put = Put::new(Key::new("/a").unwrap(), "1".into(), Owner::None);
-        server.member.write(&alice, None, Command::Put(put), soon()).await
+        server.call_as(alice.clone()).write(None, Command::Put(put)).await
     };
     change(&server, AccountChange::RoleAdd { name: "app".to_owned() }).await;
     change(&server, AccountChange::UserGrantRole { name: "alice".to_owned(), role: "app".to_owned() }).await;
@@ -168,7 +165,7 @@ async fn a_session_is_valid_at_each_member_at_once() {
         add_user(one, &name).await;
         let session = log_in(other, &name, &name).await.unwrap();
         for server in cluster.members.values() {
-            assert_eq!(sender(server, NATIVE, &session).await.unwrap(), name);
+            assert_eq!(sender(server, &session).await.unwrap(), name);
         }
     }
     cluster.stop().await;
@@ -187,12 +184,11 @@ async fn a_certificate_counts_at_each_member_once_its_user_exists() {
     for round in 0..5 {
         let name = format!("user-{round}");
         let certificate = CertificateDer::from_pem_slice(authority.sign_client(&name).certificate.as_bytes()).unwrap();
-        let connection = Connection::new(Some(certificate));
-        let request = || Request::builder().uri(NATIVE).extension(connection.clone());
         let [one, other] = cluster.followers().await;
-        assert_eq!(sender_of(other, request()).await.unwrap(), Principal::Nobody.to_string());
+        let connection = other.member.connect(None, Some(certificate));
+        assert_eq!(sender_of(&connection, Login::Needed, None).await.unwrap(), Principal::Nobody.to_string());
         change(one, AccountChange::UserAdd { name: name.clone(), password: None }).await;
-        assert_eq!(sender_of(other, request()).await.unwrap(), name);
+        assert_eq!(sender_of(&connection, Login::Needed, None).await.unwrap(), name);
     }
     cluster.stop().await;
 }
@@ -204,14 +200,14 @@ async fn a_follower_that_has_missed_the_enabling_renews_no_lease_for_a_stranger(
     let (leader, behind) = (&cluster.members[&id], cluster.others(id)[0]);
     let lease = quorate_proto::LeaseId::new(7).unwrap();
     run(leader, Command::LeaseGrant { lease, ttl_ms: 600_000 }).await;
-    let follower = &cluster.members[&behind].member;
-    assert_eq!(follower.renew(&Principal::Nobody, lease, soon()).await.unwrap(), 600_000);
+    let follower = &cluster.members[&behind];
+    assert_eq!(follower.call_as(Principal::Nobody).renew(lease).await.unwrap(), 600_000);
     cluster.net.drop_entries_to(behind);
     secure(leader).await;
-    assert!(!follower.authenticator.is_enabled());
-    follower.renew(&Principal::Nobody, lease, crate::support::within(1_000)).await.unwrap_err();
+    assert!(!follower.member.has_access_control());
+    follower.call_as(Principal::Nobody).until(crate::support::within(1_000)).renew(lease).await.unwrap_err();
     cluster.net.heal();
-    let refused = follower.renew(&Principal::Nobody, lease, soon()).await.unwrap_err();
+    let refused = follower.call_as(Principal::Nobody).renew(lease).await.unwrap_err();
     assert!(matches!(refused, RequestError::Rejected(Rejection::Access(AccessError::NoUser))), "{refused}");
     cluster.stop().await;
 }

@@ -25,7 +25,7 @@ use crate::support;
 use crate::test_server::TestServer;
 use crate::test_server::cluster::TestCluster;
 
-fn serve(server: &TestServer) -> SocketAddr {
+pub fn serve(server: &TestServer) -> SocketAddr {
     serve_at(server, &quorate_tests::address::free().to_string())
 }
 
@@ -34,7 +34,12 @@ fn serve_at(server: &TestServer, address: &str) -> SocketAddr {
     let sockets = (0..20).find_map(|_| Sockets::bind(address).ok()).unwrap();
     let address = sockets.address().unwrap();
     let domain = "q.example.".parse().unwrap();
-    sockets.serve(&server.discovery, &domain, &server.tasks).unwrap();
+    let port = sockets.serve(&server.member, &domain, &tokio::runtime::Handle::current()).unwrap();
+    let tasks = server.tasks.clone();
+    tokio::spawn(async move {
+        tasks.stopped().await;
+        drop(port);
+    });
     address
 }
 

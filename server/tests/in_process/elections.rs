@@ -105,7 +105,7 @@ async fn a_cancelled_campaign_leaves_the_queue_and_observers_resume_at_a_revisio
     let mut stream = observe(&server, one.header.unwrap().revision).await;
     assert_eq!(next_leader(&mut stream).await, format!("{}=one", one.term));
     // A stopping member ends its streams with an error that sends the client to another member.
-    server.member.close();
+    server.owner.close();
     let status = timeout(Duration::from_secs(20), stream.message()).await.unwrap().unwrap_err();
     assert_eq!((status.code(), detail(&status).kind()), (Code::Unavailable, Kind::ShuttingDown), "{status}");
     server.stop().await;

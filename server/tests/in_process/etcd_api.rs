@@ -714,7 +714,7 @@ async fn calls_that_require_a_leader_fail_at_once_without_one() {
     let mut renewed =
         lease(first).lease_keep_alive(with_leader(ReceiverStream::new(requests))).await.unwrap().into_inner();
     cluster.net.partition(&[1], &[2, 3]);
-    let mut lost = first.member.hub.contact_lost();
+    let mut lost = first.member.contact_lost();
     tokio::time::timeout(patient, lost.wait_for(|lost| *lost)).await.expect("the member loses its leader").unwrap();
     assert_refused(renewed.message().await, Code::Unavailable, "etcdserver: no leader");
     drop(renewals);

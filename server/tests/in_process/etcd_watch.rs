@@ -301,7 +301,7 @@ async fn a_lost_leader_ends_only_the_streams_that_require_one() {
     cluster.net.partition(&[1], &[2, 3]);
     assert_refused(hasty.try_next().await, Code::Unavailable, "etcdserver: no leader");
     cluster.net.heal();
-    let mut lost = first.member.hub.contact_lost();
+    let mut lost = first.member.contact_lost();
     tokio::time::timeout(Duration::from_secs(20), lost.wait_for(|lost| !*lost))
         .await
         .expect("the member finds its leader again")

@@ -19,12 +19,12 @@ use crate::test_server::{TestServer, answered_in_time, detail, with_timeout};
 async fn a_lock_without_contenders_takes_one_write() {
     let server = TestServer::single().await;
     let lease = grant(&server, 60_000).await;
-    let before = server.locks.queues.cost();
+    let before = server.owner.lock_queues().cost();
     let held = acquire(&server, "jobs", lease, 0x1c).await.unwrap();
     assert_eq!(held.key, format!("jobs/{lease:x}-1c"));
     assert_eq!((held.lease_id, held.delay_lease_id), (lease, 0));
     assert_eq!(held.token, held.header.unwrap().revision);
-    assert_eq!(server.locks.queues.cost(), before, "no read barrier, no read, and no followed queue");
+    assert_eq!(server.owner.lock_queues().cost(), before, "no read barrier, no read, and no followed queue");
     assert!(release(&server, "jobs", lease, 0x1c, held.token).await);
     assert!(!release(&server, "jobs", lease, 0x1c, held.token).await, "the lock was released already");
     let again = acquire(&server, "jobs", lease, 0x1d).await.unwrap();
@@ -205,7 +205,7 @@ async fn a_release_wakes_one_of_a_thousand_waiters() {
         waiting.push(tokio::spawn(acquire(&server, "l", lease, id)));
     }
     lock_support::until_waiting(&server, "l", 1_000).await;
-    assert_eq!(server.locks.queues.len(), 1, "all waiters share one followed queue");
+    assert_eq!(server.owner.lock_queues().len(), 1, "all waiters share one followed queue");
     // The list of waiters comes from the followed queue, which knows all of them by now.
     let mut waiting: std::collections::HashMap<u64, _> = (2..).zip(waiting).collect();
     let order: Vec<u64> = lock_support::waiting_ids(&server, "l").await;
@@ -215,7 +215,7 @@ async fn a_release_wakes_one_of_a_thousand_waiters() {
         assert!(release(&server, "l", lease, held_by, token).await);
         token = waiting.remove(&next).unwrap().await.unwrap().unwrap().token;
         held_by = next;
-        let cost = server.locks.queues.cost();
+        let cost = server.owner.lock_queues().cost();
         let spent = (cost.events - before.events, cost.wakes - before.wakes, cost.barriers - before.barriers);
         assert_eq!(spent, (1, 1, 1), "the release is one event, wakes one waiter, and needs one read barrier");
         assert!(cost.reads - before.reads <= 2, "one read of the released key and one of the waiter's own key");

@@ -231,7 +231,7 @@ async fn a_snapshot_is_installed_while_calls_wait(compacts: bool) -> bool {
     let resign = v1::ResignRequest { name: "e".into(), lease_id: lease, campaign_id: 1, term: led.term };
     assert!(election(leads).resign(resign).await.unwrap().into_inner().resigned);
     if compacts {
-        let revision = leads.member.hub.revision().get();
+        let revision = leads.member.revision().get();
         leads.kv().compact(v1::CompactRequest { revision, ..Default::default() }).await.unwrap();
     }
     until_purged(leads).await;
@@ -288,13 +288,13 @@ async fn a_lock_can_be_released_at_a_member_that_has_not_applied_it_yet() {
     let lease = grant(leads, 60_000).await;
     cluster.net.drop_entries_to(cluster.others(leader)[0]);
     let held = acquire_with_retries(behind, acquire_request("l", lease, 1)).await.unwrap();
-    assert!(behind.member.hub.revision().get() < held.token);
+    assert!(behind.member.revision().get() < held.token);
     assert!(release(behind, "l", lease, 1, held.token).await);
-    assert!(behind.member.hub.revision().get() < held.token, "the release did not wait for the entry");
+    assert!(behind.member.revision().get() < held.token, "the release did not wait for the entry");
     // After a release at another member, a different acquire holds the lock. The follower's memory of the old hold must
     // not release it.
     let held = acquire_with_retries(behind, acquire_request("l", lease, 1)).await.unwrap();
-    assert!(behind.member.hub.revision().get() < held.token);
+    assert!(behind.member.revision().get() < held.token);
     assert!(release(leads, "l", lease, 1, held.token).await);
     let next = acquire(leads, "l", lease, 2).await.unwrap();
     let before = leads.consensus.status().applied_index;

@@ -22,6 +22,7 @@ mod discovery;
 mod discovery_checks;
 mod discovery_dns;
 mod discovery_maintenance;
+mod doors;
 mod elections;
 mod embedded;
 mod etcd_api;

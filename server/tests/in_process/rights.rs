@@ -13,7 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, Stream};
-use quorate_member::member::Member;
+use quorate_consensus::Consensus;
+use quorate_member::MemberOwner;
 use quorate_proto::etcd::{etcdserverpb as pb, v3lockpb};
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::batch_client::BatchClient;
@@ -64,13 +65,15 @@ type Services = InterceptedService<Routes, As>;
 #[derive(Clone)]
 struct As {
     user: &'static str,
-    member: Arc<Member>,
+    owner: MemberOwner,
+    consensus: Arc<Consensus>,
 }
 
 impl Interceptor for As {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let auth_revision = self.member.hub.accounts().borrow().revision;
-        request.extensions_mut().insert(Principal::User { name: self.user.to_owned(), auth_revision });
+        let auth_revision = self.consensus.applied_now().auth.revision;
+        let who = Principal::User { name: self.user.to_owned(), auth_revision };
+        request.extensions_mut().insert(self.owner.call_as(who, &self.owner.member().connect(None, None)));
         Ok(request)
     }
 }
@@ -90,7 +93,7 @@ fn revoke(role: &str, right: Right) -> AccountChange {
 impl Secured {
     async fn start() -> Self {
         let server = TestServer::single().await;
-        let routes = quorate_door_grpc::native::routes(&server.locks, &server.discovery);
+        let routes = quorate_door_grpc::routes(&server.member);
         let secured = Self { server, routes };
         secure(&secured.server).await;
         let roles =
@@ -120,7 +123,10 @@ impl Secured {
     }
 
     fn services(&self, user: &'static str) -> Services {
-        InterceptedService::new(self.routes.clone(), As { user, member: Arc::clone(&self.server.member) })
+        InterceptedService::new(
+            self.routes.clone(),
+            As { user, owner: self.server.owner.clone(), consensus: Arc::clone(&self.server.consensus) },
+        )
     }
 
     /// The code with which a call of this user ends.

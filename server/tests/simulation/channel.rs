@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use quorate_member::port::connection::Connection;
 use quorate_state::command::Principal;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -59,12 +58,11 @@ impl Channel {
         }
         let refused = || Status::unavailable(NOT_SENT);
         let endpoint = self.net.endpoint(self.member).ok_or_else(refused)?;
-        let mut routes = endpoint.routes.ok_or_else(refused)?;
+        let (mut routes, owner) = endpoint.routes.ok_or_else(refused)?;
         let (mut sender, answer) = oneshot::channel();
         let says_so = self.breaks || self.net.happens(500);
-        let connection = Connection::default();
-        request.extensions_mut().insert(connection.clone());
-        request.extensions_mut().insert(self.who.clone());
+        let connection = owner.member().connect(None, None);
+        request.extensions_mut().insert(owner.call_as(self.who.clone(), &connection));
         let process_id = ProcessId { member: self.member, number: endpoint.process };
         let net = Arc::clone(&self.net);
         tokio::spawn(async move {

@@ -19,13 +19,12 @@ use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::types::Node;
 use quorate_consensus::{ApplySink, Consensus, Params};
-use quorate_member::discovery::{Discovery, Networks};
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
-use quorate_member::locks::{Cost, Locks};
-use quorate_member::member::{Identity, Member};
+use quorate_member::locks::Cost;
 use quorate_member::watch::Hub;
+use quorate_member::{Identity, MemberOwner, MemberParts};
 use quorate_proto::{MemberId, Revision};
-use quorate_server::config::{AutoCompaction, Limits, Timing};
+use quorate_server::config::{AutoCompaction, Limits, Networks, Timing};
 use quorate_state::accounts::AuthStatus;
 use quorate_state::outcome::{Changes, LeaseChange};
 use quorate_tests::chaos::Rng;
@@ -72,13 +71,13 @@ pub struct Process {
     pub id: ProcessId,
     pub consensus: Arc<Consensus>,
     pub tasks: Tasks,
-    locks: Locks,
+    owner: MemberOwner,
 }
 
 impl Process {
     /// The work that this member has done for waiters in lock queues.
     pub fn queue_cost(&self) -> Cost {
-        self.locks.queues.cost()
+        self.owner.lock_queues().cost()
     }
 }
 
@@ -205,7 +204,7 @@ impl Machine {
         hub.begin(Revision(consensus.applied().borrow().revision));
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: environment.retention };
         jobs.start(&tasks, &Handle::current());
-        quorate_member::member::watch_contact(
+        quorate_member::watch_contact(
             Arc::clone(&consensus),
             Arc::clone(&hub),
             timing.election_max,
@@ -213,24 +212,31 @@ impl Machine {
             &Handle::current(),
         );
         let identity = Identity { cluster_id: 0xc1, member_id: member_id(self.id) };
-        let (limits, tls) = (Limits::default(), MemberTls::default());
-        let member =
-            Member::new(Arc::clone(&consensus), hub, identity, limits, timing.election_max, tls, tasks.clone());
+        let owner = MemberOwner::new(MemberParts {
+            consensus: Arc::clone(&consensus),
+            hub,
+            identity,
+            limits: Limits::default(),
+            election_timeout: timing.election_max,
+            tls: MemberTls::default(),
+            tasks: tasks.clone(),
+            meters: Arc::default(),
+            check_networks: Networks::default(),
+        });
         consensus.run();
         environment.trace.note(format!("{} started, process {}", self.id, process_id.number));
-        let locks = Locks::new(&member);
-        Self::open_api(process_id, &consensus, &locks, environment);
-        Process { id: process_id, consensus, tasks, locks }
+        Self::open_api(process_id, &consensus, &owner, environment);
+        Process { id: process_id, consensus, tasks, owner }
     }
 
     /// Opens the API once all committed entries are applied again, as a real start does.
-    fn open_api(process_id: ProcessId, consensus: &Arc<Consensus>, locks: &Locks, environment: &Environment) {
-        let (consensus, locks) = (Arc::clone(consensus), locks.clone());
+    fn open_api(process_id: ProcessId, consensus: &Arc<Consensus>, owner: &MemberOwner, environment: &Environment) {
+        let (consensus, owner) = (Arc::clone(consensus), owner.clone());
         let (net, trace) = (Arc::clone(&environment.net), environment.trace.clone());
         tokio::spawn(async move {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
-                let discovery = Discovery::start(&locks.member, Networks::default()).unwrap();
-                let routes = quorate_door_grpc::native::routes(&locks, &discovery);
+                owner.start_discovery().unwrap();
+                let routes = (quorate_door_grpc::routes(owner.member()), owner);
                 trace.note(format!("{} serves", process_id.member));
                 let process = process_id.number;
                 net.listen(
@@ -271,7 +277,7 @@ impl Machine {
     /// Stops the process in good order.
     pub async fn stop(&mut self, process: Process, environment: &Environment) {
         environment.trace.note(format!("{} is asked to stop", self.id));
-        process.locks.member.close();
+        process.owner.close();
         process.consensus.stop().await;
         environment.net.close(self.id);
         let tasks = process.tasks.clone();

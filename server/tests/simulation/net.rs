@@ -30,7 +30,6 @@ use quorate_consensus::Consensus;
 use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_consensus::peers::contact::Contacts;
 use quorate_consensus::peers::heartbeats::Heartbeats;
-use quorate_consensus::propose::unhurried;
 use quorate_consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use quorate_proto::MemberId;
 use quorate_server::config::Timing;
@@ -84,7 +83,7 @@ pub struct Endpoint {
     pub process: u64,
     pub consensus: Consensus,
     /// The API, once it is open.
-    pub routes: Option<Routes>,
+    pub routes: Option<(Routes, quorate_member::MemberOwner)>,
 }
 
 /// A message, as the trace shows it.
@@ -574,13 +573,13 @@ impl Peers for SimPeers {
         };
         // The deadline starts again when the request arrives, as on a real stream.
         let left = deadline.saturating_duration_since(Instant::now());
-        let (net, may_wait) = (Arc::clone(&self.net), unhurried::may_wait());
+        let net = Arc::clone(&self.net);
         let ask = move |target: Consensus| {
             if matches!(call, LeaderCall::Write(_)) {
                 net.commands.notify_waiters();
             }
             let call = call.clone();
-            unhurried::scope(may_wait, async move { target.answer(call, Instant::now() + left).await })
+            async move { target.answer(call, Instant::now() + left).await }
         };
         self.forward(leader, deadline, what, ask).boxed()
     }

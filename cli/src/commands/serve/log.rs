@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_base::config::log_filter::with_all_crates;
 use quorate_base::telemetry::log_queue::FLUSH_PATIENCE;
 use quorate_server::config::{Config, LogFormat};
 use tracing::field::{Field, Visit};
@@ -58,7 +59,7 @@ impl Filter {
 }
 
 pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
-    EnvFilter::try_new(format!("{DEFAULT_FILTER},{filter}"))
+    EnvFilter::try_new(with_all_crates(&format!("{DEFAULT_FILTER},{filter}")))
         .map_err(|error| Failure::Usage(format!("the log filter {filter:?} is not valid: {error}")))
 }
 

@@ -10,8 +10,13 @@ const FORMS: &str = "write off, error, warn, info, debug or trace, or levels of 
                      info,quorate_server=debug";
 
 /// The crates that write to the log of a member.
-const CRATES: [&str; 10] = [
+const CRATES: [&str; 15] = [
     "quorate",
+    "quorate_base",
+    "quorate_consensus",
+    "quorate_door_dns",
+    "quorate_door_grpc",
+    "quorate_member",
     "quorate_server",
     "openraft",
     "tonic",
@@ -22,6 +27,37 @@ const CRATES: [&str; 10] = [
     "thread_priority",
     "tracing",
 ];
+
+/// Programs name the modules of a member as parts of `quorate_server`. These are the modules that such a name means.
+const ALIASES: [(&str, &[&str]); 13] = [
+    ("", &["quorate_base", "quorate_consensus", "quorate_door", "quorate_member"]),
+    ("::api", &["quorate_door_grpc", "quorate_door_dns"]),
+    ("::backups", &["quorate_member::member::backups"]),
+    ("::client_port", &["quorate_door_grpc::port", "quorate_member::port"]),
+    ("::consensus", &["quorate_consensus"]),
+    ("::discovery", &["quorate_member::discovery"]),
+    ("::leader", &["quorate_member::leader"]),
+    ("::locks", &["quorate_member::locks"]),
+    ("::member", &["quorate_member::member", "quorate_member::call"]),
+    ("::security", &["quorate_member::access", "quorate_base::tls"]),
+    ("::tasks", &["quorate_base::runtime::tasks"]),
+    ("::telemetry", &["quorate_base::telemetry"]),
+    ("::watch", &["quorate_member::watch"]),
+];
+
+/// The filter for `tracing`: each part about `quorate_server` also applies to the crates that a member is made of.
+pub fn with_all_crates(filter: &str) -> String {
+    let mut parts = vec![filter.to_owned()];
+    for rest in filter.split(',').filter_map(|part| part.strip_prefix("quorate_server")) {
+        let (path, level) = rest.split_at(rest.find('=').unwrap_or(rest.len()));
+        let Some((alias, modules)) = ALIASES.iter().rev().find(|(alias, _)| path.starts_with(alias)) else { continue };
+        let below = &path[alias.len()..];
+        if below.is_empty() || !alias.is_empty() && below.starts_with("::") {
+            parts.extend(modules.iter().map(|module| format!("{module}{below}{level}")));
+        }
+    }
+    parts.join(",")
+}
 
 /// Returns the filter, or the reason why the text is refused.
 pub fn parse(text: &str) -> Result<String, String> {
@@ -85,6 +121,19 @@ mod tests {
             ("info,quorate_server[call{id=1,to=2}]=trace", "info,quorate_server[call{id=1,to=2}]=trace"),
         ] {
             assert_eq!(parse(written).as_deref(), Ok(filter), "{written:?}");
+        }
+    }
+
+    #[test]
+    fn a_filter_for_the_server_reaches_its_crates() {
+        for (filter, added) in [
+            ("info", ""),
+            ("quorate_server::restore=debug", ""),
+            ("info,quorate_server::leader=debug", ",quorate_member::leader=debug"),
+            ("quorate_server::consensus::peers=off", ",quorate_consensus::peers=off"),
+            ("quorate_server", ",quorate_base,quorate_consensus,quorate_door,quorate_member"),
+        ] {
+            assert_eq!(with_all_crates(filter), format!("{filter}{added}"));
         }
     }
 

@@ -9,7 +9,8 @@
 
 mod file;
 mod home;
-mod log_filter;
+#[doc(hidden)]
+pub mod log_filter;
 mod operations;
 mod parse;
 pub mod quantity;
@@ -30,6 +31,14 @@ pub use table::{RELOADABLE, SETTINGS, Setting};
 /// Networks that health checks may connect to.
 #[derive(Debug, Clone, Default)]
 pub struct Networks(pub Vec<IpNet>);
+
+impl Networks {
+    /// Whether an address is in one of the networks.
+    pub fn allow(&self, address: std::net::IpAddr) -> bool {
+        let address = address.to_canonical();
+        self.0.iter().any(|network| network.contains(&address))
+    }
+}
 
 /// A valid configuration of a member.
 #[derive(Debug, Clone)]

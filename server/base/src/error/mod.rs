@@ -96,6 +96,9 @@ pub enum RequestError {
     /// The request itself is wrong.
     #[error("{0}")]
     Invalid(&'static str),
+    /// The request is larger than a setting allows.
+    #[error("{0}")]
+    TooLarge(String),
     /// The client may not send or open more now.
     #[error(transparent)]
     Limited(#[from] LimitReached),

@@ -120,10 +120,6 @@ table! {
     Checker,        "q-checker",      EndsMember;
     /// Answers DNS queries over UDP.
     DnsUdp,         "q-dns-udp",      EndsMember;
-    /// Accepts DNS connections.
-    DnsTcp,         "q-dns-tcp",      EndsMember;
-    /// Answers the queries of one DNS connection.
-    DnsConnection,  "q-dns-conn",     Logged;
     /// Starts and ends the leader's jobs.
     LeaderJobs,     "q-leader",       EndsMember;
     /// Hashes the whole content, slowly. A thread. An error means that the store is damaged.

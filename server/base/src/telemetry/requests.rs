@@ -4,7 +4,6 @@
 //! - A request is counted once when it arrives, and once when it ends. One that ends without a result was cancelled.
 //! - Only requests with one answer are timed. A stream lasts as long as its client wants.
 
-use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +19,7 @@ use super::metrics::Metrics;
 use super::traces::{Trace, TraceId, Tracer};
 use super::{Step, WriteStages};
 use crate::config::Config;
-use crate::inbound::descriptors;
 
-/// These calls wait for other clients, or for a new member, so a long time is normal.
-const WAITING: [&str; 4] = ["Acquire", "Lock", "Campaign", "MemberPromote"];
 /// A request that waits for a lock can take many steps. Later ones are not recorded.
 const STEPS_MAX: usize = 32;
 /// The names of gRPC's status codes, by number, as metrics of other servers spell them.
@@ -49,9 +45,15 @@ const CODES: [&str; 17] = [
 
 /// The requests of one member.
 pub struct Requests {
-    /// By path, such as `/quorate.v1.Kv/Put`.
-    methods: HashMap<String, Arc<Method>>,
     shared: Arc<Reporting>,
+}
+
+/// How many requests and answers a call has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MethodKind {
+    Unary,
+    ServerStream,
+    BidiStream,
 }
 
 /// Where measurements go.
@@ -62,8 +64,8 @@ struct Reporting {
     slow_ms: AtomicU64,
 }
 
-/// A method of an API. Its series appear with its first request.
-struct Method {
+/// The metrics of one method. They appear with its first request.
+pub struct MethodSeries {
     /// The kind, the service and the name.
     labels: [String; 3],
     is_unary: bool,
@@ -76,7 +78,7 @@ struct Method {
 
 /// A request in progress. It is reported when it is dropped.
 pub struct Measurement {
-    method: Arc<Method>,
+    method: Arc<MethodSeries>,
     from: Option<SocketAddr>,
     began: Instant,
     /// Only for the sample.
@@ -94,25 +96,26 @@ impl Default for Requests {
 impl Requests {
     pub fn new(metrics: Arc<Metrics>) -> Self {
         let tracer = Arc::new(Tracer::new(metrics.traces_dropped.clone()));
-        let shared = Arc::new(Reporting { metrics, tracer, slow_ms: AtomicU64::new(0) });
-        let methods = descriptors::methods().map(|method| {
-            let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
-                (false, false) => "unary",
-                (false, true) => "server_stream",
-                (true, _) => "bidi_stream",
-            };
-            let measured = Method {
-                labels: [kind, method.parent_service().full_name(), method.name()].map(str::to_owned),
-                is_unary: kind == "unary",
-                waits: WAITING.contains(&method.name()),
-                reporting: Arc::clone(&shared),
-                started: OnceLock::new(),
-                handled: Default::default(),
-                seconds: OnceLock::new(),
-            };
-            (descriptors::path(&method), Arc::new(measured))
-        });
-        Self { methods: methods.collect(), shared }
+        Self { shared: Arc::new(Reporting { metrics, tracer, slow_ms: AtomicU64::new(0) }) }
+    }
+
+    /// The series of the method at a path such as `/quorate.v1.Kv/Put`. `waits`: a long time is normal for it.
+    pub fn series(&self, path: &str, kind: MethodKind, waits: bool) -> Arc<MethodSeries> {
+        let (service, name) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
+        let label = match kind {
+            MethodKind::Unary => "unary",
+            MethodKind::ServerStream => "server_stream",
+            MethodKind::BidiStream => "bidi_stream",
+        };
+        Arc::new(MethodSeries {
+            labels: [label, service, name].map(str::to_owned),
+            is_unary: kind == MethodKind::Unary,
+            waits,
+            reporting: Arc::clone(&self.shared),
+            started: OnceLock::new(),
+            handled: Default::default(),
+            seconds: OnceLock::new(),
+        })
     }
 
     /// Takes the settings for slow requests and traces, at the start or after a reload.
@@ -125,13 +128,15 @@ impl Requests {
     pub fn tracer(&self) -> Arc<Tracer> {
         Arc::clone(&self.shared.tracer)
     }
+}
 
-    /// Begins to measure a request. `None`: no API has this path. `traceparent` is the header of that name.
-    pub fn begin(&self, path: &str, traceparent: Option<&[u8]>, from: Option<SocketAddr>) -> Option<Measurement> {
-        let method = Arc::clone(self.methods.get(path)?);
-        method.started.get_or_init(|| self.shared.metrics.requests_started.with_label_values(&method.labels)).inc();
-        let trace = if method.is_unary { self.shared.tracer.sample(traceparent) } else { None };
-        Some(Measurement { method, from, began: Instant::now(), trace, steps: Mutex::default(), end: OnceLock::new() })
+impl MethodSeries {
+    /// Begins to measure a request. `traceparent` is the header of that name.
+    pub fn begin(self: &Arc<Self>, traceparent: Option<&[u8]>, from: Option<SocketAddr>) -> Measurement {
+        self.started.get_or_init(|| self.reporting.metrics.requests_started.with_label_values(&self.labels)).inc();
+        let trace = if self.is_unary { self.reporting.tracer.sample(traceparent) } else { None };
+        let (method, began) = (Arc::clone(self), Instant::now());
+        Measurement { method, from, began, trace, steps: Mutex::default(), end: OnceLock::new() }
     }
 }
 
@@ -222,7 +227,7 @@ mod tests {
     async fn the_steps_of_a_write_say_where_its_time_went() {
         let ms = Duration::from_millis;
         let steps = async |stages| {
-            let put = Requests::default().begin("/quorate.v1.Kv/Put", None, None).unwrap();
+            let put = Requests::default().series("/quorate.v1.Kv/Put", MethodKind::Unary, false).begin(None, None);
             let began = Instant::now();
             tokio::time::advance(ms(500)).await;
             put.write(began, stages);
@@ -238,9 +243,9 @@ mod tests {
     async fn a_request_without_a_result_counts_as_cancelled() {
         let metrics = Arc::new(Metrics::default());
         let requests = Requests::new(Arc::clone(&metrics));
-        assert!(requests.begin("/made.Up/Method", None, None).is_none());
-        drop(requests.begin("/etcdserverpb.KV/Put", None, None));
-        requests.begin("/etcdserverpb.KV/Put", None, None).unwrap().end(Code::Unauthenticated);
+        let put = requests.series("/etcdserverpb.KV/Put", MethodKind::Unary, false);
+        drop(put.begin(None, None));
+        put.begin(None, None).end(Code::Unauthenticated);
         let handled = |code| metrics.requests_handled.with_label_values(&["unary", "etcdserverpb.KV", "Put", code]);
         assert_eq!(["Canceled", "Unauthenticated", "OK"].map(|code| handled(code).get()), [1, 1, 0]);
     }

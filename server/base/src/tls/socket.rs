@@ -49,11 +49,14 @@ impl Socket {
 
     /// `None`: the connection has ended.
     pub fn peer_address(&self) -> Option<SocketAddr> {
-        let stream = match self {
+        self.tcp().peer_addr().ok()
+    }
+
+    pub fn tcp(&self) -> &TcpStream {
+        match self {
             Self::Plain(stream, _) => stream,
             Self::Tls(tls) => tls.stream.get_ref().0,
-        };
-        stream.peer_addr().ok()
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 pub(crate) mod applier;
 pub mod digests;
 pub(crate) mod scrub;
-pub(crate) mod thread;
+pub mod thread;
 
 use std::io;
 use std::sync::Arc;

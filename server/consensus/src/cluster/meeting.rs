@@ -11,7 +11,7 @@
 //! - No cluster is founded while a listed member says that it is starting.
 //! - The first start ends, and clients are served, once a majority of the listed names has votes.
 
-pub(crate) mod restored;
+pub mod restored;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ const TURN: Duration = Duration::from_secs(1);
 const VOTE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Why an empty member begins no cluster.
-pub(crate) const MAY_NOT_FOUND: &str = "this member is empty and cluster-state is existing, so it begins no cluster; bring \
+pub const MAY_NOT_FOUND: &str = "this member is empty and cluster-state is existing, so it begins no cluster; bring \
     back a member that has the data, or restore a snapshot. For a new, empty cluster, set cluster-state to new (the \
     Debian units set it in /etc/quorate/*.env)";
 

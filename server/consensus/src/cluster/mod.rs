@@ -6,7 +6,7 @@ pub mod bootstrap;
 mod come_back;
 pub mod disk_space;
 pub(crate) mod founding;
-pub(crate) mod meeting;
+pub mod meeting;
 pub(crate) mod membership;
 pub(crate) mod state_version;
 pub(crate) mod status;

@@ -47,7 +47,7 @@ impl Consensus {
     }
 
     /// Tries to hand leadership over, and logs a failure. The only voter of a cluster has no successor to try.
-    pub(crate) async fn hand_over_before_stop(&self) {
+    pub async fn hand_over_before_stop(&self) {
         let is_alone = self.parts.raft.metrics().borrow().membership_config.voter_ids().eq([self.parts.id.get()]);
         if !is_alone && !self.hand_over(STOP_PATIENCE).await {
             tracing::info!("no other member has taken over leadership; stopping all the same");

@@ -42,7 +42,7 @@ impl Mark {
 }
 
 impl DataDir {
-    pub(crate) fn has(&self, mark: Mark) -> bool {
+    pub fn has(&self, mark: Mark) -> bool {
         self.path.join(mark.file()).exists()
     }
 

@@ -35,13 +35,13 @@ use quorate_proto::{ClusterId, MemberId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::store::state_dir::{REJOIN_ADVICE, create_dir_durably, read_if_exists, remove_if_exists, write_atomically};
-pub(crate) use marks::Mark;
+pub use marks::Mark;
 
 /// The version of the layout that this program writes.
 pub const FORMAT: u32 = 1;
 
 const LOCK: &str = "LOCK";
-pub(crate) const FORMAT_FILE: &str = "FORMAT";
+pub const FORMAT_FILE: &str = "FORMAT";
 const IDENTITY: &str = "identity";
 const FORMAT_LINE: &str = "quorate data directory, format ";
 const IDENTITY_LINE: &str = "quorate identity 1";
@@ -299,7 +299,7 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
 /// Whether a file system, a desktop or version control puts entries of this name into directories that their owner
 /// calls empty. Such a name is hidden (`.snapshot`, `.nfs0001`, `.DS_Store`) or begins with a sign that storage systems
 /// use (`$RECYCLE.BIN`, `@eaDir`, `#recycle`, `~snapshot`). The names in the list follow neither custom.
-pub(crate) fn is_system_entry(name: &str) -> bool {
+pub fn is_system_entry(name: &str) -> bool {
     let known = ["lost+found", "Thumbs.db", "desktop.ini", "System Volume Information", "aquota.user", "aquota.group"];
     name.starts_with(['.', '$', '@', '#', '~']) || known.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
@@ -359,7 +359,7 @@ fn check_parts(path: &Path, identity: &StoredIdentity) -> Result<(), DataDirErro
 }
 
 /// The names of the entries of a directory.
-pub(crate) fn entries(directory: &Path) -> io::Result<Vec<String>> {
+pub fn entries(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 

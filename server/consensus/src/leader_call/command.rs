@@ -21,6 +21,11 @@ pub struct EncodedCommand {
     pub state_version: u32,
     /// With a request id, a command that is proposed twice takes effect once.
     pub has_request_id: bool,
+    /// The command may wait briefly for another one, so that both share one log entry.
+    ///
+    /// After a client has released a lock, it often writes a new contender key. That contender cannot hold before the
+    /// next release, and its own entry would delay the release by a whole round. So a hand-over costs one sync, not two.
+    pub may_wait: bool,
 }
 
 /// Without the encoded values, which must not get into logs.
@@ -52,6 +57,7 @@ impl EncodedCommand {
             grows: grows(&decoded.command),
             state_version: since(&decoded.command),
             has_request_id: decoded.request.is_some(),
+            may_wait: false,
         }
     }
 }

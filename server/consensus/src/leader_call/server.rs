@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt as _};
 use quorate_proto::MemberId;
 use quorate_proto::peer::forward_request::Request;
 use quorate_proto::peer::{ForwardRequest, ForwardResponse};
 use tokio::time::{Instant, Interval};
 use tonic::{Status, Streaming};
 
+use super::LeaderCall;
 use super::codec::{decode_call, encode_answer};
 use super::stream::{LeaderStream, UNANSWERED_MAX};
 use crate::Consensus;
 use crate::peers::links::{index, removal};
-use crate::propose::unhurried;
 
 /// Calls of one stream that run at a time.
 const RUNNING_MAX: usize = UNANSWERED_MAX;
@@ -71,7 +71,12 @@ pub fn serve(
 async fn answer(consensus: Consensus, request: ForwardRequest) -> ForwardResponse {
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms).min(TIMEOUT_MAX);
     let answer = match decode_call(request.request) {
-        Ok(call) => unhurried::scope(request.with_others, consensus.answer(call, deadline)).await,
+        Ok(mut call) => {
+            if let LeaderCall::Write(command) = &mut call {
+                command.may_wait = request.with_others;
+            }
+            consensus.answer(call, deadline).await
+        }
         Err(error) => Err(error),
     };
     encode_answer(request.tag, answer)

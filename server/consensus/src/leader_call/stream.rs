@@ -36,7 +36,6 @@ use crate::cluster::disk_space::{DiskReports, DiskSpace};
 use crate::errors::no_quorum;
 use crate::peers::leader_end::StreamEnd;
 use crate::peers::links::{Links, Purpose};
-use crate::propose::unhurried;
 use crate::types::TypeConfig;
 
 /// Calls that wait for the leader's answer.
@@ -96,7 +95,7 @@ impl Peers for LeaderStream {
     ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>> {
         Box::pin(async move {
             let happened = call.happened_if_unanswered();
-            let mut sent = self.send(leader, &encode_call(&call), deadline).await?;
+            let mut sent = self.send(leader, &call, deadline).await?;
             match tokio::time::timeout_at(deadline, &mut sent.answer).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(_)) => {
@@ -130,17 +129,17 @@ impl LeaderStream {
     async fn send(
         &self,
         leader: MemberId,
-        request: &Request,
+        call: &LeaderCall,
         deadline: Instant,
     ) -> Result<SentCall<'_>, ConsensusError> {
         let mut changed = self.changed.subscribe();
-        if let Some(sent) = self.try_send(leader, request, deadline)? {
+        if let Some(sent) = self.try_send(leader, call, deadline)? {
             return Ok(sent);
         }
         let patience = deadline.min(Instant::now() + self.links.timing.election_max);
         // The second attempt decides, whether anything has changed or not.
         let _ = tokio::time::timeout_at(patience, changed.changed()).await;
-        if let Some(sent) = self.try_send(leader, request, deadline)? {
+        if let Some(sent) = self.try_send(leader, call, deadline)? {
             return Ok(sent);
         }
         Err(no_quorum(format!("the leader cannot be reached: {}", self.calls.lock().reason)))
@@ -150,9 +149,11 @@ impl LeaderStream {
     fn try_send(
         &self,
         leader: MemberId,
-        request: &Request,
+        call: &LeaderCall,
         deadline: Instant,
     ) -> Result<Option<SentCall<'_>>, ConsensusError> {
+        let request = encode_call(call);
+        let with_others = matches!(call, LeaderCall::Write(command) if command.may_wait);
         let mut calls = self.calls.lock();
         let requests = match &calls.open {
             Some((target, requests)) if *target == leader.get() => requests.clone(),
@@ -161,12 +162,11 @@ impl LeaderStream {
         if calls.unanswered.len() >= UNANSWERED_MAX {
             return Err(requests.overloaded());
         }
-        let bytes = if let Request::Command(envelope) = request { envelope.len() } else { 0 };
+        let bytes = if let Request::Command(envelope) = &request { envelope.len() } else { 0 };
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
-        let (tag, with_others) = (calls.next_tag, unhurried::may_wait());
-        match requests.try_send(ForwardRequest { tag, timeout_ms, with_others, request: Some(request.clone()) }, bytes)
-        {
+        let tag = calls.next_tag;
+        match requests.try_send(ForwardRequest { tag, timeout_ms, with_others, request: Some(request) }, bytes) {
             Ok(()) => {}
             Err(ConsensusError::ShuttingDown { .. }) => return Ok(None),
             Err(overloaded) => return Err(overloaded),

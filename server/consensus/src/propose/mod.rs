@@ -3,4 +3,3 @@
 pub(crate) mod barrier;
 pub(crate) mod proposer;
 pub(crate) mod rounds;
-pub mod unhurried;

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - `rounds.rs` says when a batch may start. It holds the commands that were queued until then. It waits for further
-//!   commands only while all of its commands allow that: see `unhurried.rs`.
+//!   commands only while all of its commands allow that: see [`EncodedCommand::may_wait`].
 //! - Commands reach the log in the order of the queue.
 //! - Either the proposer or the caller claims a waiting command. The proposer then proposes it, and the caller gets the
 //!   outcome of the entry. A caller whose deadline has passed claims it to say for certain that it is not proposed.
@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason};
@@ -35,11 +36,13 @@ use crate::cluster::disk_space::DiskSpace;
 use crate::errors::{failed, no_quorum, unconfirmed};
 use crate::leader_call::{EncodedCommand, Peers};
 use crate::propose::rounds::Rounds;
-use crate::propose::unhurried;
 use crate::types::{EncodedBatch, TypeConfig};
 use crate::{Committed, Leadership, flaws};
 
 const BATCH_COMMANDS_MAX: usize = 512;
+/// A command waits at most this long for another one. It is enough for a contender in the same data centre to hear that it
+/// holds, and to release.
+const UNHURRIED_MAX: Duration = Duration::from_millis(5);
 /// A batch takes commands until it has this many bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A batch weighs one more round for each this many bytes. So 8 MiB and one batch are in flight at most.
@@ -73,7 +76,7 @@ pub(crate) struct Waiting {
     grows: bool,
     /// The only term in which the command may be proposed. `None`: any.
     term: Option<u64>,
-    /// Until when the command may wait for others: see `unhurried.rs`.
+    /// Until when the command may wait for others: see [`EncodedCommand::may_wait`].
     until: Option<Instant>,
     /// Set by whichever side claims the command first: the proposer, or the caller after its deadline.
     claimed: Arc<AtomicBool>,
@@ -120,8 +123,9 @@ impl ProposerHandle {
         }
         let claimed = Arc::new(AtomicBool::new(false));
         let (answer, answered) = oneshot::channel();
-        let EncodedCommand { envelope, grows, .. } = command;
-        let waiting = Waiting { envelope, grows, term, until: unhurried::until(), claimed: claimed.clone(), answer };
+        let EncodedCommand { envelope, grows, may_wait, .. } = command;
+        let until = may_wait.then(|| Instant::now() + UNHURRIED_MAX);
+        let waiting = Waiting { envelope, grows, term, until, claimed: claimed.clone(), answer };
         self.queue.try_send(waiting, bytes)?;
         let result = tokio::time::timeout_at(deadline, answered).await;
         if let Ok(Ok(result)) = result {

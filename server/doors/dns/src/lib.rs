@@ -1,6 +1,7 @@
 //! DNS, for programs that have no other way to find services. UDP and TCP on one address.
 //!
-//! Answers come from this member's own store. They may be old, but they need no quorum.
+//! Answers come from this member's own store. They may be old, but they need no quorum. This door may use
+//! `quorate-member` and `quorate-base`. Each query is a call of the role `dns`, and each packet a connection of its own.
 //!
 //! Invariants:
 //! - The number of queries in progress is limited. Further queries wait in the kernel, or the kernel drops them.
@@ -21,14 +22,13 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hickory_proto::rr::Name;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
-use quorate_base::net::open_files::{Caller, has_room};
+use quorate_base::net::open_files::Caller;
 use quorate_base::net::socket::pause_after;
-use quorate_base::runtime::tasks::{Task, Tasks};
-use quorate_member::discovery::Discovery;
+use quorate_base::runtime::tasks::Task;
+use quorate_base::tls::Tls;
+use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use server::{Answers, Transport};
@@ -73,17 +73,30 @@ impl Sockets {
         self.udp.local_addr()
     }
 
-    /// Answers queries for `domain` until the member stops.
-    pub fn serve(self, discovery: &Arc<Discovery>, domain: &Name, tasks: &Tasks) -> io::Result<()> {
-        let answers = Arc::new(Answers::new(Arc::clone(discovery), domain.clone()));
-        let runtime = discovery.runtime();
-        let _entered = runtime.enter();
+    /// Answers queries for `domain` on this runtime, until the member stops. Dropping the port ends TCP.
+    pub fn serve(self, member: &Arc<Member>, domain: &Name, runtime: &Handle) -> io::Result<Port> {
+        let answers = Arc::new(Answers::new(member, domain.clone()));
+        let entered = runtime.enter();
         let udp = tokio::net::UdpSocket::from_std(self.udp)?;
-        let tcp = tokio::net::TcpListener::from_std(self.tcp)?;
+        drop(entered);
         let state = UdpSocketState::new((&udp).into())?;
-        tasks.spawn(Task::DnsUdp, runtime, packets(udp, state, Arc::clone(&answers), tasks.clone()));
-        tasks.spawn(Task::DnsTcp, runtime, connections(tcp, answers, tasks.clone()));
-        Ok(())
+        member.tasks().spawn(Task::DnsUdp, runtime, packets(udp, state, Arc::clone(&answers), Arc::clone(member)));
+        let threads = PortThreads { accept_on: runtime.clone(), serve_on: vec![runtime.clone()] };
+        let rules = PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls: Tls::default(), threads };
+        member.port(self.tcp, rules, DnsDoor(answers))
+    }
+}
+
+struct DnsDoor(Arc<Answers>);
+
+impl Door for DnsDoor {
+    async fn serve(&self, accepted: Accepted) -> io::Result<()> {
+        let port = accepted.port.clone();
+        tokio::select! {
+            biased;
+            _ = port.closing() => Ok(()),
+            done = queries(accepted, &self.0) => done,
+        }
     }
 }
 
@@ -91,9 +104,9 @@ async fn packets(
     socket: tokio::net::UdpSocket,
     state: UdpSocketState,
     answers: Arc<Answers>,
-    tasks: Tasks,
+    member: Arc<Member>,
 ) -> Result<(), Infallible> {
-    let mut stopped = std::pin::pin!(tasks.stopped());
+    let mut stopped = std::pin::pin!(member.tasks().stopped());
     let mut in_flight = FuturesUnordered::new();
     let mut buffer = vec![0; PACKETS_BYTES_MAX];
     loop {
@@ -110,8 +123,9 @@ async fn packets(
                 {
                     let (socket, state, answers, query) = (&socket, &state, &answers, query.to_vec());
                     let asked = meta.dst_ip.map(|address| address.to_canonical());
+                    let connection = member.connect(Some(meta.addr), None);
                     in_flight.push(async move {
-                        if let Some(answer) = answers.answer(&query, Transport::Udp, asked).await {
+                        if let Some(answer) = answers.answer(&connection, &query, Transport::Udp, asked).await {
                             send(socket, state, &meta, &answer).await;
                         }
                     });
@@ -141,32 +155,9 @@ async fn send(socket: &tokio::net::UdpSocket, state: &UdpSocketState, asked: &Re
     }
 }
 
-async fn connections(listener: tokio::net::TcpListener, answers: Arc<Answers>, tasks: Tasks) -> Result<(), Infallible> {
-    let mut stopped = std::pin::pin!(tasks.stopped());
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut stopped => return Ok(()),
-            accepted = listener.accept() => accepted,
-        };
-        match (accepted, Arc::clone(&room).try_acquire_owned()) {
-            (Ok((stream, _)), Ok(permit)) if has_room(&stream, Caller::Client) => {
-                let answers = Arc::clone(&answers);
-                tasks.spawn_until_stopped(Task::DnsConnection, &Handle::current(), async move {
-                    let _permit = permit;
-                    connection(stream, &answers).await
-                });
-            }
-            (Ok(_), _) => tracing::debug!("too many DNS connections: one is refused"),
-            (Err(error), _) => pause_after(&error, "a DNS connection").await,
-        }
-    }
-}
-
 /// Answers the queries of a connection one after the other. The length of a message comes before it.
-async fn connection(mut stream: TcpStream, answers: &Answers) -> io::Result<()> {
-    let asked = stream.local_addr()?.ip().to_canonical();
+async fn queries(Accepted { connection, socket: mut stream, port }: Accepted, answers: &Answers) -> io::Result<()> {
+    let asked = stream.local_address()?.ip().to_canonical();
     loop {
         let mut length = [0; 2];
         // The client sends nothing more, or not in time.
@@ -175,9 +166,12 @@ async fn connection(mut stream: TcpStream, answers: &Answers) -> io::Result<()> 
         if length > QUERY_BYTES_MAX {
             return Ok(());
         }
+        port.stays();
         let mut query = vec![0; length];
         timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
-        let Some(answer) = answers.answer(&query, Transport::Tcp, Some(asked)).await else { return Ok(()) };
+        let Some(answer) = answers.answer(&connection, &query, Transport::Tcp, Some(asked)).await else {
+            return Ok(());
+        };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         let framed = [&length.to_be_bytes()[..], &answer].concat();
         timeout(IDLE_MAX, stream.write_all(&framed)).await??;

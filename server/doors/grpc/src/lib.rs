@@ -11,15 +11,16 @@
 mod answers;
 mod etcd;
 mod http;
-pub mod native;
-pub mod port;
+mod native;
+mod port;
 mod requests;
 mod watches;
 
 use quorate_base::error::RequestError;
 
 pub(crate) use etcd::asks_for_login;
-pub(crate) use port::compatible_errors::CompatibleErrors;
+pub use native::routes;
+pub use port::GrpcDoor;
 
 /// A refusal by the client port itself, in the form that the API of this path has.
 pub(crate) fn refusal(path: &str, error: RequestError) -> tonic::Status {
@@ -41,3 +42,8 @@ type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
 
 /// A stream of answers.
 type ReplyStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;
+
+/// The call of a request, which the port has begun.
+fn call_of<T>(request: &mut tonic::Request<T>) -> Result<quorate_member::Call, tonic::Status> {
+    request.extensions_mut().remove().ok_or_else(|| tonic::Status::internal("the request has no call"))
+}

@@ -43,7 +43,7 @@ pub struct Origin<'a> {
     pub address: Option<SocketAddr>,
     /// The subject of the client's certificate.
     pub certificate: Option<&'a str>,
-    /// The path of the gRPC method, which also says which API it belongs to.
+    /// The path of the method, which also says which API it belongs to.
     pub call: &'a str,
 }
 
@@ -163,7 +163,7 @@ impl Event {
         Self { keys, result: "ok", ..Self::default() }
     }
 
-    /// A call that was refused. The reason must have no value.
+    /// A call that was refused. The reason must not quote a key's value.
     pub fn refusal(keys: KeyNames, reason: &str) -> Self {
         Self { keys, result: "refused", reason: Some(reason.to_owned()), ..Self::default() }
     }

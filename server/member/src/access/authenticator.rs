@@ -29,12 +29,12 @@ use quorate_state::view::{ReadError, View};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
-use super::caller::Credentials;
-use super::passwords::Passwords;
+use super::api_tokens;
+use super::passwords::{HashCaller, Passwords};
 use super::recent::Recent;
 use super::refused_callers::RefusedCallers;
 use super::sessions::{PROLONGED_PREFIX, Session, SessionKey, SignedSession};
-use super::{api_tokens, call};
+use crate::Call;
 
 /// The number of remembered answers for tokens, and for certificates. A member has at most 10 000 connections.
 const REMEMBERED_MAX: usize = 20_000;
@@ -60,6 +60,15 @@ pub struct Authenticator {
     prolonged: Mutex<Recent<String, Arc<Remembered>>>,
     certificates: Mutex<Recent<String, Arc<Remembered>>>,
     would_refuse: Mutex<RefusedCallers>,
+}
+
+/// What a request presents. There is no `Debug`, because a token is a secret.
+#[derive(Clone, Copy)]
+pub enum Credentials<'r> {
+    /// A session or an API token.
+    Token(&'r str),
+    /// The user that the certificate of the connection names.
+    Certificate(&'r str),
 }
 
 /// An answer that is valid at one state of access control.
@@ -131,7 +140,8 @@ impl Authenticator {
     }
 
     /// Checks a name and a password. Gives the text of a session, for the metadata `authorization` or `token`.
-    pub async fn log_in(&self, name: &str, password: &str, deadline: Instant) -> Result<String, LoginError> {
+    pub async fn log_in(&self, call: &Call, name: &str, password: &str) -> Result<String, LoginError> {
+        let deadline = call.deadline();
         self.consensus.read_barrier(deadline).await?;
         let (auth, user) = self.read(|view| Ok((view.auth(), view.user(name)?)))?;
         if !auth.enabled {
@@ -139,40 +149,35 @@ impl Authenticator {
         }
         let known = user.is_some().then_some(name);
         let stored = user.and_then(|user| user.password);
-        if !self.passwords.is_right(name, stored.as_ref(), password, deadline).await? {
-            call::refused_login(known);
+        if !self.passwords.is_right(name, stored.as_ref(), password, HashCaller::of(call)).await? {
+            call.meter().inspect(|meter| meter.refused_login(known));
             return Err(LoginError::Refused);
         }
         self.announced.get_or_try_init(|| self.announce(deadline)).await?;
         let ttl_ms = self.session_ttl_ms();
         let ends_ms = self.tasks.wall_ms().saturating_add(ttl_ms);
-        call::logged_in(name);
+        call.meter().inspect(|meter| meter.logged_in(name));
         Ok(self.key().sign(&Session { user: name.to_owned(), auth_revision: auth.revision, ends_ms }))
     }
 
     /// Hashes a new password for the store.
-    pub async fn hash_password(&self, password: String, deadline: Instant) -> Result<SecretHash, LoginError> {
-        Ok(self.passwords.hash(password, deadline).await?)
+    pub async fn hash_password(&self, call: &Call, password: String) -> Result<SecretHash, LoginError> {
+        Ok(self.passwords.hash(password, HashCaller::of(call)).await?)
     }
 
     /// Like [`Self::log_in`], but each use prolongs the session. etcd's clients count on that.
-    pub async fn log_in_prolonged(&self, name: &str, password: &str, deadline: Instant) -> Result<String, LoginError> {
-        let text = self.log_in(name, password, deadline).await?;
+    pub async fn log_in_prolonged(&self, call: &Call, name: &str, password: &str) -> Result<String, LoginError> {
+        let text = self.log_in(call, name, password).await?;
         let is_known_to_all = self.consensus.applied_now().state_version >= versions::PROLONGED_SESSIONS;
         let signed = SignedSession::read(&text).filter(|_| is_known_to_all);
         Ok(signed.map_or(text, |signed| self.key().sign_prolonged(&signed.session)))
     }
 
     /// Whether a user has this password now. Returns the auth revision at which it has.
-    pub async fn has_password(
-        &self,
-        name: &str,
-        password: &str,
-        deadline: Instant,
-    ) -> Result<Option<u64>, RequestError> {
+    pub async fn has_password(&self, call: &Call, name: &str, password: &str) -> Result<Option<u64>, RequestError> {
         let (auth, user) = self.read(|view| Ok((view.auth(), view.user(name)?)))?;
         let Some(stored) = user.and_then(|user| user.password) else { return Ok(None) };
-        Ok(self.passwords.is_right(name, Some(&stored), password, deadline).await?.then_some(auth.revision))
+        Ok(self.passwords.is_right(name, Some(&stored), password, HashCaller::of(call)).await?.then_some(auth.revision))
     }
 
     /// Whether this member knows a user of this name.

@@ -30,8 +30,8 @@ use ring::hmac;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::call;
 use super::recent::Recent;
+use crate::Call;
 
 /// The memory for one hash. OWASP recommends at least this much for argon2id.
 const MEMORY_KIB: u32 = 19 << 10;
@@ -94,15 +94,16 @@ impl Passwords {
     }
 
     /// Hashes a new password.
-    pub async fn hash(&self, password: String, deadline: Instant) -> Result<SecretHash, RequestError> {
+    pub async fn hash(&self, password: String, caller: HashCaller) -> Result<SecretHash, RequestError> {
         if password.is_empty() {
             return Ok(SecretHash::UNUSABLE);
         }
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(RequestError::Invalid("the password is too long; it may have 1024 bytes"));
         }
-        let hashed =
-            timeout_at(deadline, self.on_thread(client(), "", move || hash(&password))).await.map_err(|_| late())??;
+        let hashed = timeout_at(caller.deadline, self.on_thread(caller.client, "", move || hash(&password)))
+            .await
+            .map_err(|_| late())??;
         hashed.map_err(|_| RequestError::Invalid("the password cannot be hashed; choose another one"))
     }
 
@@ -112,7 +113,7 @@ impl Passwords {
         user: &str,
         stored: Option<&SecretHash>,
         password: &str,
-        deadline: Instant,
+        caller: HashCaller,
     ) -> Result<bool, ConsensusError> {
         if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
             return Ok(false);
@@ -125,8 +126,8 @@ impl Passwords {
         }
         let result = self.result(&tag);
         let password = password.to_owned();
-        let check = result.get_or_try_init(|| self.on_thread(client(), user, move || verify(&stored, &password)));
-        match timeout_at(deadline, check).await {
+        let check = result.get_or_try_init(|| self.on_thread(caller.client, user, move || verify(&stored, &password)));
+        match timeout_at(caller.deadline, check).await {
             Ok(Ok(is_right)) => {
                 if *is_right {
                     self.right.lock().insert(tag, ());
@@ -205,9 +206,24 @@ impl Passwords {
     }
 }
 
-/// The client of the current call.
-fn client() -> Option<IpAddr> {
-    Some(network_of(call::current()?.address()?.ip()))
+/// The caller that waits for a hash.
+#[derive(Clone, Copy)]
+pub struct HashCaller {
+    /// Clients take turns.
+    client: Option<IpAddr>,
+    deadline: Instant,
+}
+
+impl HashCaller {
+    pub fn of(call: &Call) -> Self {
+        let client = call.meter().and_then(|meter| meter.address()).map(|address| network_of(address.ip()));
+        Self { client, deadline: call.deadline() }
+    }
+
+    #[cfg(test)]
+    fn until(deadline: Instant) -> Self {
+        Self { client: None, deadline }
+    }
 }
 
 /// With IPv6, a client has not one address but a network of them.
@@ -243,7 +259,7 @@ mod tests {
     use quorate_base::runtime::due;
 
     async fn hashed(passwords: &Passwords, password: &str) -> SecretHash {
-        passwords.hash(password.to_owned(), due::default()).await.unwrap()
+        passwords.hash(password.to_owned(), HashCaller::until(due::default())).await.unwrap()
     }
 
     #[tokio::test]
@@ -254,7 +270,7 @@ mod tests {
         assert!(text.starts_with("$argon2id$v=19$m=19456,t=5,p=1$"), "{text}");
         assert_ne!(first, hashed(&passwords, "one").await, "each hash has its own salt");
         let is_right = async |stored: Option<&SecretHash>, password: &str| {
-            passwords.is_right("a", stored, password, due::default()).await.unwrap()
+            passwords.is_right("a", stored, password, HashCaller::until(due::default())).await.unwrap()
         };
         for _ in 0..2 {
             assert!(is_right(Some(&first), "one").await);
@@ -273,14 +289,16 @@ mod tests {
         assert_eq!((known.algorithm, known.version, known.params), (made.algorithm, made.version, made.params));
         assert_eq!(known.hash.map(|hash| hash.len()), made.hash.map(|hash| hash.len()));
         let passwords = Passwords::new(Tasks::default());
-        assert!(!passwords.is_right("a", None, "one", due::default()).await.unwrap());
+        assert!(!passwords.is_right("a", None, "one", HashCaller::until(due::default())).await.unwrap());
     }
 
     #[tokio::test]
     async fn the_empty_password_is_wrong_also_if_its_hash_is_stored() {
         let passwords = Passwords::new(Tasks::default());
         let of_older_program = hash("").unwrap();
-        assert!(!passwords.is_right("a", Some(&of_older_program), "", due::default()).await.unwrap());
+        assert!(
+            !passwords.is_right("a", Some(&of_older_program), "", HashCaller::until(due::default())).await.unwrap()
+        );
         let stored = hashed(&passwords, "").await;
         assert!(!verify(&stored.0, ""), "older members check only this");
     }
@@ -289,7 +307,7 @@ mod tests {
     async fn clients_with_the_same_password_share_one_check_and_the_queue_is_bounded() {
         let passwords = Passwords::with_bounds(Tasks::default(), 1, 1);
         let stored = hashed(&passwords, "one").await;
-        let log_in = |password| passwords.is_right("a", Some(&stored), password, due::default());
+        let log_in = |password| passwords.is_right("a", Some(&stored), password, HashCaller::until(due::default()));
         let together = join_all((0..100).map(|_| log_in("one"))).await;
         assert!(together.into_iter().all(|is_right| is_right.unwrap()));
 
@@ -326,7 +344,7 @@ mod tests {
     async fn a_caller_is_refused_at_its_deadline() {
         let passwords = Passwords::with_bounds(Tasks::default(), 1, 9);
         let thread = Arc::clone(&passwords.threads).try_acquire_owned().unwrap();
-        let late = passwords.is_right("a", None, "one", Instant::now()).await;
+        let late = passwords.is_right("a", None, "one", HashCaller::until(Instant::now())).await;
         assert!(matches!(late, Err(ConsensusError::Deadline { .. })), "{late:?}");
         assert_eq!(passwords.places.available_permits(), 9);
         drop(thread);

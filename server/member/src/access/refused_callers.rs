@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use quorate_proto::v1::RefusedCaller;
 
-use super::call::Call;
 use super::recent::Recent;
-use crate::port::connection::Connection;
+use crate::access::Meter;
+use crate::access::meter::ClientLink;
 
 /// A caller is listed for ten minutes after its last call.
 const LISTED_MS: i64 = 10 * 60_000;
@@ -35,7 +36,7 @@ pub(super) struct RefusedCallers {
 struct Noted {
     caller: RefusedCaller,
     /// By the port of the client.
-    connections: BTreeMap<u16, Connection>,
+    connections: BTreeMap<u16, Arc<ClientLink>>,
 }
 
 impl Default for RefusedCallers {
@@ -48,11 +49,11 @@ impl RefusedCallers {
     /// Notes a call. `sender` tells the programs of one host apart, as far as their credentials do.
     pub(super) fn note(
         &mut self,
-        call: &Call,
+        call: &Meter,
         sender: &str,
         now_ms: i64,
         reason: &str,
-        connection: Option<&Connection>,
+        connection: Option<&Arc<ClientLink>>,
     ) {
         let Some(from) = call.address() else { return };
         let mut hasher = DefaultHasher::new();
@@ -71,11 +72,11 @@ impl RefusedCallers {
         });
         noted.caller.last_ms = now_ms;
         if let Some(connection) =
-            connection.filter(|_| noted.connections.get(&from.port()).is_none_or(Connection::is_broken))
+            connection.filter(|_| noted.connections.get(&from.port()).is_none_or(|known| known.is_broken()))
         {
             noted.connections.retain(|_, known| !known.is_broken());
             if noted.connections.len() < CONNECTIONS_MAX {
-                noted.connections.insert(from.port(), connection.clone());
+                noted.connections.insert(from.port(), Arc::clone(connection));
             }
         }
     }

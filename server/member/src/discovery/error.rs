@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Each text names the instance, the problem and the remedy.
 
-use quorate_base::error::RequestError;
+use quorate_base::error::{ConsensusError, RequestError};
 use quorate_state::outcome::Rejection;
 
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +27,12 @@ pub enum DiscoveryError {
     Unavailable(String),
     #[error(transparent)]
     Request(#[from] RequestError),
+}
+
+impl From<ConsensusError> for DiscoveryError {
+    fn from(error: ConsensusError) -> Self {
+        Self::Request(error.into())
+    }
 }
 
 impl DiscoveryError {

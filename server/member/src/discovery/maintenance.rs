@@ -10,23 +10,21 @@
 //! - The record of an instance that never returns ends with a lease of its own.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::{LeaseId, Revision, v1};
-use quorate_state::command::{Compare, Delete, Owner, Principal, Put, Span, Target, Txn, TxnOp};
+use quorate_state::command::{Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
 use quorate_state::outcome::{KeyValue, Meta};
 use quorate_state::view::ReadError;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::document::{Health, Maintenance};
 use super::error::DiscoveryError;
 use super::names::{InstanceName, MAINTENANCE_PREFIX, ServiceName, maintenance_of, span_of_prefix};
 use super::register::Found;
 use super::report::{put_document, unchanged_since};
-use super::{ATTEMPTS_MAX, Discovery};
-use crate::member::scan;
-use crate::member::{StoreView, Weight, new_lease_id};
+use super::{ATTEMPTS_MAX, Services};
+use crate::{StoreView, Weight, new_lease_id, scan};
 
 /// A record outlives its instance by this: 90 days, because a repair can take weeks.
 const AWAY_MAX_MS: u64 = 90 * 24 * 3_600_000;
@@ -131,20 +129,18 @@ pub fn update_record(
     Ok(Some(TxnOp::Put(Put::new(name.maintenance_key(), value.into(), owner))))
 }
 
-impl Discovery {
+impl Services {
     /// Starts or ends the maintenance of an instance. Returns its overall health. `None`: it is not registered.
     pub async fn set_maintenance(
         &self,
-        who: &Principal,
         name: &InstanceName,
         maintenance: Option<Maintenance>,
-        deadline: Instant,
     ) -> Result<(v1::Header, Option<Health>), DiscoveryError> {
         for _ in 0..ATTEMPTS_MAX {
-            self.barrier(deadline).await?;
-            let Found { stored, maintenance: record, revision, .. } = self.find(who, name, None).await?;
+            self.call.barrier().await?;
+            let Found { stored, maintenance: record, revision, .. } = self.find(name, None).await?;
             let is_listed = || {
-                let protection = self.protections.of(&name.service);
+                let protection = self.shared().protections.of(&name.service);
                 protection.is_some_and(|protection| protection.expired.contains_key(&name.id))
             };
             if stored.is_none() && record.is_none() && !(maintenance.is_some() && is_listed()) {
@@ -164,12 +160,12 @@ impl Discovery {
                 }
             }
             if then.is_empty() {
-                return Ok((self.member.header(revision), health));
+                return Ok((self.call.header(revision), health));
             }
             let at = stored.map_or(Revision::ZERO, |stored| stored.meta.mod_revision);
             let compares = vec![unchanged_since(name, at), unchanged(name, record.as_ref())];
             let txn = Txn { compares, then, otherwise: Vec::new() };
-            if let Some(written) = self.member.write_if(who, txn, deadline).await? {
+            if let Some(written) = self.call.write_if(txn).await? {
                 return Ok((written.header, health));
             }
         }
@@ -178,7 +174,7 @@ impl Discovery {
 
     /// Renews the records of the instances that are registered.
     async fn renew_records(&self) -> Result<(), DiscoveryError> {
-        let read = self.member.read(Weight::Heavy, |view| {
+        let read = self.call.read_unchecked(Weight::Heavy, |view| {
             let mut leases: Vec<LeaseId> = Vec::new();
             for (service, records) in services(view)? {
                 for (id, record) in records {
@@ -191,14 +187,14 @@ impl Discovery {
             Ok(leases)
         });
         for lease in read.await? {
-            self.keep_alive(&Principal::Cluster, Some(lease), Instant::now() + PATIENCE).await?;
+            self.within(PATIENCE).keep_alive(Some(lease)).await?;
         }
         Ok(())
     }
 }
 
 /// Renews records. Never completes. All members do this: it costs little, and no member depends on another.
-pub async fn run(discovery: Arc<Discovery>) -> Result<(), std::convert::Infallible> {
+pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
     loop {
         sleep(RENEWED_EVERY).await;
         if let Err(error) = discovery.renew_records().await {

@@ -33,7 +33,9 @@ mod written;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use quorate_base::runtime::tasks::Task;
 use quorate_proto::Key;
 use quorate_state::accounts::{Access, Right, Verdict};
 use quorate_state::command::{Expect, Owner, Principal, Put, Span};
@@ -41,78 +43,85 @@ use quorate_state::view::ReadError;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-pub use error::DiscoveryError;
-pub use faults::fault;
-pub use instance::at as instance_at;
-pub use instance::{Registration, maintenance, reported};
-pub use names::{InstanceName, ServiceName};
-pub use quorate_base::config::Networks;
-pub use resolve::{Filter, FoundService, is_healthy};
-pub use settings::ServiceSettings;
-pub use watch::Watching;
-
-use crate::member::{Member, StoreView};
+use crate::{Call, StoreView};
 use checks::networks::CheckNetworks;
 use document::Document;
+pub use error::DiscoveryError;
+pub use faults::fault;
 use instance::StoredInstance;
+pub use instance::at as instance_at;
+pub use instance::{Registration, maintenance, reported};
 use instance_cache::InstanceCache;
+pub use names::{InstanceName, ServiceName};
 use parents::Parents;
 use protection::Protections;
-use quorate_base::error::RequestError;
-use quorate_base::runtime::tasks::Task;
+pub use quorate_base::config::Networks;
+pub use resolve::{DNS_ROLE, Filter, FoundService, is_healthy};
+pub use settings::ServiceSettings;
+pub use watch::Watching;
 
 /// How often a write is tried when other callers change the same keys.
 const ATTEMPTS_MAX: usize = 16;
 
-pub struct Discovery {
-    pub member: Arc<Member>,
+/// What a member remembers about services.
+pub(crate) struct Discovery {
     protections: Protections,
     parents: Parents,
     instances: Arc<InstanceCache>,
     networks: CheckNetworks,
-    runtime: Handle,
+}
+
+/// The services, for one call.
+#[derive(Clone)]
+pub struct Services {
+    call: Call,
 }
 
 impl Discovery {
-    /// Starts the background work on a thread of its own, where it runs until the member stops. Health checks connect
-    /// to addresses in `networks` only.
-    pub fn start(member: &Arc<Member>, networks: Networks) -> io::Result<Arc<Self>> {
-        let runtime = member.tasks.own_runtime(Task::Discovery, "q-found")?;
-        let discovery = Arc::new(Self {
-            member: Arc::clone(member),
-            protections: Protections::default(),
-            parents: Parents::default(),
-            instances: Arc::default(),
-            networks: CheckNetworks::new(networks),
-            runtime,
-        });
-        let tasks = discovery.member.tasks.clone();
-        tasks.spawn_until_stopped(Task::Protection, &discovery.runtime, protection::run(Arc::clone(&discovery)));
-        tasks.spawn_until_stopped(Task::Maintenance, &discovery.runtime, maintenance::run(Arc::clone(&discovery)));
-        tasks.spawn(Task::Checker, &discovery.runtime, checks::run(Arc::clone(&discovery)));
-        Ok(discovery)
+    /// Health checks connect to addresses in `networks` only.
+    pub fn new(networks: Networks) -> Self {
+        let (protections, parents, instances) = Default::default();
+        Self { protections, parents, instances, networks: CheckNetworks::new(networks) }
     }
+}
 
-    /// The runtime of the background work, apart from consensus and from the client ports.
-    pub fn runtime(&self) -> &Handle {
-        &self.runtime
+impl Call {
+    pub fn services(&self) -> Services {
+        Services { call: self.clone() }
+    }
+}
+
+impl Services {
+    /// Starts the background work on a thread of its own, where it runs until the member stops.
+    pub(crate) fn start(self) -> io::Result<Handle> {
+        let tasks = &self.call.member.tasks;
+        let runtime = tasks.own_runtime(Task::Discovery, "q-found")?;
+        tasks.spawn_until_stopped(Task::Protection, &runtime, protection::run(self.clone()));
+        tasks.spawn_until_stopped(Task::Maintenance, &runtime, maintenance::run(self.clone()));
+        tasks.spawn(Task::Checker, &runtime, checks::run(self.clone()));
+        Ok(runtime)
     }
 
     /// The serial number of the DNS zone: it grows with every change.
     pub fn serial(&self) -> u32 {
-        let [_, _, _, _, low @ ..] = self.member.hub.revision().get().to_be_bytes();
+        let [_, _, _, _, low @ ..] = self.call.member.hub.revision().get().to_be_bytes();
         u32::from_be_bytes(low)
     }
 
-    async fn barrier(&self, deadline: Instant) -> Result<(), RequestError> {
-        Ok(self.member.barrier(deadline).await?)
+    /// The same for a step of a background job, which may take this long.
+    fn within(&self, patience: Duration) -> Self {
+        Self { call: self.call.clone().until(Instant::now() + patience) }
+    }
+
+    fn shared(&self) -> &Discovery {
+        &self.call.member.discovery
     }
 }
 
 /// The check for a change of an instance. It includes the right to read, because the answers show the instance.
-fn changing(who: &Principal, name: &InstanceName) -> impl Fn(&StoreView<'_>) -> Verdict + Send + 'static + use<> {
-    let (who, right) = (who.clone(), Right::Keys { span: Span::Key(name.key()), access: Access::ReadWrite });
-    move |view| view.may(&who, &right)
+fn changing(name: &InstanceName) -> impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static + use<> {
+    let right = Right::Keys { span: Span::Key(name.key()), access: Access::ReadWrite };
+    move |view, who| view.may(who, &right)
 }
 
 /// Reads the document of an instance.

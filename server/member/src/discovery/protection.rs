@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use quorate_base::runtime::{due, latest};
 use quorate_proto::{Revision, v1};
-use quorate_state::command::Principal;
 use quorate_state::outcome::ChangeKind;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,9 +24,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::names::{ROOT, ServiceKey, ServiceName, parse_key};
 use super::resolve::settings;
 use super::settings::ServiceSettings;
-use super::{Discovery, instance};
-use crate::member::{StoreView, Weight};
-use crate::watch::{MatchedRevision, OnContactLoss, Scope, Session, WatchNotice, WatchSpec};
+use super::{Services, instance};
+use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
+use crate::{StoreView, Weight};
 
 /// Expiries within this time count as one event.
 const WINDOW: Duration = Duration::from_secs(30);
@@ -100,7 +99,7 @@ struct Losses {
 }
 
 /// Watches services. Never completes.
-pub async fn run(discovery: Arc<Discovery>) -> Result<(), std::convert::Infallible> {
+pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
     let mut tracker = Tracker { discovery: &discovery, losses: BTreeMap::new() };
     loop {
         let mut session = tracker.open();
@@ -129,19 +128,19 @@ pub async fn run(discovery: Arc<Discovery>) -> Result<(), std::convert::Infallib
 }
 
 struct Tracker<'a> {
-    discovery: &'a Discovery,
+    discovery: &'a Services,
     losses: BTreeMap<ServiceName, Losses>,
 }
 
 impl Tracker<'_> {
-    fn open(&self) -> Session {
-        let mut session = self.discovery.member.watches(&Principal::Cluster, OnContactLoss::Wait).internal();
+    fn open(&self) -> WatchSession {
+        let mut session = self.discovery.call.session(OnContactLoss::Wait).internal();
         session.create(TAG, WatchSpec::new(Scope::Subtree(ROOT.into()), None));
         session
     }
 
     fn saw(&self, revision: Revision) {
-        self.discovery.protections.seen.send_if_modified(|seen| {
+        self.discovery.shared().protections.seen.send_if_modified(|seen| {
             let newer = revision > *seen;
             if newer {
                 *seen = revision;
@@ -187,7 +186,7 @@ impl Tracker<'_> {
         let services: Vec<ServiceName> = self.losses.keys().cloned().collect();
         for service in services {
             let reader = service.clone();
-            let read = self.discovery.member.read(Weight::Light, move |view| counted(view, &reader)).await;
+            let read = self.discovery.call.read_unchecked(Weight::Light, move |view| counted(view, &reader)).await;
             let Ok((alive, settings)) = read else { continue };
             let Some(losses) = self.losses.get_mut(&service) else { continue };
             if !losses.update(alive, settings, now) {
@@ -208,7 +207,7 @@ impl Tracker<'_> {
             return;
         }
         let reader = service.clone();
-        let read = self.discovery.member.read(Weight::Heavy, move |view| {
+        let read = self.discovery.call.read_unchecked(Weight::Heavy, move |view| {
             let read = unread.iter().map(|(id, revision)| Ok((before(view, &reader, id, *revision)?, id.clone())));
             read.collect::<Result<Vec<_>, ReadError>>()
         });
@@ -232,7 +231,7 @@ impl Tracker<'_> {
         };
         let protected = self.losses.iter().filter(|(_, losses)| losses.until.is_some());
         let new: BTreeMap<_, _> = protected.map(|(service, losses)| (service.clone(), protection(losses))).collect();
-        self.discovery.protections.protected.send_if_modified(|old| {
+        self.discovery.shared().protections.protected.send_if_modified(|old| {
             let is_changed = **old != new;
             if is_changed {
                 *old = Arc::new(new);

@@ -10,18 +10,17 @@
 
 use quorate_base::error::RequestError;
 use quorate_proto::{LeaseId, Revision, v1};
-use quorate_state::command::{Command, Compare, Delete, Expect, Owner, Principal, Span, Target, Txn, TxnOp};
+use quorate_state::command::{Command, Compare, Delete, Expect, Owner, Span, Target, Txn, TxnOp};
 use quorate_state::outcome::{Done, Meta, Rejection, TxnResult};
 use quorate_state::view::LeaseRecord;
-use tokio::time::Instant;
 
 use super::document::Document;
 use super::error::DiscoveryError;
 use super::instance::{Registration, StoredInstance, new_meta};
 use super::maintenance::{self, Record};
 use super::names::InstanceName;
-use super::{ATTEMPTS_MAX, Discovery, changing, get, put};
-use crate::member::{Weight, new_lease_id};
+use super::{ATTEMPTS_MAX, Services, changing, get, put};
+use crate::{Weight, new_lease_id};
 
 #[derive(Debug)]
 pub(super) struct Found {
@@ -39,19 +38,17 @@ struct PlannedWrite {
     renewed: bool,
 }
 
-impl Discovery {
+impl Services {
     /// Registers an instance, or keeps the registration of the lease `held`.
     pub async fn register(
         &self,
-        who: &Principal,
         asked: &Registration,
         held: Option<LeaseId>,
-        deadline: Instant,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
         for _ in 0..ATTEMPTS_MAX {
-            let alive = self.keep_alive(who, held, deadline).await? > 0;
-            self.barrier(deadline).await?;
-            let found = self.find(who, &asked.name, held).await?;
+            let alive = self.keep_alive(held).await? > 0;
+            self.call.barrier().await?;
+            let found = self.find(&asked.name, held).await?;
             let Some(PlannedWrite { owner, lease, document, renewed }) = plan(asked, held, alive, &found)? else {
                 let Some(stored) = &found.stored else { continue };
                 let ttl_ms = found.lease.map_or(0, |lease| lease.ttl_ms);
@@ -63,7 +60,7 @@ impl Discovery {
             let mut then = vec![TxnOp::Put(put(asked.name.key(), &document, owner, expect)?)];
             then.extend(maintenance::update_record(&asked.name, document.maintenance.as_ref(), record)?);
             let txn = Txn { compares: vec![maintenance::unchanged(&asked.name, record)], then, otherwise: Vec::new() };
-            match self.member.write_if(who, txn, deadline).await {
+            match self.call.write_if(txn).await {
                 Ok(None) => {}
                 Ok(Some(done)) => {
                     let revision = Revision(done.header.revision);
@@ -83,21 +80,19 @@ impl Discovery {
     /// A heartbeat renews the lease. A registration that was lost is made again.
     pub async fn heartbeat(
         &self,
-        who: &Principal,
         asked: &Registration,
         held: Option<LeaseId>,
-        deadline: Instant,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
-        let ttl_ms = self.keep_alive(who, held, deadline).await?;
+        let ttl_ms = self.keep_alive(held).await?;
         if ttl_ms > 0 || asked.ttl_ms.is_none() {
-            let found = self.find(who, &asked.name, None).await?;
+            let found = self.find(&asked.name, None).await?;
             let is_recorded = found.is_recorded();
             if let Some(stored) = found.stored.filter(|stored| stored.meta.lease == held && is_recorded) {
                 return Ok(v1::RegisterResponse { ttl_ms, ..self.registered(asked, &stored, found.revision) });
             }
             // The registration was lost or is not applied here yet, or the document and the maintenance record differ.
         }
-        let mut response = self.register(who, asked, held, deadline).await?;
+        let mut response = self.register(asked, held).await?;
         // For a permanent instance, only the revisions show that it was lost.
         let created = response.instance.as_ref().map(|instance| instance.create_revision);
         response.renewed |= asked.ttl_ms.is_none() && created == response.header.map(|header| header.revision);
@@ -106,7 +101,7 @@ impl Discovery {
 
     fn registered(&self, asked: &Registration, stored: &StoredInstance, revision: Revision) -> v1::RegisterResponse {
         v1::RegisterResponse {
-            header: Some(self.member.header(revision)),
+            header: Some(self.call.header(revision)),
             lease_id: LeaseId::wire(stored.meta.lease),
             instance: Some(stored.to_wire(asked.name.service.as_str(), &asked.name.id)),
             ..v1::RegisterResponse::default()
@@ -115,44 +110,31 @@ impl Discovery {
 
     /// The problems of a valid registration: checks that the cluster will never make.
     pub async fn warnings(&self, asked: &Registration) -> Vec<String> {
-        self.networks.refused(&asked.document.checks).await
+        self.shared().networks.refused(&asked.document.checks).await
     }
 
     /// Removes an instance, whatever lease owns it.
-    pub async fn deregister(
-        &self,
-        who: &Principal,
-        name: &InstanceName,
-        deadline: Instant,
-    ) -> Result<(v1::Header, bool), DiscoveryError> {
-        self.remove(who, name, Vec::new(), deadline).await
+    pub async fn deregister(&self, name: &InstanceName) -> Result<(v1::Header, bool), DiscoveryError> {
+        self.remove(name, Vec::new()).await
     }
 
     /// Removes an instance if `lease` still owns it.
-    pub async fn leave(
-        &self,
-        who: &Principal,
-        name: &InstanceName,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> Result<(v1::Header, bool), DiscoveryError> {
+    pub async fn leave(&self, name: &InstanceName, lease: LeaseId) -> Result<(v1::Header, bool), DiscoveryError> {
         let ours = Compare::equal(name.key(), Target::Lease(Some(lease)));
-        self.remove(who, name, vec![ours], deadline).await
+        self.remove(name, vec![ours]).await
     }
 
     /// Removes an instance if the compares hold.
     pub(super) async fn remove(
         &self,
-        who: &Principal,
         name: &InstanceName,
         compares: Vec<Compare>,
-        deadline: Instant,
     ) -> Result<(v1::Header, bool), DiscoveryError> {
         let delete = |span| TxnOp::Delete(Delete::new(span));
         let (start, end) = name.ttl_span();
         let then = vec![delete(Span::Key(name.key())), delete(Span::Range { start, end: Some(end) })];
         let txn = Txn { compares, then, otherwise: Vec::new() };
-        let written = self.member.write(who, None, Command::Txn(txn), deadline).await?;
+        let written = self.call.write_unbounded(None, Command::Txn(txn)).await?;
         let deleted = match &written.done {
             Done::Txn(done) => matches!(done.results.first(), Some(TxnResult::Delete(done)) if done.deleted > 0),
             _ => false,
@@ -161,24 +143,14 @@ impl Discovery {
     }
 
     /// Renews a lease. Returns its time to live, or 0 if there is no lease or it has ended.
-    pub(super) async fn keep_alive(
-        &self,
-        who: &Principal,
-        lease: Option<LeaseId>,
-        deadline: Instant,
-    ) -> Result<u64, DiscoveryError> {
+    pub(super) async fn keep_alive(&self, lease: Option<LeaseId>) -> Result<u64, DiscoveryError> {
         let Some(lease) = lease else { return Ok(0) };
-        Ok(self.member.renew(who, lease, deadline).await?)
+        Ok(self.call.renew(lease).await?)
     }
 
-    pub(super) async fn find(
-        &self,
-        who: &Principal,
-        name: &InstanceName,
-        lease: Option<LeaseId>,
-    ) -> Result<Found, DiscoveryError> {
+    pub(super) async fn find(&self, name: &InstanceName, lease: Option<LeaseId>) -> Result<Found, DiscoveryError> {
         let (key, reader) = (name.key(), name.clone());
-        let read = self.member.read_if(changing(who, name), Weight::Light, move |view| {
+        let read = self.call.read_checked(changing(name), Weight::Light, move |view, _| {
             let (stored, maintenance) = (get(view, &key)?, maintenance::record(view, &reader)?);
             let lease = lease.map(|lease| view.lease(lease)).transpose()?.flatten();
             Ok(Found { stored, maintenance, lease, revision: view.revision() })

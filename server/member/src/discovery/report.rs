@@ -7,10 +7,8 @@
 //! - A document is written only if it changes and nobody has changed it since it was read. It keeps its lease.
 
 use bytes::Bytes;
-use quorate_proto::v1;
-use quorate_proto::{LeaseId, Revision};
-use quorate_state::command::{Compare, Expect, Owner, Principal, Put, Target, Txn, TxnOp};
-use tokio::time::Instant;
+use quorate_proto::{LeaseId, Revision, v1};
+use quorate_state::command::{Compare, Expect, Owner, Put, Target, Txn, TxnOp};
 
 use super::check::Kind;
 use super::document::{Document, Health, Reported};
@@ -18,8 +16,8 @@ use super::error::DiscoveryError;
 use super::instance::StoredInstance;
 use super::maintenance::{self, Record};
 use super::names::InstanceName;
-use super::{ATTEMPTS_MAX, Discovery, changing, get, put};
-use crate::member::{Weight, new_lease_id};
+use super::{ATTEMPTS_MAX, Services, changing, get, put};
+use crate::{Weight, new_lease_id};
 
 /// An instance before a change.
 struct Found {
@@ -38,25 +36,21 @@ struct TtlCheck {
     lease: Option<LeaseId>,
 }
 
-impl Discovery {
+impl Services {
     /// Stores the health that an instance reports. Returns its overall health.
     pub async fn report(
         &self,
-        who: &Principal,
         name: &InstanceName,
         reported: Reported,
-        deadline: Instant,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
-        self.rewrite(who, name, deadline, true, Vec::new(), |document| document.reported = reported.clone()).await
+        self.rewrite(name, true, Vec::new(), |document| document.reported = reported.clone()).await
     }
 
     /// Changes a document if the compares hold. Returns the overall health of the instance. `is_report`: the instance
     /// itself has reported, so its TTL checks pass.
     pub(super) async fn rewrite(
         &self,
-        who: &Principal,
         name: &InstanceName,
-        deadline: Instant,
         is_report: bool,
         compares: Vec<Compare>,
         change: impl Fn(&mut Document),
@@ -64,14 +58,14 @@ impl Discovery {
         // The loop repeats a write that met another one. With compares it cannot know whether they failed instead.
         let attempts = if compares.is_empty() { ATTEMPTS_MAX } else { 1 };
         for _ in 0..attempts {
-            let Found { stored, ttl_checks, record, revision } = self.find_instance(who, name, deadline).await?;
+            let Found { stored, ttl_checks, record, revision } = self.find_instance(name).await?;
             let mut document = stored.readable(name)?.clone();
             change(&mut document);
             let mut puts = Vec::new();
             for ttl in ttl_checks.into_iter().filter(|_| is_report) {
                 let check = &mut document.checks[ttl.check];
                 (check.status, check.note) = (Health::Passing, String::new());
-                if self.keep_alive(who, ttl.lease, deadline).await? == 0 {
+                if self.keep_alive(ttl.lease).await? == 0 {
                     let owner = Owner::Ttl { lease: new_lease_id(), ttl_ms: ttl.ttl_ms };
                     puts.push(TxnOp::Put(Put::new(name.ttl_key(ttl.check), Bytes::new(), owner)));
                 }
@@ -82,28 +76,23 @@ impl Discovery {
                 puts.insert(0, put_document(name, &document)?);
             }
             if puts.is_empty() {
-                return Ok((self.member.header(revision), health));
+                return Ok((self.call.header(revision), health));
             }
             let as_read =
                 [unchanged_since(name, stored.meta.mod_revision), maintenance::unchanged(name, record.as_ref())];
             let unchanged = compares.iter().cloned().chain(as_read).collect();
             let txn = Txn { compares: unchanged, then: puts, otherwise: Vec::new() };
-            if let Some(written) = self.member.write_if(who, txn, deadline).await? {
+            if let Some(written) = self.call.write_if(txn).await? {
                 return Ok((written.header, health));
             }
         }
         Err(DiscoveryError::Contended { name: name.to_string() })
     }
 
-    async fn find_instance(
-        &self,
-        who: &Principal,
-        name: &InstanceName,
-        deadline: Instant,
-    ) -> Result<Found, DiscoveryError> {
-        self.barrier(deadline).await?;
+    async fn find_instance(&self, name: &InstanceName) -> Result<Found, DiscoveryError> {
+        self.call.barrier().await?;
         let reader = name.clone();
-        let read = self.member.read_if(changing(who, name), Weight::Light, move |view| {
+        let read = self.call.read_checked(changing(name), Weight::Light, move |view, _| {
             let Some(mut stored) = get(view, &reader.key())? else { return Ok(None) };
             let record = maintenance::record(view, &reader)?;
             stored.apply_record(record.as_ref());

@@ -16,20 +16,18 @@ use quorate_proto::{Revision, v1};
 use quorate_state::accounts::Verdict;
 use quorate_state::command::Principal;
 use quorate_state::view::{ListQuery, ReadError};
-use tokio::time::Instant;
 
-use super::Discovery;
+use super::Services;
 use super::error::DiscoveryError;
 use super::instance_cache::InstanceCache;
 use super::maintenance::{self, Records};
 use super::names::{ROOT, ServiceName};
 use super::protection::Protection;
 use super::settings::ServiceSettings;
-use crate::access::call;
-use crate::member::{StoreView, Weight, scan};
+use crate::{Call, Freshness, StoreView, Weight, scan};
 
 /// DNS has the rights of this role.
-const DNS_ROLE: &str = "dns";
+pub const DNS_ROLE: &str = "dns";
 const INSTANCES_MAX: usize = 10_000;
 /// The bytes of one answer. gRPC clients accept 4 MiB.
 const ANSWER_BYTES_MAX: usize = 3 << 20;
@@ -50,8 +48,8 @@ pub struct Filter {
 #[derive(Debug, Clone)]
 pub enum Reader {
     Client(Principal),
-    /// Clients of DNS have no credentials.
-    Dns,
+    /// The door has no credentials.
+    Role(&'static str),
 }
 
 /// The instances of a service.
@@ -102,6 +100,10 @@ impl Filter {
 }
 
 impl Reader {
+    pub fn of(call: &Call) -> Self {
+        call.role().map_or_else(|| Self::Client(call.who().clone()), Self::Role)
+    }
+
     /// Whether the reader may see the instances of a service, and their maintenance.
     pub fn may_see(&self, view: &StoreView<'_>, service: &ServiceName) -> Verdict {
         // The span of the instances would be made in vain.
@@ -110,14 +112,17 @@ impl Reader {
         }
         match self {
             Self::Client(who) => view.may_read(who, &service.instances()),
-            Self::Dns => view.role_may_read(DNS_ROLE, &service.instances()),
+            Self::Role(role) => view.role_may_read(role, &service.instances()),
         }
     }
 
     /// The check for a read of this service.
-    pub(super) fn seeing(&self, service: &ServiceName) -> impl Fn(&StoreView<'_>) -> Verdict + Send + 'static + use<> {
+    pub(super) fn seeing(
+        &self,
+        service: &ServiceName,
+    ) -> impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static + use<> {
         let (reader, service) = (self.clone(), service.clone());
-        move |view| reader.may_see(view, &service)
+        move |view, _| reader.may_see(view, &service)
     }
 }
 
@@ -145,18 +150,12 @@ pub fn is_healthy(instance: &v1::Instance) -> bool {
     instance.malformed.is_empty() && matches!(instance.health(), v1::Health::Passing | v1::Health::Warning)
 }
 
-impl Discovery {
+impl Services {
     /// The instances that match the filter.
-    pub async fn resolve(
-        &self,
-        who: &Principal,
-        filter: &Filter,
-        options: Option<&v1::ReadOptions>,
-        deadline: Instant,
-    ) -> Result<Resolved, DiscoveryError> {
-        let reader = Reader::Client(who.clone());
-        call::reads(&filter.service.instances());
-        self.member.wait_until_fresh(options, deadline).await?;
+    pub async fn resolve(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
+        let reader = Reader::of(&self.call);
+        self.call.reads(|names| names.add(&filter.service.instances()));
+        self.call.wait_until_fresh(fresh).await?;
         let (mut resolved, changed) = self.stored_instances(&reader, filter, None).await?;
         if let Some(protection) = self.protection(&filter.service, changed).await {
             resolved.add_expired(&protection, filter);
@@ -173,8 +172,8 @@ impl Discovery {
         at: Option<Revision>,
     ) -> Result<(Resolved, Revision), DiscoveryError> {
         let (may_see, wanted) = (reader.seeing(&filter.service), filter.clone());
-        let cache = Arc::clone(&self.instances);
-        let read = self.member.read_if(may_see, Weight::Heavy, move |view| {
+        let cache = Arc::clone(&self.shared().instances);
+        let read = self.call.read_checked(may_see, Weight::Heavy, move |view, _| {
             let changed = children_revision(view, &wanted.service)?;
             let records = maintenance::records(view, &wanted.service, at)?;
             let mut absent: BTreeSet<&str> = records.keys().map(String::as_str).collect();
@@ -210,27 +209,29 @@ impl Discovery {
 
     /// Refuses a reader that may not see a service now.
     pub(super) async fn check_reader(&self, reader: &Reader, service: &ServiceName) -> Result<(), DiscoveryError> {
-        Ok(self.member.read_if(reader.seeing(service), Weight::Light, |_| Ok(())).await?)
+        Ok(self.call.read_checked(reader.seeing(service), Weight::Light, |_, _| Ok(())).await?)
     }
 
     /// The protection of a service, with all expiries up to a revision taken into account.
     pub(super) async fn protection(&self, service: &ServiceName, upto: Revision) -> Option<Protection> {
-        self.protections.reached(upto, EXPIRY_PATIENCE).await;
-        self.protections.of(service)
+        self.shared().protections.reached(upto, EXPIRY_PATIENCE).await;
+        self.shared().protections.of(service)
     }
 
     /// Reads a service for DNS from this member's store, without a barrier. `None`: there is no such service. Refused if
-    /// the role `dns` may not read it.
+    /// the caller may not read it.
     pub async fn find_service(&self, service: &ServiceName) -> Result<Option<FoundService>, DiscoveryError> {
         let (service_name, worst) = (service.clone(), v1::Health::Maintenance);
         let filter = Filter { service: service_name, tags: Vec::new(), zone: String::new(), worst };
-        let (mut resolved, _) = self.stored_instances(&Reader::Dns, &filter, None).await?;
-        if let Some(protection) = self.protections.of(service) {
+        self.call.reads(|names| names.add(&service.instances()));
+        let sender = Reader::of(&self.call);
+        let (mut resolved, _) = self.stored_instances(&sender, &filter, None).await?;
+        if let Some(protection) = self.shared().protections.of(service) {
             resolved.add_expired(&protection, &filter);
         }
         resolved.instances.retain(|instance| !instance.absent);
         let (reader, is_empty) = (service.clone(), resolved.instances.is_empty());
-        let read = self.member.read_if(Reader::Dns.seeing(service), Weight::Light, move |view| {
+        let read = self.call.read_checked(sender.seeing(service), Weight::Light, move |view, _| {
             let is_known = !is_empty || view.get(&reader.key(), None)?.is_some();
             is_known.then(|| settings(view, &reader)).transpose()
         });
@@ -240,18 +241,16 @@ impl Discovery {
     /// A page of services that follow the name `after`.
     pub async fn services(
         &self,
-        who: &Principal,
         after: Option<Bytes>,
         limit: usize,
-        options: Option<&v1::ReadOptions>,
-        deadline: Instant,
+        fresh: Freshness,
     ) -> Result<ServicePage, DiscoveryError> {
-        self.member.wait_until_fresh(options, deadline).await?;
-        let (asker, reader, cache) = (who.clone(), Reader::Client(who.clone()), Arc::clone(&self.instances));
-        let read = self.member.read_if(
-            move |view| view.may_ask(&asker),
+        self.call.wait_until_fresh(fresh).await?;
+        let (reader, cache) = (Reader::of(&self.call), Arc::clone(&self.shared().instances));
+        let read = self.call.read_checked(
+            |view, who| view.may_ask(who),
             Weight::Heavy,
-            move |view| services(view, &reader, &cache, after.clone(), limit),
+            move |view, _| services(view, &reader, &cache, after.clone(), limit),
         );
         Ok(read.await?)
     }

@@ -15,20 +15,18 @@ use std::sync::Arc;
 use quorate_base::error::RequestError;
 use quorate_base::runtime::latest;
 use quorate_proto::{Key, Revision, v1};
-use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, ChangeKind, KeyValue, Rejection};
 use quorate_state::view::ReadError;
-use tokio::time::Instant;
 
-use super::Discovery;
+use super::Services;
 use super::error::DiscoveryError;
 use super::maintenance::{Record, Records};
 use super::names::{ServiceKey, ServiceName, maintenance_of, parse_key};
 use super::protection::Protection;
 use super::resolve::{Filter, Reader, Resolved};
-use crate::access::call::OpenWatches;
-use crate::member::Weight;
-use crate::watch::{MatchedRevision, OnContactLoss, Scope, Session, WatchNotice, WatchOver, WatchSpec};
+use crate::Weight;
+use crate::access::meter::OpenWatches;
+use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSession, WatchSpec};
 
 const TAG: u64 = 1;
 
@@ -54,10 +52,10 @@ struct Sent {
 
 /// A watch of a service.
 pub struct Watching {
-    discovery: Arc<Discovery>,
+    discovery: Services,
     reader: Reader,
     filter: Filter,
-    session: Session,
+    session: WatchSession,
     /// Counts this watch for its client.
     _counted: OpenWatches,
     sent: BTreeMap<String, Sent>,
@@ -69,23 +67,17 @@ pub struct Watching {
     first: Option<Update>,
 }
 
-impl Discovery {
+impl Services {
     /// Watches a service on the current runtime. Resumes after the revision `after` unless that is compacted.
-    pub async fn watch(
-        self: &Arc<Self>,
-        who: &Principal,
-        filter: Filter,
-        after: Option<Revision>,
-        deadline: Instant,
-    ) -> Result<Watching, DiscoveryError> {
-        let mut counted = OpenWatches::of_current_call();
+    pub async fn watch(&self, filter: Filter, after: Option<Revision>) -> Result<Watching, DiscoveryError> {
+        let mut counted = OpenWatches::new(self.call.meter().cloned());
         counted.add(|| vec![filter.service.instances()]).map_err(RequestError::from)?;
-        let protections = self.protections.changes();
-        self.barrier(deadline).await?;
-        let session = self.member.watches(who, OnContactLoss::End);
+        let protections = self.shared().protections.changes();
+        self.call.barrier().await?;
+        let session = self.call.session(OnContactLoss::End);
         let mut watching = Watching {
-            discovery: Arc::clone(self),
-            reader: Reader::Client(who.clone()),
+            discovery: self.clone(),
+            reader: Reader::of(&self.call),
             filter,
             session,
             _counted: counted,
@@ -211,7 +203,7 @@ impl Watching {
         update.revision = self.revision;
         // The remaining records have changed without the document of their instance.
         for (id, kv) in self.documents(recorded).await? {
-            let now = kv.and_then(|kv| self.discovery.instances.at(&kv.key, &kv.value, kv.meta));
+            let now = kv.and_then(|kv| self.discovery.shared().instances.at(&kv.key, &kv.value, kv.meta));
             let revision = now.as_ref().map_or(Revision::ZERO, |now| Revision(now.mod_revision));
             self.add(&id, now, revision, &mut update);
         }
@@ -237,7 +229,7 @@ impl Watching {
         let Some(ServiceKey::Instance(_, id)) = parse_key(&change.key) else { return None };
         let (now, mod_revision) = match &change.kind {
             ChangeKind::Put { meta, value } => {
-                (self.discovery.instances.at(&change.key, value, *meta), meta.mod_revision)
+                (self.discovery.shared().instances.at(&change.key, value, *meta), meta.mod_revision)
             }
             ChangeKind::Delete { .. } => (None, change.previous),
         };
@@ -278,7 +270,7 @@ impl Watching {
         }
         let directory = self.filter.service.directory();
         let may_see = self.reader.seeing(&self.filter.service);
-        let read = self.discovery.member.read_if(may_see, Weight::Heavy, move |view| {
+        let read = self.discovery.call.read_checked(may_see, Weight::Heavy, move |view, _| {
             let mut found = Vec::new();
             for id in &ids {
                 let key = Key::new(format!("{directory}/{id}"));

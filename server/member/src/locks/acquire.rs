@@ -15,20 +15,19 @@ use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::due;
-use quorate_consensus::propose::unhurried;
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::{Compare, Owner, Put, Relation, Target, Txn, TxnOp};
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::KeyValue;
 use tokio::time::{Instant, sleep};
 
-use super::call::{Call, Interrupted};
 use super::contender::{LockMode, lease_of};
 use super::error::LockError;
 use super::handle::{LockHandle, QueueView};
 use super::pending::{PendingContender, Undo};
 use super::queues::WaitError;
-use crate::member::Weight;
+use super::wait::{Interrupted, LockWait};
+use crate::Weight;
 
 /// How often a change is decided again because other callers changed the queue meanwhile.
 pub const RETRIES_MAX: usize = 16;
@@ -74,8 +73,8 @@ pub struct Held {
 }
 
 /// Waits until the contender holds. Dropping the future withdraws the contender: see [`PendingContender`].
-pub async fn acquire(handle: &LockHandle, call: Call, spec: &AcquireSpec) -> Result<Held, LockError> {
-    let acquiring = Acquiring { handle, call, spec, moves_on: Arc::default() };
+pub async fn acquire(handle: &LockHandle, wait: LockWait, spec: &AcquireSpec) -> Result<Held, LockError> {
+    let acquiring = Acquiring { handle, wait, spec, moves_on: Arc::default() };
     if let Some(owner) = &spec.reentrant
         && let Some(held) = acquiring.reenter(owner).await?
     {
@@ -86,7 +85,7 @@ pub async fn acquire(handle: &LockHandle, call: Call, spec: &AcquireSpec) -> Res
 
 pub(super) struct Acquiring<'a> {
     pub(super) handle: &'a LockHandle,
-    pub(super) call: Call,
+    pub(super) wait: LockWait,
     pub(super) spec: &'a AcquireSpec,
     /// The caller is sent to another member. Its contender stays, even one whose write is still in flight.
     moves_on: Arc<AtomicBool>,
@@ -95,16 +94,16 @@ pub(super) struct Acquiring<'a> {
 impl Acquiring<'_> {
     async fn wait(&self) -> Result<Held, LockError> {
         let is_behind_others = self.handle.queues.has_waiters(self.handle);
-        let contender = unhurried::scope(is_behind_others, self.enter_queue()).await?;
+        let contender = self.enter_queue(is_behind_others).await?;
         if contender.succeeded {
             return Ok(self.holds_at_once(contender));
         }
-        let (member, who) = (&self.handle.member, &self.handle.who);
+        let call = &self.handle.call;
         let waited = tokio::select! {
             biased;
             waited = self.wait_in_queue(&contender) => waited,
-            refused = member.until_refused(who, self.handle.rights(&contender.key)) => Err(refused.into()),
-            why = self.call.interrupted(member) => {
+            refused = call.until_refused(self.handle.rights(&contender.key)) => Err(refused.into()),
+            why = self.wait.interrupted(&call.member) => {
                 return Err(self.interrupted(why, Some(contender)).await);
             }
         };
@@ -125,8 +124,9 @@ impl Acquiring<'_> {
     }
 
     /// Puts the contender. In an empty queue it holds at once: the transaction has then succeeded. Otherwise it is
-    /// queued. A contender that an earlier attempt put keeps its position.
-    async fn enter_queue(&self) -> Result<PendingContender, LockError> {
+    /// queued. A contender that an earlier attempt put keeps its position. `may_wait`: the write may share the log entry
+    /// of the next release.
+    async fn enter_queue(&self, may_wait: bool) -> Result<PendingContender, LockError> {
         let key = &self.spec.put.key;
         let value = if self.spec.renews_value { self.spec.put.value.clone() } else { None };
         let rewrite = Put { value, owner: Owner::Keep, ..self.spec.put.clone() };
@@ -135,7 +135,7 @@ impl Acquiring<'_> {
         let take_over = Txn {
             compares: vec![Compare {
                 relation: Relation::Less,
-                ..Compare::equal(key.clone(), Target::ModRevision(self.call.as_of().next()))
+                ..Compare::equal(key.clone(), Target::ModRevision(self.wait.as_of().next()))
             }],
             then: vec![TxnOp::Put(rewrite.clone())],
             otherwise: vec![TxnOp::Put(rewrite)],
@@ -153,7 +153,7 @@ impl Acquiring<'_> {
             otherwise: vec![TxnOp::Txn(unless_data)],
         };
         let txn = Txn { compares: vec![self.queue_is_empty()], then: self.puts(), otherwise: vec![TxnOp::Txn(queue)] };
-        self.write(key, txn, self.deletion()).await
+        self.write(key, txn, self.deletion(), may_wait).await
     }
 
     /// Waits until the contender holds, and keeps the leases alive that belong to this call.
@@ -175,9 +175,9 @@ impl Acquiring<'_> {
     async fn confirm(&self, key: &Key, created: Revision) -> Result<Held, WaitError> {
         loop {
             self.handle.queues.cost.lock().barriers += 1;
-            match self.handle.member.barrier(due::default()).await {
+            match self.handle.call.barrier_until(due::default()).await {
                 Ok(()) => break,
-                // `Call::interrupted` ends the wait. A member that stops refuses barriers at once: without a pause,
+                // `LockWait::interrupted` ends the wait. A member that stops refuses barriers at once: without a pause,
                 // this loop would not let the task notice that.
                 Err(ConsensusError::NoQuorum { .. } | ConsensusError::Deadline { .. }) => sleep(BARRIER_PAUSE).await,
                 Err(error) => return Err(WaitError::Keep(error.into())),
@@ -200,15 +200,15 @@ impl Acquiring<'_> {
         if !owns_lease && self.spec.companion.is_none() {
             return Ok(Vec::new());
         }
-        let member = &self.handle.member;
+        let member = &self.handle.call.member;
         while let Err(error) = member.consensus.wait_revision(contender.revision, due::default()).await {
-            // `Call::interrupted` ends the wait.
+            // `LockWait::interrupted` ends the wait.
             if !matches!(error, ConsensusError::Deadline { .. }) {
                 return Err(WaitError::Keep(error.into()));
             }
         }
         let (handle, key) = (self.handle.clone(), contender.key.clone());
-        let leases = member.read(Weight::Light, move |view| {
+        let leases = self.handle.call.read_unchecked(Weight::Light, move |view| {
             let Some(kv) = view.get(&key, None)? else { return Ok(Vec::new()) };
             let companion = handle.name.companion_of(handle.kind, &kv).map(|key| view.get(&key, None)).transpose()?;
             // Its name comes from a value that a client may have written itself: see `release::deletion`.
@@ -234,7 +234,7 @@ impl Acquiring<'_> {
             let until = Instant::now() + pause;
             for (lease, _) in leases {
                 // A lease that has ended deletes the contender, which the follower reports.
-                let _ = self.handle.member.consensus.keep_alive(*lease, until).await;
+                let _ = self.handle.call.member.consensus.keep_alive(*lease, until).await;
             }
         }
     }
@@ -274,7 +274,7 @@ impl Acquiring<'_> {
     /// An earlier attempt of this acquire holds already. This call rewrites the contender, so that the earlier attempt
     /// does not withdraw it.
     async fn hold_again(&self, token: Revision) -> Result<Held, LockError> {
-        let contender = self.enter_queue().await?;
+        let contender = self.enter_queue(false).await?;
         if contender.succeeded {
             return Ok(self.holds_at_once(contender));
         }
@@ -291,7 +291,7 @@ impl Acquiring<'_> {
     /// Puts the contender only if `condition` holds, which means that it holds the lock at once.
     pub(super) async fn hold_if(&self, condition: Compare) -> Result<Option<Held>, LockError> {
         let txn = Txn { compares: vec![condition], then: self.puts(), otherwise: Vec::new() };
-        let contender = self.write(&self.spec.put.key, txn, self.deletion()).await?;
+        let contender = self.write(&self.spec.put.key, txn, self.deletion(), false).await?;
         Ok(contender.succeeded.then(|| self.holds_at_once(contender)))
     }
 
@@ -313,27 +313,33 @@ impl Acquiring<'_> {
 
     /// Writes a contender. If the call ends first, the write continues in the background, and its contender is
     /// withdrawn then.
-    pub(super) async fn write(&self, key: &Key, txn: Txn, undo: Undo) -> Result<PendingContender, LockError> {
+    pub(super) async fn write(
+        &self,
+        key: &Key,
+        txn: Txn,
+        undo: Undo,
+        may_wait: bool,
+    ) -> Result<PendingContender, LockError> {
         let moves_on = Arc::clone(&self.moves_on);
-        let mut write = PendingContender::write(self.handle, &self.call.connection, moves_on, key, txn, undo);
+        let mut write = PendingContender::write(self.handle, moves_on, key, txn, undo, may_wait);
         let why = tokio::select! {
             biased;
             written = &mut write => return Ok(written.map_err(|_| LockError::stopping())??),
-            why = self.call.interrupted(&self.handle.member) => why,
-            () = due::at(self.call.placed_by) => Interrupted::Deadline,
+            why = self.wait.interrupted(&self.handle.call.member) => why,
+            () = due::at(self.wait.placed_by) => Interrupted::Deadline,
         };
         Err(self.interrupted(why, None).await)
     }
 
     pub(super) async fn read_queue(&self) -> Result<QueueView, LockError> {
         let read = async {
-            self.handle.member.barrier(self.call.deadline.unwrap_or_else(due::default)).await?;
+            self.handle.call.barrier_until(self.wait.deadline.unwrap_or_else(due::default)).await?;
             Ok::<_, LockError>(self.handle.read_queue().await?)
         };
         tokio::select! {
             biased;
             view = read => view,
-            why = self.call.interrupted(&self.handle.member) => Err(self.interrupted(why, None).await),
+            why = self.wait.interrupted(&self.handle.call.member) => Err(self.interrupted(why, None).await),
         }
     }
 
@@ -355,14 +361,14 @@ impl Acquiring<'_> {
     }
 
     fn withdraw_until(&self) -> Instant {
-        let margin = self.call.deadline.map(|deadline| deadline + due::MARGIN_MAX / 2);
+        let margin = self.wait.deadline.map(|deadline| deadline + due::MARGIN_MAX / 2);
         margin.unwrap_or_else(|| Instant::now() + WITHDRAW_PATIENCE)
     }
 
     fn holds_at_once(&self, contender: PendingContender) -> Held {
         let (key, token) = (contender.key.clone(), contender.revision);
         contender.keep();
-        self.handle.queues.recent_holds.add(&self.spec.put, token, self.handle.member.hub.revision());
+        self.handle.queues.recent_holds.add(&self.spec.put, token, self.handle.call.member.hub.revision());
         let delay_lease = self.spec.companion.as_ref().and_then(|companion| match companion.owner {
             Owner::Ttl { lease, .. } => Some(lease),
             _ => None,

@@ -23,7 +23,7 @@ use super::handle::LockHandle;
 use super::leaders::Leaders;
 use super::queue::ContenderQueue;
 use super::queues::{WaitError, Waiter};
-use crate::member::Weight;
+use crate::Weight;
 use crate::watch::{MatchedRevision, OnContactLoss, WatchNotice, WatchSpec};
 
 /// The tag of the only watch of the session.
@@ -71,7 +71,7 @@ impl Follower {
 
     /// Follows the queue as long as one watch lasts.
     async fn follow(&mut self) -> Result<(), Restart> {
-        let mut session = self.handle.member.watches(&self.handle.who, OnContactLoss::Wait);
+        let mut session = self.handle.call.session(OnContactLoss::Wait);
         if self.handle.kind == Kind::Lock {
             // The member's status does not count this watch as a user's. Elections are observed through theirs, so it
             // does.
@@ -201,7 +201,7 @@ impl Follower {
                 let (key, at) = (first.key.clone(), self.seen);
                 // If this revision is compacted, later values may be, too. The error then makes the follower start
                 // again.
-                self.handle.member.read(Weight::Light, move |view| view.get(&key, Some(at))).await?
+                self.handle.call.read_unchecked(Weight::Light, move |view| view.get(&key, Some(at))).await?
             }
         };
         self.leaders.note(self.seen, leader);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_base::error::RequestError;
 use quorate_proto::{Key, Revision};
 use quorate_state::accounts::{Access, Right};
-use quorate_state::command::{Principal, Span};
+use quorate_state::command::Span;
 use quorate_state::outcome::{KeyValue, Meta};
 use quorate_state::view::ReadError;
 
@@ -19,43 +19,29 @@ use super::contender::{Kind, LockDocument, LockMode, Name};
 use super::error::LockError;
 use super::queue::ContenderQueue;
 use super::queues::FollowedQueues;
-use crate::member::{Member, StoreView, Weight, reading, scan};
+use crate::call::rights::reading;
+use crate::{Call, Freshness, StoreView, Weight, scan};
 
-/// The locks and elections of the cluster, as this member serves them. Cloning is cheap.
-#[derive(Clone)]
-pub struct Locks {
-    pub member: Arc<Member>,
-    pub queues: Arc<FollowedQueues>,
-}
-
-impl Locks {
-    pub fn new(member: &Arc<Member>) -> Self {
-        Self { member: Arc::clone(member), queues: Arc::default() }
+impl Call {
+    pub fn lock(&self, name: &[u8]) -> LockHandle {
+        self.named(Kind::Lock, name)
     }
 
-    /// A lock, for the requests of one principal.
-    pub fn lock(&self, who: &Principal, name: &[u8]) -> LockHandle {
-        self.named(who, Kind::Lock, name)
+    pub fn election(&self, name: &[u8]) -> LockHandle {
+        self.named(Kind::Election, name)
     }
 
-    /// An election, for the requests of one principal.
-    pub fn election(&self, who: &Principal, name: &[u8]) -> LockHandle {
-        self.named(who, Kind::Election, name)
-    }
-
-    fn named(&self, who: &Principal, kind: Kind, name: &[u8]) -> LockHandle {
-        let (member, queues) = (Arc::clone(&self.member), Arc::clone(&self.queues));
-        LockHandle { member, queues, who: who.clone(), kind, name: Name::new(name) }
+    fn named(&self, kind: Kind, name: &[u8]) -> LockHandle {
+        LockHandle { call: self.clone(), queues: Arc::clone(&self.member.lock_queues), kind, name: Name::new(name) }
     }
 }
 
 /// One lock or election, which may or may not exist. Cloning is cheap.
 #[derive(Clone)]
 pub struct LockHandle {
-    pub member: Arc<Member>,
-    pub queues: Arc<FollowedQueues>,
-    /// The sender of all writes, and the client for which this member reads.
-    pub who: Principal,
+    pub(super) queues: Arc<FollowedQueues>,
+    /// It makes all reads and writes.
+    pub(super) call: Call,
     pub kind: Kind,
     pub name: Name,
 }
@@ -69,9 +55,9 @@ pub struct QueueView {
 }
 
 impl LockHandle {
-    /// The same lock, for work of this member that does not depend on the rights of a client.
+    /// The same lock, for work of this member that outlasts the call.
     pub(super) fn for_member(&self) -> Self {
-        Self { who: Principal::Cluster, ..self.clone() }
+        Self { call: self.call.member.own_call(), ..self.clone() }
     }
 
     /// What the client needs as long as it waits with this contender.
@@ -84,14 +70,14 @@ impl LockHandle {
     pub async fn read_queue(&self) -> Result<QueueView, RequestError> {
         self.queues.cost.lock().reads += 1;
         let handle = self.clone();
-        self.member.read_keys(&self.who, self.name.span(), Weight::Heavy, move |view| handle.queue_at(view)).await
+        self.call.read(Freshness::LOCAL, self.name.span(), Weight::Heavy, move |view| handle.queue_at(view)).await
     }
 
     /// The leader of the election with its value, and the revision of this read.
     pub async fn leader(&self) -> Result<(Option<KeyValue>, Revision), RequestError> {
         self.queues.cost.lock().reads += 1;
         let handle = self.clone();
-        let read = self.member.read_keys(&self.who, self.name.span(), Weight::Heavy, move |view| {
+        let read = self.call.read(Freshness::LOCAL, self.name.span(), Weight::Heavy, move |view| {
             let queue = handle.queue_at(view)?.queue;
             let leader = queue.first().map(|first| view.get(&first.key, None)).transpose()?.flatten();
             Ok((leader, view.revision()))
@@ -118,8 +104,8 @@ impl LockHandle {
         self.queues.cost.lock().reads += 1;
         let (key, span) = (key.clone(), Span::Key(key.clone()));
         let read = self
-            .member
-            .read_keys(&self.who, span, Weight::Light, move |view| Ok((view.get(&key, None)?, view.revision())));
+            .call
+            .read(Freshness::LOCAL, span, Weight::Light, move |view| Ok((view.get(&key, None)?, view.revision())));
         read.await
     }
 

@@ -18,13 +18,13 @@ use quorate_base::runtime::latest;
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Compare, Relation, Target, Txn, TxnOp};
 use quorate_state::outcome::KeyValue;
-use tokio::time::Instant;
 
 use super::error::LockError;
 use super::handle::LockHandle;
 use super::queues::FollowedQueue;
 use super::release::new_value;
-use crate::member::{Written, reading};
+use crate::Written;
+use crate::call::rights::reading;
 
 /// The terms that are kept for slow observers, and the bytes of their leaders' values.
 const TERMS_MAX: usize = 1_024;
@@ -105,18 +105,17 @@ impl Observer {
         handle: LockHandle,
         min_revision: Option<Revision>,
         needs_leader: bool,
-        deadline: Instant,
     ) -> Result<(Self, Observed), LockError> {
-        let followed = handle.queues.follow(&handle);
+        let (followed, deadline) = (handle.queues.follow(&handle), handle.call.deadline());
         let changed = followed.leaders.changed.subscribe();
         // Terms that were noted until now are older than the read below.
         let newest = tokio::time::timeout_at(deadline, followed.leaders.newest(changed.clone())).await;
         let late = ConsensusError::Deadline { waiting_for: "the queue of the election", happened: Happened::No };
         let at = newest.map_err(|_| late)?.ok_or(ConsensusError::ShuttingDown { happened: Happened::No })?;
-        handle.member.barrier(deadline).await?;
+        handle.call.barrier().await?;
         if let Some(revision) = min_revision {
-            let reached = handle.member.consensus.wait_revision(revision, deadline).await;
-            reached.map_err(|error| handle.member.explain(error))?;
+            let reached = handle.call.member.consensus.wait_revision(revision, deadline).await;
+            reached.map_err(|error| handle.call.member.explain(error))?;
         }
         let (leader, revision) = handle.leader().await?;
         let observer = Self { handle, needs_leader, followed, changed, at, returned: revision };
@@ -125,19 +124,20 @@ impl Observer {
 
     /// The next leader, or the leader's next value. `None`: the member is stopping.
     pub async fn next(&mut self) -> Option<Result<Observed, LockError>> {
-        let (member, who) = (Arc::clone(&self.handle.member), self.handle.who.clone());
+        let call = self.handle.call.clone();
+        let member = call.member();
         let rights = vec![reading(self.handle.name.span())];
         loop {
             self.changed.borrow_and_update();
             if let Some(next) = self.newer() {
-                let checked = member.check(&who, rights).await;
+                let checked = call.check(rights).await;
                 return Some(checked.map_err(LockError::from).and(next));
             }
             let mut contact = member.hub.contact_lost();
             tokio::select! {
                 biased;
                 () = member.closing() => return None,
-                refused = member.until_refused(&who, rights.clone()) => return Some(Err(refused.into())),
+                refused = call.until_refused(rights.clone()) => return Some(Err(refused.into())),
                 changed = self.changed.changed() => changed.ok()?,
                 _ = contact.wait_for(|lost| *lost), if self.needs_leader => return Some(Err(LockError::no_leader())),
             }
@@ -206,7 +206,6 @@ pub async fn proclaim(
     term: Revision,
     value: Bytes,
     waiting: bool,
-    deadline: Instant,
 ) -> Result<Option<Written>, RequestError> {
     let exists = created_at(key, term);
     let is_first = Compare {
@@ -217,7 +216,7 @@ pub async fn proclaim(
     };
     let compares = if waiting { vec![exists] } else { vec![exists, is_first] };
     let txn = Txn { compares, then: vec![TxnOp::Put(new_value(key, value))], otherwise: Vec::new() };
-    handle.member.write_if(&handle.who, txn, deadline).await
+    handle.call.write_if(txn).await
 }
 
 /// The key exists and was created at this revision.

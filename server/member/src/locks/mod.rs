@@ -11,7 +11,6 @@
 //! - A waiting call gets one message when its contender holds, not one for each release.
 
 mod acquire;
-mod call;
 mod contender;
 mod error;
 mod follower;
@@ -23,13 +22,13 @@ mod queues;
 mod recent_holds;
 mod reenter;
 mod release;
+mod wait;
 
 pub use acquire::{AcquireSpec, Held, acquire};
-pub use call::Call;
 pub use contender::{Kind, LockDocument, LockMode, Name};
 pub use error::LockError;
 pub use handle::LockHandle;
-pub use handle::Locks;
 pub use leaders::{Observed, Observer, created_at, proclaim};
-pub use queues::Cost;
+pub use queues::{Cost, FollowedQueues};
 pub use release::{ReleaseTarget, downgrade, force_release, release};
+pub use wait::LockWait;

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use quorate_base::error::RequestError;
 use quorate_base::runtime::tasks::Task;
-use quorate_consensus::propose::unhurried;
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Command, Compare, Target, Txn};
 use quorate_state::flaw::Flaw;
@@ -28,9 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::LockHandle;
 use super::release::{deletion, without};
-use crate::access::call::carry;
-use crate::member::unexpected;
-use crate::port::connection::Connection;
+use crate::call::write::unexpected;
 
 /// How long a client whose connection broke has to ask again.
 const BROKEN_PATIENCE: Duration = Duration::from_secs(2);
@@ -45,7 +42,6 @@ pub struct PendingContender {
     pub succeeded: bool,
     undo: Undo,
     handle: LockHandle,
-    connection: Connection,
     /// The caller was sent to another member and finds its contender there: it is not withdrawn.
     moves_on: Arc<AtomicBool>,
     runtime: Handle,
@@ -69,22 +65,23 @@ impl PendingContender {
     /// Writes the contender with this key by `txn`. The write goes on when nobody waits for the answer any more.
     pub fn write(
         handle: &LockHandle,
-        connection: &Connection,
         moves_on: Arc<AtomicBool>,
         key: &Key,
         txn: Txn,
         undo: Undo,
+        may_wait: bool,
     ) -> oneshot::Receiver<Result<Self, RequestError>> {
         let (answer, answered) = oneshot::channel();
-        let (handle, connection, key, runtime) = (handle.clone(), connection.clone(), key.clone(), Handle::current());
-        let tasks = handle.member.tasks.clone();
+        let (handle, key, runtime) = (handle.clone(), key.clone(), Handle::current());
+        let tasks = handle.call.member.tasks.clone();
         let write = async move {
-            let written = handle.member.write_until_known(&handle.who, Command::Txn(txn), OUTCOME_PATIENCE).await;
+            let written =
+                handle.call.clone().unhurried(may_wait).write_until_known(Command::Txn(txn), OUTCOME_PATIENCE).await;
             let contender = written.and_then(|written| match &written.done {
                 Done::Txn(done) => {
                     let (revision, succeeded) = (Revision(written.header.revision), done.succeeded);
                     let undo = if any_succeeded(done) { undo } else { Undo::Nothing };
-                    Ok(Self { key, revision, succeeded, undo, handle, connection, moves_on, runtime })
+                    Ok(Self { key, revision, succeeded, undo, handle, moves_on, runtime })
                 }
                 done => Err(unexpected(done)),
             });
@@ -92,7 +89,7 @@ impl PendingContender {
             drop(answer.send(contender));
             Ok::<(), Infallible>(())
         };
-        tasks.spawn(Task::PutContender, &Handle::current(), carry(unhurried::scope(unhurried::may_wait(), write)));
+        tasks.spawn(Task::PutContender, &Handle::current(), write);
         answered
     }
 
@@ -103,7 +100,7 @@ impl PendingContender {
 
     /// Undoes the write, and waits for that until `until`. False: it may not be undone yet.
     pub async fn withdraw(mut self, until: Instant) -> bool {
-        if self.handle.member.is_closing() {
+        if self.handle.call.member.is_closing() {
             return false;
         }
         matches!(timeout_at(until, self.start_undo(Duration::ZERO)).await, Ok(Ok(())))
@@ -113,7 +110,8 @@ impl PendingContender {
     fn start_undo(&mut self, after: Duration) -> oneshot::Receiver<()> {
         let (done, is_done) = oneshot::channel();
         let undo = std::mem::replace(&mut self.undo, Undo::Nothing);
-        let (handle, key, revision) = (self.handle.for_member(), self.key.clone(), self.revision);
+        let handle = LockHandle { call: self.handle.call.clone().of_cluster(), ..self.handle.clone() };
+        let (key, revision) = (self.key.clone(), self.revision);
         let undone = async move {
             sleep(after).await;
             undo.run(&handle, &key, revision).await?;
@@ -121,7 +119,7 @@ impl PendingContender {
             let _ = done.send(());
             Ok::<(), RequestError>(())
         };
-        self.handle.member.tasks.spawn(Task::DeleteContender, &self.runtime, carry(undone));
+        self.handle.call.member.tasks.spawn(Task::DeleteContender, &self.runtime, undone);
         is_done
     }
 }
@@ -129,8 +127,8 @@ impl PendingContender {
 impl Drop for PendingContender {
     fn drop(&mut self) {
         let stays = matches!(self.undo, Undo::Nothing) || self.moves_on.load(Ordering::Acquire);
-        if !stays && !self.handle.member.is_closing() {
-            self.start_undo(if self.connection.is_broken() { BROKEN_PATIENCE } else { Duration::ZERO });
+        if !stays && !self.handle.call.member.is_closing() {
+            self.start_undo(if self.handle.call.has_lost_connection() { BROKEN_PATIENCE } else { Duration::ZERO });
         }
     }
 }
@@ -168,7 +166,7 @@ async fn unless_rewritten(
     revision: Revision,
     txn: impl FnOnce(&KeyValue) -> Txn,
 ) -> Result<(), RequestError> {
-    handle.member.consensus.wait_revision(revision, Instant::now() + OUTCOME_PATIENCE).await?;
+    handle.call.member.consensus.wait_revision(revision, Instant::now() + OUTCOME_PATIENCE).await?;
     let (Some(kv), _) = handle.get(key).await? else { return Ok(()) };
     let is_rewritten = kv.meta.mod_revision != revision && !Flaw::LateCleanUp.is_put_in();
     if is_rewritten || !handle.name.has_contender(key, &kv.meta) {
@@ -178,7 +176,7 @@ async fn unless_rewritten(
     if Flaw::LateCleanUp.is_put_in() {
         txn.compares.clear();
     }
-    handle.member.write_until_known(&handle.who, Command::Txn(txn), OUTCOME_PATIENCE).await?;
+    handle.call.write_until_known(Command::Txn(txn), OUTCOME_PATIENCE).await?;
     Ok(())
 }
 

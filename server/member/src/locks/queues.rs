@@ -92,8 +92,8 @@ impl FollowedQueues {
         let leaders = Arc::new(Leaders::default());
         // All clients that wait share it, whatever their rights are.
         let task = Follower::new(handle.for_member(), received, Arc::clone(&leaders)).run();
-        handle.member.tasks.spawn_until_stopped(Task::LockQueue, &Handle::current(), task);
-        let queue = Arc::new(FollowedQueue { waiters, leaders, handle: handle.clone() });
+        handle.call.member.tasks.spawn_until_stopped(Task::LockQueue, &Handle::current(), task);
+        let queue = Arc::new(FollowedQueue { waiters, leaders, handle: handle.for_member() });
         followed.insert(name, Arc::downgrade(&queue));
         queue
     }

@@ -35,13 +35,13 @@ impl Acquiring<'_> {
                 document = document.with(acquire);
             }
             // An acquire that joined after this call came may belong to a later attempt that already holds the lock.
-            let is_newer = has_joined && kv.meta.mod_revision > self.call.as_of();
+            let is_newer = has_joined && kv.meta.mod_revision > self.wait.as_of();
             let undo = if is_newer { Undo::Nothing } else { Undo::Release { acquire } };
             // The key is written even if the acquire is in it already, so that no earlier attempt takes the acquire
             // out.
             let put = TxnOp::Put(new_value(&kv.key, document.encode()));
             let txn = Txn { compares: vec![unchanged(&kv)], then: vec![put], otherwise: Vec::new() };
-            let contender = self.write(&kv.key, txn, undo).await?;
+            let contender = self.write(&kv.key, txn, undo, false).await?;
             if contender.succeeded {
                 let held = self.held(&kv, contender.revision);
                 contender.keep();

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::{Compare, Delete, Owner, Put, Span, Target, Txn, TxnOp};
 use quorate_state::outcome::KeyValue;
-use tokio::time::Instant;
 
 use super::acquire::RETRIES_MAX;
 use super::contender::LockMode;
@@ -39,23 +38,22 @@ pub async fn release(
     lease: LeaseId,
     acquire: u64,
     token: Revision,
-    deadline: Instant,
 ) -> Result<(Revision, bool), LockError> {
-    let Ok(key) = handle.name.key(lease, Some(acquire)) else { return Ok((handle.member.hub.revision(), false)) };
+    let Ok(key) = handle.name.key(lease, Some(acquire)) else { return Ok((handle.call.member.hub.revision(), false)) };
     // This member nearly always has the newest value. If not, the transaction fails, and the loop reads behind a
     // barrier.
     let (found, revision) = handle.get(&key).await?;
     if let Some(kv) = handle.queues.recent_holds.take(&key, revision).or(found)
         && is_of(handle, &kv, &key, acquire, token)
-        && let Some(revision) = write(handle, without(handle, &kv, acquire), deadline).await?
+        && let Some(revision) = write(handle, without(handle, &kv, acquire)).await?
     {
         return Ok((revision, true));
     }
     for _ in 0..RETRIES_MAX {
-        handle.member.barrier(deadline).await?;
+        handle.call.barrier().await?;
         let view = handle.read_queue().await?;
         let Some(kv) = own_contender(handle, &view, lease, acquire, token) else { return Ok((view.revision, false)) };
-        if let Some(revision) = write(handle, without(handle, kv, acquire), deadline).await? {
+        if let Some(revision) = write(handle, without(handle, kv, acquire)).await? {
             return Ok((revision, true));
         }
     }
@@ -68,12 +66,11 @@ pub async fn downgrade(
     lease: LeaseId,
     acquire: u64,
     token: Revision,
-    deadline: Instant,
 ) -> Result<Revision, LockError> {
     let name = &handle.name;
     let lost = || LockError::Lost { what: "the hold", name: name.to_string() };
     for _ in 0..RETRIES_MAX {
-        handle.member.barrier(deadline).await?;
+        handle.call.barrier().await?;
         let view = handle.read_queue().await?;
         let own = own_contender(handle, &view, lease, acquire, token);
         let kv = own.filter(|kv| view.queue.holds(&kv.key)).ok_or_else(lost)?;
@@ -98,7 +95,7 @@ pub async fn downgrade(
             then.push(TxnOp::Put(new_value(&companion.key, document.shared().encode())));
         }
         let txn = Txn { compares: vec![unchanged(kv)], then, otherwise: Vec::new() };
-        if let Some(revision) = write(handle, txn, deadline).await? {
+        if let Some(revision) = write(handle, txn).await? {
             return Ok(revision);
         }
     }
@@ -109,13 +106,12 @@ pub async fn downgrade(
 pub async fn force_release(
     handle: &LockHandle,
     target: &ReleaseTarget,
-    deadline: Instant,
 ) -> Result<(Revision, Option<ForceReleased>), LockError> {
     for _ in 0..RETRIES_MAX {
-        handle.member.barrier(deadline).await?;
+        handle.call.barrier().await?;
         let view = handle.read_queue().await?;
         let Some(kv) = find(&view, target) else { return Ok((view.revision, None)) };
-        if let Some(revision) = write(handle, deletion(handle, kv), deadline).await? {
+        if let Some(revision) = write(handle, deletion(handle, kv)).await? {
             let held = view.queue.holds(&kv.key);
             return Ok((revision, Some(ForceReleased { kv: kv.clone(), held })));
         }
@@ -190,7 +186,7 @@ pub(super) fn new_value(key: &Key, value: Bytes) -> Put {
 }
 
 /// Writes a change. `None`: the key has changed since the change was decided.
-async fn write(handle: &LockHandle, txn: Txn, deadline: Instant) -> Result<Option<Revision>, LockError> {
-    let written = handle.member.write_if(&handle.who, txn, deadline).await?;
+async fn write(handle: &LockHandle, txn: Txn) -> Result<Option<Revision>, LockError> {
+    let written = handle.call.write_if(txn).await?;
     Ok(written.map(|written| Revision(written.header.revision)))
 }

@@ -26,7 +26,7 @@ use quorate_consensus::store::state_dir::{free_bytes_at, sync_parent};
 use quorate_proto::Revision;
 use tokio::time::timeout;
 
-use crate::member::Member;
+use crate::Member;
 
 /// A failed backup is tried again after this time, unless the interval is shorter. Each alarm is checked as often.
 const RETRY: Duration = Duration::from_mins(1);

@@ -8,7 +8,7 @@ use super::Member;
 
 impl Member {
     /// Asks all streams to end, so that their connections can close.
-    pub fn close(&self) {
+    pub(super) fn close(&self) {
         self.closing.send_replace(true);
     }
 

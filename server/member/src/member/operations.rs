@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_consensus::store::state_dir::free_bytes_at;
 
 use super::Member;
 
@@ -44,19 +43,8 @@ impl Operations {
 }
 
 impl Member {
-    /// The free bytes of the disk that holds the store. 0 if this is unknown.
-    pub fn disk_free_bytes(&self) -> u64 {
-        free_bytes_at(self.consensus.store().path()).unwrap_or(0)
-    }
-
-    /// The size that the store can reach: its quota, or what the disk allows.
-    pub fn store_bytes_max(&self) -> u64 {
-        let on_disk = self.consensus.store().bytes().saturating_add(self.disk_free_bytes());
-        self.consensus.disk().quota_bytes().unwrap_or(on_disk)
-    }
-
     /// The median time to write and sync one page, as the log does for each entry. It blocks its thread.
-    pub fn measure_disk(&self) -> io::Result<Duration> {
+    pub(crate) fn measure_disk(&self) -> io::Result<Duration> {
         let store = self.consensus.store();
         let mut file = tempfile::tempfile_in(store.path().parent().unwrap_or(store.path()))?;
         let mut times = [Duration::ZERO; SYNCS];

@@ -5,13 +5,15 @@
 
 use std::sync::Arc;
 
-use quorate_base::net::goodbye::{GOODBYE_TIMEOUT, say_goodbye};
+use quorate_base::net::goodbye::GOODBYE_TIMEOUT;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::Tls;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+
+use crate::Door;
 
 /// This many refused clients get the reason at the same time. Others are only disconnected.
 const GOODBYES_MAX: usize = 32;
@@ -38,7 +40,7 @@ impl Overflow {
     }
 
     /// Refuses a connection because `connections` are open already.
-    pub fn refuse(&mut self, stream: TcpStream, tls: &Tls, connections: usize, tasks: &Tasks) {
+    pub fn refuse<D: Door>(&mut self, stream: TcpStream, tls: &Tls, connections: usize, tasks: &Tasks) {
         if self.refused == 0 {
             tracing::warn!(connections, "too many connections: further clients are sent to other members");
         }
@@ -50,7 +52,7 @@ impl Overflow {
                 let _permit = permit;
                 let goodbye = async {
                     if let Some(socket) = tls.accept(stream).await {
-                        say_goodbye(socket, http::StatusCode::SERVICE_UNAVAILABLE, &reason).await;
+                        D::refuse(socket, reason).await;
                     }
                 };
                 // The connection is closed, whether the goodbye was in time or not.

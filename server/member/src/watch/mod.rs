@@ -1,6 +1,6 @@
 //! Delivers changes to watches, as they happen or from any revision that is not compacted.
 //!
-//! The [`Hub`] keeps the recent revisions in a window, and an index of the live watches. A `Session` has the watches
+//! The [`Hub`] keeps the recent revisions in a window, and an index of the live watches. A `WatchSession` has the watches
 //! of one stream. Each of them is either live, which means that the hub wakes it, or reads `History`.
 //!
 //! Invariants:
@@ -24,12 +24,12 @@ pub mod wake_batcher;
 mod watcher;
 mod window;
 
-pub use catch_up::ConsensusHistory;
+pub(crate) use catch_up::ConsensusHistory;
 pub use encoded::{Encoded, Wire};
 pub use hub::Hub;
 pub use interest::{Interest, Scope};
 pub use notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
-pub use session::Session;
+pub(crate) use session::WatchSession;
 pub use window::Published;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The requests to a [`Session`](super::Session) and its notices.
+//! The requests to a [`WatchSession`](super::WatchSession) and its notices.
 //!
 //! Invariants:
 //! - Events are complete revisions: one [`MatchedRevision`] has all changes that a transaction made to the keys of a

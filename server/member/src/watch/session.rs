@@ -83,7 +83,7 @@ enum ReadResult {
     Previous(Result<Vec<MatchedRevision>, RequestError>),
 }
 
-pub struct Session {
+pub struct WatchSession {
     hub: Arc<Hub>,
     history: Arc<dyn History>,
     tasks: Tasks,
@@ -108,7 +108,7 @@ pub struct Session {
     until: Option<Instant>,
 }
 
-impl Session {
+impl WatchSession {
     pub fn new(hub: Arc<Hub>, history: Arc<dyn History>, on_contact_loss: OnContactLoss, tasks: Tasks) -> Self {
         let contact_lost = hub.contact_lost();
         Self {
@@ -166,7 +166,7 @@ impl Session {
         self.len() == 0
     }
 
-    /// Opens a watch. [`Session::poll_next`] returns its notices.
+    /// Opens a watch. [`WatchSession::poll_next`] returns its notices.
     ///
     /// # Panics If the tag is in use.
     pub fn create(&mut self, tag: u64, spec: WatchSpec) {
@@ -484,7 +484,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for WatchSession {
     fn drop(&mut self) {
         for watch in self.watches.values() {
             self.hub.close(&watch.watcher, self.is_internal);

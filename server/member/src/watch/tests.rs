@@ -20,7 +20,7 @@ use super::catch_up::{Chunk, History};
 use super::hub::Hub;
 use super::interest::{Interest, Scope};
 use super::notice::{OnContactLoss, WatchNotice, WatchOver, WatchSpec};
-use super::session::Session;
+use super::session::WatchSession;
 use super::watcher::{Mailbox, PENDING_MAX, Watcher};
 
 fn meta(revision: i64) -> Meta {
@@ -153,9 +153,9 @@ impl World {
         rights.0
     }
 
-    fn session(&self) -> Session {
+    fn session(&self) -> WatchSession {
         let history = Arc::clone(&self.history) as Arc<dyn History>;
-        Session::new(Arc::clone(&self.hub), history, OnContactLoss::End, Tasks::default())
+        WatchSession::new(Arc::clone(&self.hub), history, OnContactLoss::End, Tasks::default())
     }
 }
 
@@ -167,15 +167,15 @@ fn all() -> Scope {
     Scope::Range { start: Bytes::new(), end: None }
 }
 
-async fn next(session: &mut Session) -> WatchNotice {
+async fn next(session: &mut WatchSession) -> WatchNotice {
     timeout(Duration::from_secs(20), session.next()).await.expect("a notice comes")
 }
 
-fn quiet(session: &mut Session) {
+fn quiet(session: &mut WatchSession) {
     assert!(session.next().now_or_never().is_none(), "nothing is to come");
 }
 
-async fn created(session: &mut Session) -> i64 {
+async fn created(session: &mut WatchSession) -> i64 {
     match next(session).await {
         WatchNotice::Created { revision, .. } => revision.get(),
         other => panic!("{other:?}"),
@@ -183,7 +183,7 @@ async fn created(session: &mut Session) -> i64 {
 }
 
 /// Revisions of the next events.
-async fn events(session: &mut Session) -> Vec<i64> {
+async fn events(session: &mut WatchSession) -> Vec<i64> {
     match next(session).await {
         WatchNotice::Events { items, .. } => items.iter().map(|picked| picked.item.revision.get()).collect(),
         other => panic!("{other:?}"),
@@ -194,7 +194,7 @@ fn refused() -> WatchOver {
     WatchOver::Refused(denied())
 }
 
-async fn ended(session: &mut Session) -> WatchOver {
+async fn ended(session: &mut WatchSession) -> WatchOver {
     match next(session).await {
         WatchNotice::Ended { over, .. } => over,
         other => panic!("{other:?}"),
@@ -563,7 +563,7 @@ async fn revisions_that_the_store_had_when_the_hub_began_are_skipped() {
     assert_eq!(late.revision(), Revision(8), "the hub has begun by itself");
 }
 
-async fn session_mark(session: &mut Session) -> i64 {
+async fn session_mark(session: &mut WatchSession) -> i64 {
     match next(session).await {
         WatchNotice::SessionMark { revision } => revision.get(),
         other => panic!("{other:?}"),
@@ -614,7 +614,7 @@ async fn no_session_mark_comes_while_a_watch_reads_history() {
 async fn a_watch_can_outlive_the_loss_of_contact() {
     let world = World::new(1 << 20, 100);
     let history = Arc::clone(&world.history) as Arc<dyn History>;
-    let mut session = Session::new(Arc::clone(&world.hub), history, OnContactLoss::Wait, Tasks::default());
+    let mut session = WatchSession::new(Arc::clone(&world.hub), history, OnContactLoss::Wait, Tasks::default());
     session.create(1, spec(all(), 0));
     assert_eq!(created(&mut session).await, 10);
     world.hub.set_contact_lost(true);

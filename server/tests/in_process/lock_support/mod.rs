@@ -154,10 +154,10 @@ pub async fn waiting_ids(server: &TestServer, name: &str) -> Vec<u64> {
 
 /// The cost of following queues, once it has not changed for 30 ms.
 pub async fn settled_cost(server: &TestServer) -> Cost {
-    let mut before = server.locks.queues.cost();
+    let mut before = server.owner.lock_queues().cost();
     loop {
         sleep(Duration::from_millis(30)).await;
-        let now = server.locks.queues.cost();
+        let now = server.owner.lock_queues().cost();
         if now == before {
             return now;
         }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::runtime::tasks::Tasks;
+use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::MemberTls;
 use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::log::disk::RocksLogDisk;
@@ -19,15 +19,14 @@ use quorate_consensus::peers::contact::Contacts;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::{Consensus, Leadership, Params};
-use quorate_door_grpc::port::{ClientPort, Services};
-use quorate_member::access::call::Calls;
-use quorate_member::discovery::{Discovery, Networks};
+use quorate_door_grpc::GrpcDoor;
+use quorate_member::access::Meters;
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
-use quorate_member::locks::Locks;
-use quorate_member::member::{Identity, Member};
 use quorate_member::watch::Hub;
+use quorate_member::{Call, Identity, Member, MemberOwner, MemberParts, Port, PortThreads};
 use quorate_proto::{Key, MemberId, Revision, v1};
-use quorate_server::config::{AutoCompaction, Config, Limits, Timing};
+use quorate_server::config::{AutoCompaction, Config, Limits, Networks, Timing};
+use quorate_state::command::Principal;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 use tokio::runtime::Handle;
@@ -46,9 +45,8 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct TestServer {
     pub consensus: Arc<Consensus>,
     pub member: Arc<Member>,
-    pub locks: Locks,
-    pub discovery: Arc<Discovery>,
-    pub client_port: ClientPort,
+    pub owner: MemberOwner,
+    pub client_port: Port,
     pub tasks: Tasks,
     channel: Channel,
     dir: Option<tempfile::TempDir>,
@@ -87,9 +85,14 @@ impl TestServer {
 
     /// Starts a cluster of one member with the audit log and the limits for clients of this configuration.
     pub async fn single_that_counts(config: &Config) -> Self {
-        let calls = Calls::open(config, Arc::default()).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        Self::start_alone(ServerSetup { calls, ..ServerSetup::new(1, dir.path(), &Net::new()) }, dir).await
+        Self::start_alone(ServerSetup { counts: config.clone(), ..ServerSetup::new(1, dir.path(), &Net::new()) }, dir)
+            .await
+    }
+
+    /// A call that needs no credentials.
+    pub fn call_as(&self, who: Principal) -> Call {
+        self.owner.call_as(who, &self.member.connect(None, None)).until(crate::support::soon())
     }
 
     pub fn channel(&self) -> Channel {
@@ -125,7 +128,7 @@ impl TestServer {
     }
 
     pub async fn drain(&self) {
-        self.member.close();
+        self.owner.close();
         self.client_port.drain(Duration::from_secs(5)).await;
     }
 
@@ -150,19 +153,21 @@ struct ServerSetup {
     limits: Limits,
     networks: Networks,
     snapshot_rules: SnapshotRules,
-    calls: Arc<Calls>,
+    /// Only the audit log and the limits for clients are taken from this.
+    counts: Config,
 }
 
 impl ServerSetup {
     fn new(id: u64, path: &Path, net: &Arc<Net>) -> Self {
         let (limits, networks, snapshot_rules) = (Limits::default(), loopback(), SnapshotRules::default());
-        let (path, net, calls) = (path.to_owned(), Arc::clone(net), Arc::default());
-        Self { id, path, net, limits, networks, snapshot_rules, calls }
+        let (path, net, counts) = (path.to_owned(), Arc::clone(net), Config::default());
+        Self { id, path, net, limits, networks, snapshot_rules, counts }
     }
 
     async fn run(self) -> TestServer {
-        let Self { id, path, net, limits, networks, snapshot_rules, calls } = self;
+        let Self { id, path, net, limits, networks, snapshot_rules, counts } = self;
         let tasks = Tasks::default();
+        let meters = Meters::open(&counts, tasks.metrics.clone()).unwrap();
         std::fs::create_dir_all(&path).unwrap();
         let (hub, lessor) = (Arc::new(Hub::default()), Arc::new(Lessor::default()));
         let contacts = Arc::<Contacts>::default();
@@ -174,7 +179,7 @@ impl ServerSetup {
             caches: Caches::new(16 << 20),
             tasks: tasks.clone(),
             runtime: Handle::current(),
-            sink: Arc::new(Listeners::new(hub.clone(), lessor.clone()).counting(calls.leases())),
+            sink: Arc::new(Listeners::new(hub.clone(), lessor.clone()).counting(meters.leases())),
             network: Link::factory(net.clone(), contacts.clone(), id),
             contacts,
             peers: Arc::new(TestPeers::new(net.clone(), id)),
@@ -193,24 +198,27 @@ impl ServerSetup {
             retention: AutoCompaction { age: None, revisions: None },
         };
         jobs.start(&tasks, &Handle::current());
-        quorate_member::member::watch_contact(
-            consensus.clone(),
-            hub.clone(),
-            ELECTION_TIMEOUT,
-            &tasks,
-            &Handle::current(),
-        );
+        quorate_member::watch_contact(consensus.clone(), hub.clone(), ELECTION_TIMEOUT, &tasks, &Handle::current());
         let identity = Identity { cluster_id: 0xc1, member_id: MemberId::new(id).unwrap() };
-        let tls = MemberTls::default();
-        let member = Member::new(consensus.clone(), hub, identity, limits, ELECTION_TIMEOUT, tls, tasks.clone());
+        let owner = MemberOwner::new(MemberParts {
+            consensus: consensus.clone(),
+            hub,
+            identity,
+            limits,
+            election_timeout: ELECTION_TIMEOUT,
+            tls: MemberTls::default(),
+            tasks: tasks.clone(),
+            meters,
+            check_networks: networks,
+        });
         consensus.run();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let locks = Locks::new(&member);
-        let discovery = Discovery::start(&member, networks).unwrap();
-        let services = Services::new(&locks, &discovery, &calls, &Config::default().http).unwrap();
-        let client_port = ClientPort::open(listener, services, 2, &Handle::current()).unwrap();
+        owner.start_discovery().unwrap();
+        let (member, listener) = (owner.member().clone(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let serve_on = [(); 2].map(|()| tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap()).to_vec();
+        let threads = PortThreads { accept_on: Handle::current(), serve_on };
+        let client_port = GrpcDoor::open(&member, listener, &counts.http, threads).unwrap();
         let channel = Endpoint::new(format!("http://{}", client_port.address())).unwrap().connect_lazy();
-        TestServer { consensus, member, locks, discovery, client_port, tasks, channel, dir: None }
+        TestServer { consensus, member, owner, client_port, tasks, channel, dir: None }
     }
 }
 

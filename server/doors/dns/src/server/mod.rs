@@ -10,14 +10,17 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
-use quorate_member::discovery::{Discovery, DiscoveryError};
+use quorate_base::telemetry::requests::MethodKind;
+use quorate_member::discovery::{DNS_ROLE, DiscoveryError, Services};
+use quorate_member::{Connection, KnownMethod, Login, Member, Method};
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::answer::{Answer, Question, has_below};
 use crate::question::{Instances, Target, parse_name};
@@ -45,17 +48,33 @@ pub enum Transport {
 }
 
 pub struct Answers {
-    discovery: Arc<Discovery>,
+    method: KnownMethod,
     domain: Name,
 }
 
+/// The work on one query.
+struct Lookup<'a> {
+    services: Services,
+    domain: &'a Name,
+    /// Why the role `dns` may not read a service that the query names.
+    refusal: OnceLock<String>,
+}
+
 impl Answers {
-    pub fn new(discovery: Arc<Discovery>, domain: Name) -> Self {
-        Self { discovery, domain }
+    pub fn new(member: &Member, domain: Name) -> Self {
+        let method =
+            Method { kind: Some(MethodKind::Unary), login: Login::Role(DNS_ROLE), ..Method::new("/dns/Query") };
+        Self { method: member.register(method), domain }
     }
 
     /// The answer to a query that came to the address `server` of this member. `None`: send no answer.
-    pub async fn answer(&self, bytes: &[u8], transport: Transport, server: Option<IpAddr>) -> Option<Vec<u8>> {
+    pub async fn answer(
+        &self,
+        connection: &Connection,
+        bytes: &[u8],
+        transport: Transport,
+        server: Option<IpAddr>,
+    ) -> Option<Vec<u8>> {
         if bytes.len() < HEADER_BYTES || bytes[2] & 0x80 != 0 {
             // The query is too short to have an id, or it is an answer. Two servers that answer each other's answers
             // would never stop.
@@ -64,32 +83,44 @@ impl Answers {
         let id = u16::from_be_bytes([bytes[0], bytes[1]]);
         let op_code = OpCode::from_u8((bytes[2] >> 3) & 0x0f);
         let failed = |code| Message::error_msg(id, op_code, code).to_vec().ok();
-        let answered = AssertUnwindSafe(self.decoded(bytes, transport, server)).catch_unwind();
-        match timeout(PATIENCE, answered).await {
-            Ok(Ok(Ok(answer))) => Some(answer),
-            Ok(Ok(Err(code))) => failed(code),
-            Ok(Err(_)) | Err(_) => failed(ResponseCode::ServFail),
+        let Ok(call) = connection.call(&self.method, None, None).await else { return failed(ResponseCode::Refused) };
+        let lookup = Lookup { services: call.services(), domain: &self.domain, refusal: OnceLock::new() };
+        let answered = AssertUnwindSafe(lookup.decoded(bytes, transport, server)).catch_unwind();
+        let (code, answer) = match timeout(PATIENCE, answered).await {
+            Ok(Ok(Ok((code, answer)))) => (code, Some(answer)),
+            Ok(Ok(Err(code))) => (code, failed(code)),
+            Ok(Err(_)) | Err(_) => (ResponseCode::ServFail, failed(ResponseCode::ServFail)),
+        };
+        match (code, lookup.refusal.get()) {
+            (ResponseCode::NoError | ResponseCode::NXDomain, _) => call.end(Code::Ok, ""),
+            (ResponseCode::Refused, Some(reason)) => call.end(Code::PermissionDenied, reason),
+            (ResponseCode::ServFail, _) => call.end(Code::Unavailable, ""),
+            _ => call.end(Code::InvalidArgument, ""),
         }
+        answer
     }
+}
 
+impl Lookup<'_> {
     async fn decoded(
         &self,
         bytes: &[u8],
         transport: Transport,
         server: Option<IpAddr>,
-    ) -> Result<Vec<u8>, ResponseCode> {
+    ) -> Result<(ResponseCode, Vec<u8>), ResponseCode> {
         let Prepared { question, mut response, bytes_max } = begin(bytes, transport)?;
         if let Some(query) = question {
-            let question = Question { name: query.name(), kind: query.query_type(), domain: &self.domain, server };
-            match self.found(question, &target_of(&query, &self.domain)).await {
-                Ok(answer) => finish(question, answer, self.discovery.serial(), &mut response),
+            let question = Question { name: query.name(), kind: query.query_type(), domain: self.domain, server };
+            match self.found(question, &target_of(&query, self.domain)).await {
+                Ok(answer) => finish(question, answer, self.services.serial(), &mut response),
                 Err(error) => {
                     tracing::debug!(%error, name = %query.name(), "a name cannot be looked up");
                     response.metadata.response_code = ResponseCode::ServFail;
                 }
             }
         }
-        fit(response, bytes_max.into(), transport).ok_or(ResponseCode::ServFail)
+        let code = response.metadata.response_code;
+        Ok((code, fit(response, bytes_max.into(), transport).ok_or(ResponseCode::ServFail)?))
     }
 
     /// The answer, including addresses of hosts in our own domain. `None`: the query is refused.
@@ -124,7 +155,7 @@ impl Answers {
             if !seen.insert(host.clone()) {
                 continue;
             }
-            let target = parse_name(&host, &self.domain);
+            let target = parse_name(&host, self.domain);
             let Some(found) = self.of_name(Question { name: &host, ..question }, &target).await? else { continue };
             waiting.extend(found.hosts);
             records.extend(found.answers.into_iter().filter(|record| record.data.ip_addr().is_some()));
@@ -138,12 +169,13 @@ impl Answers {
     /// The answer for one name. `None`: the name is not in our domain, or asks only for services that DNS may not show.
     async fn of_name(&self, question: Question<'_>, target: &Target) -> Result<Option<Answer>, DiscoveryError> {
         let Target::Instances(Instances { ways, above }) = target else {
-            return Ok(question.without_instances(target, self.discovery.serial()));
+            return Ok(question.without_instances(target, self.services.serial()));
         };
         let (mut is_above, mut refused) = (above.is_empty(), 0);
         for wanted in ways {
-            let looked = match self.discovery.find_service(&wanted.service).await {
+            let looked = match self.services.find_service(&wanted.service).await {
                 Err(error) if error.is_refusal() => {
+                    self.refusal.get_or_init(|| error.to_string());
                     refused += 1;
                     continue;
                 }
@@ -155,7 +187,7 @@ impl Answers {
             }
             is_above |= has_below(&looked, &wanted.only);
         }
-        if is_above || self.discovery.is_above_services(above).await? {
+        if is_above || self.services.is_above_services(above).await? {
             return Ok(Some(Answer::of(Vec::new())));
         }
         let is_refused = refused > 0 && refused == ways.len();

@@ -9,7 +9,7 @@ use quorate_base::error::shorten::{REFUSAL_BYTES_MAX, shortened};
 use quorate_base::error::{ConsensusError, Happened, LimitReached, RequestError};
 use quorate_member::discovery::DiscoveryError;
 use quorate_member::locks::LockError;
-use quorate_member::member::UNEXPECTED;
+use quorate_member::{SnapshotError, UNEXPECTED};
 use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::v1::{BatchError, ErrorDetail};
 use quorate_proto::{KeyError, PathError};
@@ -114,7 +114,18 @@ impl From<RequestError> for Refusal {
             RequestError::Rejected(rejection) => rejection.into(),
             RequestError::Unreadable(error) => error.into(),
             RequestError::Invalid(reason) => Self::invalid(reason),
+            RequestError::TooLarge(reason) => Self::too_large(reason),
             RequestError::Limited(reached) => reached.into(),
+        }
+    }
+}
+
+impl From<SnapshotError> for Refusal {
+    fn from(error: SnapshotError) -> Self {
+        match error {
+            // A client would repeat the request after a failure of the member, but damage stays.
+            SnapshotError::DamagedStore(_) => Self::precondition(error.to_string()),
+            SnapshotError::Failed(_) => Self::member_failed(error.to_string()),
         }
     }
 }

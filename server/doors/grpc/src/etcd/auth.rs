@@ -6,30 +6,23 @@
 
 pub(super) mod permissions;
 
-use std::sync::Arc;
-
 use quorate_member::access::LoginError;
-use quorate_member::member::{Member, StoreView, Weight};
+use quorate_member::{Call, Freshness, StoreView, Weight, anyone};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_state::accounts::{AccountChange, AuthStatus, SecretHash};
 use quorate_state::command::{Command, Principal};
 use quorate_state::outcome::{Done, Fault};
-use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::errors::{self, EtcdError, Result};
-use super::{etcd_header, header, unary_for};
+use super::{etcd_header, header, unary};
 use crate::answers::errors::unexpected_outcome;
 use crate::requests::account_names::new_name;
 
-pub struct AuthService(pub Arc<Member>);
+pub struct EtcdAuth;
 
-/// What all calls need, besides their message.
-struct Call<'r> {
-    member: &'r Member,
-    who: Principal,
-    deadline: Instant,
-}
+/// A call about users and roles.
+struct AccountCall(Call);
 
 /// What a call reads. Administrators may read everything, and others what is their own.
 enum Subject {
@@ -38,10 +31,10 @@ enum Subject {
     Role(String),
 }
 
-impl Call<'_> {
+impl AccountCall {
     /// Sends a change through the log. Apply checks the rights of the caller.
     async fn change(&self, change: AccountChange) -> Result<Option<pb::ResponseHeader>> {
-        let written = self.member.write(&self.who, None, Command::Accounts(change), self.deadline).await?;
+        let written = self.0.write(None, Command::Accounts(change)).await?;
         match written.done {
             Done::Accounts => Ok(Some(etcd_header(written.header))),
             done => Err(unexpected_outcome(&done).into()),
@@ -49,10 +42,11 @@ impl Call<'_> {
     }
 
     async fn status(&self) -> Result<(AuthStatus, Option<pb::ResponseHeader>)> {
-        self.member.barrier(self.deadline).await?;
-        let read = self.member.read(Weight::Light, |view| Ok((view.auth(), view.revision())));
+        let read = self
+            .0
+            .read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, |view, _| Ok((view.auth(), view.revision())));
         let (status, revision) = read.await?;
-        Ok((status, Some(header(self.member, revision))))
+        Ok((status, Some(header(self.0.member(), revision))))
     }
 
     /// A linearizable read of users or roles.
@@ -61,16 +55,15 @@ impl Call<'_> {
         subject: Subject,
         read: impl Fn(&StoreView<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> Result<(T, Option<pb::ResponseHeader>)> {
-        self.member.barrier(self.deadline).await?;
         let weight = if matches!(subject, Subject::All) { Weight::Heavy } else { Weight::Light };
-        let who = self.who.clone();
-        let reading = self.member.read_if(
-            move |view| if subject.belongs_to(&who, view)? { Ok(Ok(())) } else { view.may_change_accounts(&who) },
+        let reading = self.0.read_if(
+            Freshness::LINEARIZABLE,
+            move |view, who| if subject.belongs_to(who, view)? { Ok(Ok(())) } else { view.may_change_accounts(who) },
             weight,
-            move |view| Ok((read(view)?, view.revision())),
+            move |view, _| Ok((read(view)?, view.revision())),
         );
         let (found, revision) = reading.await?;
-        Ok((found, Some(header(self.member, revision))))
+        Ok((found, Some(header(self.0.member(), revision))))
     }
 
     /// Refuses a caller who may not change users and roles.
@@ -85,7 +78,7 @@ impl Call<'_> {
         if password.is_empty() && !hashed.is_empty() {
             return Err(EtcdError::invalid("hashedPassword is not supported, send the password instead"));
         }
-        Ok(self.member.authenticator.hash_password(password, self.deadline).await?)
+        Ok(self.0.hash_password(password).await?)
     }
 }
 
@@ -104,13 +97,13 @@ impl Subject {
     }
 }
 
-async fn auth_enable(call: Call<'_>, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
+async fn auth_enable(call: AccountCall, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
     // Until then, everybody may enable it, whatever its credentials.
-    let call = if call.status().await?.0.enabled { call } else { Call { who: Principal::Nobody, ..call } };
+    let call = if call.status().await?.0.enabled { call } else { AccountCall(call.0.anonymous()) };
     Ok(pb::AuthEnableResponse { header: call.change(AccountChange::Enable).await? })
 }
 
-async fn auth_disable(call: Call<'_>, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse> {
+async fn auth_disable(call: AccountCall, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse> {
     let (status, header) = call.status().await?;
     // There is nothing to change, and older members may not know the change yet.
     let header = if status.enabled { call.change(AccountChange::Disable).await? } else { header };
@@ -118,28 +111,29 @@ async fn auth_disable(call: Call<'_>, _: pb::AuthDisableRequest) -> Result<pb::A
 }
 
 /// Needs no rights, as in etcd 3.7.
-async fn auth_status(call: Call<'_>, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
+async fn auth_status(call: AccountCall, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
     let (status, header) = call.status().await?;
     Ok(pb::AuthStatusResponse { header, enabled: status.enabled, auth_revision: status.revision })
 }
 
-async fn authenticate(call: Call<'_>, request: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse> {
-    let authenticator = &call.member.authenticator;
-    let logged_in = authenticator.log_in_prolonged(&request.name, &request.password, call.deadline).await;
+async fn authenticate(call: AccountCall, request: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse> {
+    let call = call.0;
+    let logged_in = call.log_in_prolonged(&request.name, &request.password).await;
     if matches!(logged_in, Err(LoginError::Disabled)) {
         // etcd's API has no place for the session. But the client is then known to have a password.
-        authenticator.log_in_while_disabled(&request.name, &request.password, call.deadline).await;
+        call.log_in_while_disabled(&request.name, &request.password).await;
     }
     if matches!(logged_in, Err(LoginError::Refused)) {
         // `log_in` has waited until this member has all users.
-        let user = call.member.read(Weight::Light, move |view| Ok(view.user(&request.name)?)).await?;
+        let user =
+            call.read_if(Freshness::LOCAL, anyone, Weight::Light, move |view, _| Ok(view.user(&request.name)?)).await?;
         let is_without = user.is_some_and(|user| user.password.is_none());
         return Err(if is_without { errors::NO_PASSWORD_USER } else { errors::AUTH_FAILED });
     }
-    Ok(pb::AuthenticateResponse { header: Some(header(call.member, call.member.hub.revision())), token: logged_in? })
+    Ok(pb::AuthenticateResponse { header: Some(header(call.member(), call.member().revision())), token: logged_in? })
 }
 
-async fn user_add(call: Call<'_>, request: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse> {
+async fn user_add(call: AccountCall, request: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse> {
     call.require_administrator().await?;
     if request.name.is_empty() {
         return Err(errors::USER_EMPTY);
@@ -154,26 +148,26 @@ async fn user_add(call: Call<'_>, request: pb::AuthUserAddRequest) -> Result<pb:
     Ok(pb::AuthUserAddResponse { header })
 }
 
-async fn user_get(call: Call<'_>, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse> {
+async fn user_get(call: AccountCall, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse> {
     let subject = Subject::User(request.name.clone());
     let (user, header) = call.read(subject, move |view| view.user(&request.name)).await?;
     let roles = user.ok_or(errors::USER_NOT_FOUND)?.roles;
     Ok(pb::AuthUserGetResponse { header, roles: roles.into_iter().collect() })
 }
 
-async fn user_list(call: Call<'_>, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse> {
+async fn user_list(call: AccountCall, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse> {
     let (users, header) = call.read(Subject::All, |view| Ok(names(view.users()?))).await?;
     Ok(pb::AuthUserListResponse { header, users })
 }
 
-async fn user_delete(call: Call<'_>, request: pb::AuthUserDeleteRequest) -> Result<pb::AuthUserDeleteResponse> {
+async fn user_delete(call: AccountCall, request: pb::AuthUserDeleteRequest) -> Result<pb::AuthUserDeleteResponse> {
     let header = call.change(AccountChange::UserDelete { name: request.name }).await?;
     Ok(pb::AuthUserDeleteResponse { header })
 }
 
 /// A user that was created without a password never gets one here, as in etcd. The native API can set one.
 async fn user_change_password(
-    call: Call<'_>,
+    call: AccountCall,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse> {
     let name = request.name.clone();
@@ -188,7 +182,7 @@ async fn user_change_password(
 }
 
 async fn user_grant_role(
-    call: Call<'_>,
+    call: AccountCall,
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse> {
     let header = call.change(AccountChange::UserGrantRole { name: request.user, role: request.role }).await?;
@@ -196,14 +190,14 @@ async fn user_grant_role(
 }
 
 async fn user_revoke_role(
-    call: Call<'_>,
+    call: AccountCall,
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse> {
     let header = call.change(AccountChange::UserRevokeRole { name: request.name, role: request.role }).await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
 
-async fn role_add(call: Call<'_>, request: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse> {
+async fn role_add(call: AccountCall, request: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse> {
     if request.name.is_empty() {
         call.require_administrator().await?;
         return Err(errors::ROLE_EMPTY);
@@ -211,25 +205,25 @@ async fn role_add(call: Call<'_>, request: pb::AuthRoleAddRequest) -> Result<pb:
     Ok(pb::AuthRoleAddResponse { header: call.change(AccountChange::RoleAdd { name: new_name(request.name)? }).await? })
 }
 
-async fn role_get(call: Call<'_>, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse> {
+async fn role_get(call: AccountCall, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse> {
     let (subject, name) = (Subject::Role(request.role.clone()), request.role.clone());
     let (role, header) = call.read(subject, move |view| view.role(&name)).await?;
     let role = role.ok_or(errors::ROLE_NOT_FOUND)?;
     Ok(pb::AuthRoleGetResponse { header, perm: permissions::of_role(&request.role, &role) })
 }
 
-async fn role_list(call: Call<'_>, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse> {
+async fn role_list(call: AccountCall, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse> {
     let (roles, header) = call.read(Subject::All, |view| Ok(names(view.roles()?))).await?;
     Ok(pb::AuthRoleListResponse { header, roles })
 }
 
-async fn role_delete(call: Call<'_>, request: pb::AuthRoleDeleteRequest) -> Result<pb::AuthRoleDeleteResponse> {
+async fn role_delete(call: AccountCall, request: pb::AuthRoleDeleteRequest) -> Result<pb::AuthRoleDeleteResponse> {
     let header = call.change(AccountChange::RoleDelete { name: request.role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header })
 }
 
 async fn role_grant_permission(
-    call: Call<'_>,
+    call: AccountCall,
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse> {
     let Some(permission) = request.perm else {
@@ -242,7 +236,7 @@ async fn role_grant_permission(
 }
 
 async fn role_revoke_permission(
-    call: Call<'_>,
+    call: AccountCall,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse> {
     let right = permissions::revoked(request.key, request.range_end);
@@ -257,10 +251,9 @@ fn names<T>(records: Vec<(String, T)>) -> Vec<String> {
 macro_rules! serve {
     ($($call:ident($asked:ty) -> $told:ty;)*) => {
         #[tonic::async_trait]
-        impl pb::auth_server::Auth for AuthService {
+        impl pb::auth_server::Auth for EtcdAuth {
             $(async fn $call(&self, request: Request<$asked>) -> Result<Response<$told>, Status> {
-                unary_for(&self.0, request, |member, who, asked, deadline| $call(Call { member, who, deadline }, asked))
-                    .await
+                unary(request, |call, asked| $call(AccountCall(call), asked)).await
             })*
         }
     };

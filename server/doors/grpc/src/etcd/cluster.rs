@@ -5,81 +5,54 @@
 //! - A member brings its own id. So `MemberAdd` only lists its peer address, and the member replaces this entry when it
 //!   joins. `MemberPromote` still accepts the id of the entry.
 
-use std::sync::Arc;
-
 use quorate_base::net::addresses::is_same;
 use quorate_base::tls::Tls;
-use quorate_consensus::MemberRecord;
-use quorate_consensus::cluster::admission::was_announced_for;
-use quorate_member::access::call;
-use quorate_member::member::Member;
+use quorate_member::{Call, Member, MemberRecord, was_announced_for};
 use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::cluster_server::Cluster;
-use quorate_state::accounts::Right;
-use quorate_state::command::Principal;
 use quorate_state::versions::STATE_VERSION;
-use tokio::time::Instant;
 use tonic::{Code, Request};
 
 use super::errors::{self, EtcdError, Result};
-use super::{header, unary_for};
+use super::{header, unary};
 use crate::Reply;
 
-pub struct ClusterService(pub Arc<Member>);
+pub struct EtcdCluster;
 
-async fn member_list(
-    member: &Member,
-    who: Principal,
-    request: pb::MemberListRequest,
-    deadline: Instant,
-) -> Result<pb::MemberListResponse, EtcdError> {
+async fn member_list(call: Call, request: pb::MemberListRequest) -> Result<pb::MemberListResponse, EtcdError> {
     if request.linearizable {
-        member.barrier(deadline).await?;
+        call.barrier().await?;
     }
-    member.check(&who, Vec::new()).await?;
-    let members = listed(member, member.consensus.status().members);
-    Ok(pb::MemberListResponse { header: Some(header(member, Revision::ZERO)), members })
+    call.check(Vec::new()).await?;
+    let members = listed(call.member(), call.member().status().members);
+    Ok(pb::MemberListResponse { header: Some(header(call.member(), Revision::ZERO)), members })
 }
 
-async fn add(
-    member: &Member,
-    who: Principal,
-    request: pb::MemberAddRequest,
-    deadline: Instant,
-) -> Result<pb::MemberAddResponse> {
-    member.authorise(&who, Right::Cluster, deadline).await?;
-    let announced = member.consensus.announce(peer_address(&request.peer_ur_ls)?, deadline).await;
+async fn add(call: Call, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse> {
+    let announced = call.operator().await?.announce(peer_address(&request.peer_ur_ls)?).await;
     let (id, members) = announced.map_err(|error| EtcdError::of_change(error, errors::PEER_URL_EXISTS))?;
-    let members = listed(member, members);
+    let members = listed(call.member(), members);
     let added = members.iter().find(|listed| listed.id == id.get()).cloned();
     // The entry is missing if this member has not applied the change in time.
     let added = Some(added.ok_or(errors::TIMED_OUT)?);
-    Ok(pb::MemberAddResponse { header: Some(header(member, Revision::ZERO)), member: added, members })
+    Ok(pb::MemberAddResponse { header: Some(header(call.member(), Revision::ZERO)), member: added, members })
 }
 
-async fn remove(
-    member: &Member,
-    who: Principal,
-    request: pb::MemberRemoveRequest,
-    deadline: Instant,
-) -> Result<pb::MemberRemoveResponse> {
-    let known = changeable(member, &who, request.id, deadline).await?;
-    call::removes_member(known.id, &known.name);
-    let members = member.consensus.remove(known.id, deadline).await;
-    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::NOT_ENOUGH_MEMBERS))?);
-    Ok(pb::MemberRemoveResponse { header: Some(header(member, Revision::ZERO)), members })
+async fn remove(call: Call, request: pb::MemberRemoveRequest) -> Result<pb::MemberRemoveResponse> {
+    let operator = call.operator().await?;
+    let known = changeable(call.member(), request.id)?;
+    let members = operator.remove(known.id).await;
+    let members =
+        listed(call.member(), members.map_err(|error| EtcdError::of_change(error, errors::NOT_ENOUGH_MEMBERS))?);
+    Ok(pb::MemberRemoveResponse { header: Some(header(call.member(), Revision::ZERO)), members })
 }
 
 /// Changes the address of a member that does not run. A wrong address would cut a running one off.
-async fn update(
-    member: &Member,
-    who: Principal,
-    request: pb::MemberUpdateRequest,
-    deadline: Instant,
-) -> Result<pb::MemberUpdateResponse> {
-    let known = changeable(member, &who, request.id, deadline).await?;
-    let (peer_address, status) = (peer_address(&request.peer_ur_ls)?, member.consensus.status());
+async fn update(call: Call, request: pb::MemberUpdateRequest) -> Result<pb::MemberUpdateResponse> {
+    let operator = call.operator().await?;
+    let known = changeable(call.member(), request.id)?;
+    let (peer_address, status) = (peer_address(&request.peer_ur_ls)?, call.member().status());
     if status.members.iter().any(|other| other.id != known.id && is_same(&other.peer_address, &peer_address)) {
         return Err(errors::PEER_URL_EXISTS);
     }
@@ -89,31 +62,28 @@ async fn update(
     if status.leader == Some(known.id) && !is_same(&known.peer_address, &peer_address) {
         return Err(runs);
     }
-    let members = member.consensus.add_learner(MemberRecord { peer_address, ..known }, STATE_VERSION, deadline).await;
-    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, runs))?);
-    Ok(pb::MemberUpdateResponse { header: Some(header(member, Revision::ZERO)), members })
+    let members = operator.add(MemberRecord { peer_address, ..known }, STATE_VERSION).await;
+    let members = listed(call.member(), members.map_err(|error| EtcdError::of_change(error, runs))?);
+    Ok(pb::MemberUpdateResponse { header: Some(header(call.member(), Revision::ZERO)), members })
 }
 
 /// Succeeds for a voter too, because a member that has joined asks for its vote itself.
-async fn promote(
-    member: &Member,
-    who: Principal,
-    request: pb::MemberPromoteRequest,
-    deadline: Instant,
-) -> Result<pb::MemberPromoteResponse> {
-    let known = find(member, &who, request.id, deadline).await?;
+async fn promote(call: Call, request: pb::MemberPromoteRequest) -> Result<pb::MemberPromoteResponse> {
+    let operator = call.operator().await?;
+    let known = find(call.member(), request.id)?;
     if known.learner && known.client_address.is_empty() {
         return Err(errors::LEARNER_NOT_READY);
     }
-    let members = member.consensus.promote(known.id, deadline).await;
-    let members = listed(member, members.map_err(|error| EtcdError::of_change(error, errors::LEARNER_NOT_READY))?);
-    Ok(pb::MemberPromoteResponse { header: Some(header(member, Revision::ZERO)), members })
+    let members = operator.promote(known.id).await;
+    let members =
+        listed(call.member(), members.map_err(|error| EtcdError::of_change(error, errors::LEARNER_NOT_READY))?);
+    Ok(pb::MemberPromoteResponse { header: Some(header(call.member(), Revision::ZERO)), members })
 }
 
-/// The member with exactly this id, for a caller that may change the cluster. An announced id is refused, because a later
+/// The member with exactly this id. An announced id is refused, because a later
 /// member may have its address by now.
-async fn changeable(member: &Member, who: &Principal, id: u64, deadline: Instant) -> Result<MemberRecord> {
-    let known = find(member, who, id, deadline).await?;
+fn changeable(member: &Member, id: u64) -> Result<MemberRecord> {
+    let known = find(member, id)?;
     if known.id.get() == id {
         return Ok(known);
     }
@@ -123,9 +93,8 @@ async fn changeable(member: &Member, who: &Principal, id: u64, deadline: Instant
 }
 
 /// The member with this id, or the one that has joined at the address for which `MemberAdd` gave this id.
-async fn find(member: &Member, who: &Principal, id: u64, deadline: Instant) -> Result<MemberRecord> {
-    member.authorise(who, Right::Cluster, deadline).await?;
-    let members = member.consensus.status().members;
+fn find(member: &Member, id: u64) -> Result<MemberRecord> {
+    let members = member.status().members;
     let joined = |known: &&MemberRecord| !known.client_address.is_empty() && was_announced_for(id, &known.peer_address);
     let found = members.iter().find(|known| known.id.get() == id).or_else(|| members.iter().find(joined));
     found.cloned().ok_or(errors::MEMBER_NOT_FOUND)
@@ -147,32 +116,32 @@ fn listed(member: &Member, records: Vec<MemberRecord>) -> Vec<pb::Member> {
     let wire = |record: MemberRecord| pb::Member {
         id: record.id.get(),
         name: record.name,
-        peer_ur_ls: urls(&member.tls.peers, record.peer_address),
-        client_ur_ls: urls(&member.tls.clients, record.client_address),
+        peer_ur_ls: urls(&member.tls().peers, record.peer_address),
+        client_ur_ls: urls(&member.tls().clients, record.client_address),
         is_learner: record.learner,
     };
     records.into_iter().map(wire).collect()
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterService {
+impl Cluster for EtcdCluster {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Reply<pb::MemberAddResponse> {
-        unary_for(&self.0, request, add).await
+        unary(request, add).await
     }
 
     async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Reply<pb::MemberRemoveResponse> {
-        unary_for(&self.0, request, remove).await
+        unary(request, remove).await
     }
 
     async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Reply<pb::MemberUpdateResponse> {
-        unary_for(&self.0, request, update).await
+        unary(request, update).await
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Reply<pb::MemberListResponse> {
-        unary_for(&self.0, request, member_list).await
+        unary(request, member_list).await
     }
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Reply<pb::MemberPromoteResponse> {
-        unary_for(&self.0, request, promote).await
+        unary(request, promote).await
     }
 }

@@ -8,28 +8,26 @@ use std::sync::Arc;
 
 use futures::future::ready;
 use futures::stream::StreamExt as _;
-use quorate_member::access::caller;
-use quorate_member::locks::{self, Call, Locks, Observed, Observer, created_at};
-use quorate_member::member::Member;
+use quorate_member::locks::{self, LockWait, Observed, Observer, created_at};
+use quorate_member::{Call, Member};
 use quorate_proto::etcd::v3electionpb::election_server::Election;
 use quorate_proto::etcd::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
 use quorate_proto::{Key, Revision};
-use quorate_state::command::{Command, Delete, Principal, Span, Txn, TxnOp};
+use quorate_state::command::{Command, Delete, Span, Txn, TxnOp};
 use quorate_state::outcome::KeyValue;
-use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use super::errors::{EtcdError, Result};
-use super::lock::{acquire, call, refusal, wanted, without_code};
-use super::{answers, deadline_of, etcd_header, header, require_leader, wants_leader};
+use super::lock::{acquire, at_once, refusal, waiting, wanted, without_code};
+use super::{answers, deadline_of, etcd_header, header, wants_leader};
 use crate::requests::streams::leaders;
-use crate::{Reply, ReplyStream};
+use crate::{Reply, ReplyStream, call_of};
 
-pub struct ElectionService(pub Locks);
+pub struct EtcdElection;
 
 const NOT_LEADER: &str = "election: not leader";
 
@@ -47,20 +45,20 @@ fn checked(name: &[u8]) -> Result<&[u8]> {
     if name.len() > Key::BYTES_MAX { Err(super::errors::TOO_LARGE) } else { Ok(name) }
 }
 
-async fn campaign(locks: &Locks, who: Principal, call: Call, request: CampaignRequest) -> Result<CampaignResponse> {
-    let handle = locks.election(&who, &request.name);
+async fn campaign(call: Call, wait: LockWait, request: CampaignRequest) -> Result<CampaignResponse> {
+    let handle = call.election(&request.name);
     let (lease, wanted) = wanted(&handle.name, request.lease, request.value, true)?;
-    let held = acquire(&handle, call, &wanted, request.lease, NOT_LEADER).await?;
+    let held = acquire(&handle, wait, &wanted, request.lease, NOT_LEADER).await?;
     let leader =
         LeaderKey { name: request.name, key: held.key.into_bytes(), rev: held.token.get(), lease: lease.get() };
-    Ok(CampaignResponse { header: Some(header(&locks.member, held.revision)), leader: Some(leader) })
+    Ok(CampaignResponse { header: Some(header(call.member(), held.revision)), leader: Some(leader) })
 }
 
-async fn proclaim(locks: &Locks, who: Principal, request: ProclaimRequest, end: Instant) -> Result<ProclaimResponse> {
+async fn proclaim(call: Call, request: ProclaimRequest) -> Result<ProclaimResponse> {
     let leader = leadership(request.leader)?;
-    let (handle, key) = (locks.election(&who, &leader.name), Key::new(leader.key)?);
+    let (handle, key) = (call.election(&leader.name), Key::new(leader.key)?);
     // As in etcd, a candidate that still waits can also change its value.
-    let written = locks::proclaim(&handle, &key, Revision(leader.rev), request.value, true, end).await?;
+    let written = locks::proclaim(&handle, &key, Revision(leader.rev), request.value, true).await?;
     let written = written.ok_or_else(|| unknown(NOT_LEADER))?;
     Ok(ProclaimResponse { header: Some(etcd_header(written.header)) })
 }
@@ -74,16 +72,16 @@ pub fn resignation(request: ResignRequest) -> Result<Txn> {
     Ok(Txn { compares, then: vec![TxnOp::Delete(delete)], otherwise: Vec::new() })
 }
 
-async fn resign(member: &Member, who: Principal, request: ResignRequest, end: Instant) -> Result<ResignResponse> {
+async fn resign(call: Call, request: ResignRequest) -> Result<ResignResponse> {
     let txn = resignation(request)?;
-    let written = member.write(&who, None, Command::Txn(txn), end).await?;
+    let written = call.write(None, Command::Txn(txn)).await?;
     Ok(ResignResponse { header: Some(etcd_header(written.header)) })
 }
 
-async fn leader(locks: &Locks, who: Principal, request: LeaderRequest, end: Instant) -> Result<LeaderResponse> {
-    locks.member.barrier(end).await?;
-    match locks.election(&who, checked(&request.name)?).leader().await? {
-        (Some(kv), revision) => Ok(response(&locks.member, revision, kv)),
+async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderResponse> {
+    call.barrier().await?;
+    match call.election(checked(&request.name)?).leader().await? {
+        (Some(kv), revision) => Ok(response(call.member(), revision, kv)),
         (None, _) => Err(unknown("election: no leader")),
     }
 }
@@ -95,17 +93,12 @@ fn response(member: &Member, revision: Revision, kv: KeyValue) -> LeaderResponse
 type Leaders = ReplyStream<LeaderResponse>;
 
 /// The current leader and each new one. The etcd API does not report that there is no leader.
-async fn observe(
-    locks: &Locks,
-    who: Principal,
-    request: LeaderRequest,
-    metadata: &MetadataMap,
-) -> Result<Leaders, Status> {
-    let end = deadline_of(metadata)?;
-    let handle = locks.election(&who, checked(&request.name)?);
-    let begun = Observer::begin(handle, None, wants_leader(metadata), end).await;
-    let (observer, first) = begun.map_err(|error| without_code(&locks.member, refusal(error, NOT_LEADER)))?;
-    let member = Arc::clone(&locks.member);
+async fn observe(call: Call, request: LeaderRequest, metadata: &MetadataMap) -> Result<Leaders, Status> {
+    let call = call.until(deadline_of(metadata)?);
+    let handle = call.election(checked(&request.name)?);
+    let begun = Observer::begin(handle, None, wants_leader(metadata)).await;
+    let (observer, first) = begun.map_err(|error| without_code(call.member(), refusal(error, NOT_LEADER)))?;
+    let member = Arc::clone(call.member());
     Ok(Box::pin(leaders(observer, first).filter_map(move |next| {
         ready(match next {
             Ok(Observed { revision, leader }) => leader.map(|kv| Ok(response(&member, revision, kv))),
@@ -116,39 +109,28 @@ async fn observe(
 }
 
 #[tonic::async_trait]
-impl Election for ElectionService {
+impl Election for EtcdElection {
     type ObserveStream = Leaders;
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
-        let (who, call) = (caller(&request), call(&self.0.member, &request)?);
-        let won = campaign(&self.0, who, call, request.into_inner()).await;
-        won.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+        waiting(request, campaign).await
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
-        require_leader(&self.0.member, request.metadata())?;
-        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
-        let done = proclaim(&self.0, who, request.into_inner(), end).await;
-        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+        at_once(request, proclaim).await
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
-        require_leader(&self.0.member, request.metadata())?;
-        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
-        let done = leader(&self.0, who, request.into_inner(), end).await;
-        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+        at_once(request, leader).await
     }
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> Reply<Self::ObserveStream> {
-        let who = caller(&request);
+    async fn observe(&self, mut request: Request<LeaderRequest>) -> Reply<Self::ObserveStream> {
+        let call = call_of(&mut request)?;
         let (metadata, _, request) = request.into_parts();
-        Ok(Response::new(observe(&self.0, who, request, &metadata).await?))
+        Ok(Response::new(observe(call, request, &metadata).await?))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
-        require_leader(&self.0.member, request.metadata())?;
-        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
-        let done = resign(&self.0.member, who, request.into_inner(), end).await;
-        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+        at_once(request, resign).await
     }
 }

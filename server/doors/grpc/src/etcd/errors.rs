@@ -163,6 +163,7 @@ impl From<RequestError> for EtcdError {
             RequestError::Rejected(rejection) => rejection.into(),
             RequestError::Unreadable(error) => error.into(),
             RequestError::Invalid(reason) => Refusal::invalid(reason).into(),
+            RequestError::TooLarge(_) => TOO_LARGE,
             RequestError::Limited(reached) => reached.into(),
         }
     }

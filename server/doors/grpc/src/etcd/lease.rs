@@ -9,11 +9,8 @@
 //! - The list of leases is refused if the caller may not read all their keys, as in etcd. Only the role `root` sees
 //!   leases without keys.
 
-use std::sync::Arc;
-
 use futures::TryFutureExt as _;
-use quorate_member::access::caller;
-use quorate_member::member::{self, Member, StoreView, Weight};
+use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::lease_server::Lease;
 use quorate_proto::{Key, LeaseId};
@@ -24,11 +21,11 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::errors::{self, Result};
-use super::{etcd_header, header, or_corrupt, require_leader, stream_over, unary_for};
+use super::{etcd_header, header, or_corrupt, require_leader, stream_over, unary};
 use crate::answers::errors::unexpected_outcome;
 use crate::requests::limits::{ETCD_REQUEST_MAX, TTL_MS_MAX};
 use crate::requests::streams::keep_alives;
-use crate::{Reply, ReplyStream};
+use crate::{Reply, ReplyStream, call_of};
 
 /// A shorter time is raised to this one.
 const TTL_S_MIN: i64 = 2;
@@ -37,7 +34,7 @@ const TTL_S_MAX: i64 = (TTL_MS_MAX / 1_000).cast_signed();
 /// A time above this one is refused, as in etcd.
 const TTL_S_REFUSED: i64 = 9_000_000_000;
 
-pub struct LeaseService(pub Arc<Member>);
+pub struct EtcdLease;
 
 /// The command for a grant.
 pub fn granting(request: &pb::LeaseGrantRequest) -> Result<Command> {
@@ -45,17 +42,12 @@ pub fn granting(request: &pb::LeaseGrantRequest) -> Result<Command> {
         return Err(errors::TTL_TOO_LARGE);
     }
     let ttl_ms = request.ttl.clamp(TTL_S_MIN, TTL_S_MAX).unsigned_abs() * 1_000;
-    Ok(Command::LeaseGrant { lease: LeaseId::new(request.id).unwrap_or_else(member::new_lease_id), ttl_ms })
+    Ok(Command::LeaseGrant { lease: LeaseId::new(request.id).unwrap_or_else(new_lease_id), ttl_ms })
 }
 
-async fn grant(
-    member: &Member,
-    who: Principal,
-    request: pb::LeaseGrantRequest,
-    deadline: Instant,
-) -> Result<pb::LeaseGrantResponse> {
+async fn grant(call: Call, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
     let command = granting(&request)?;
-    let written = member.write(&who, None, command, deadline).await?;
+    let written = call.write(None, command).await?;
     let Done::LeaseGrant { lease, ttl_ms } = written.done else {
         return Err(unexpected_outcome(&written.done).into());
     };
@@ -63,34 +55,20 @@ async fn grant(
     Ok(pb::LeaseGrantResponse { header, id: lease.get(), ttl: granted_s(ttl_ms), error: String::new() })
 }
 
-async fn revoke(
-    member: &Member,
-    who: Principal,
-    request: pb::LeaseRevokeRequest,
-    deadline: Instant,
-) -> Result<pb::LeaseRevokeResponse> {
+async fn revoke(call: Call, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse> {
     let leases = vec![LeaseId::new(request.id).ok_or(errors::LEASE_NOT_FOUND)?];
     let command = Command::LeaseRevoke { leases, cause: LeaseEnd::Asked };
-    let written = member.write(&who, None, command, deadline).await?;
+    let written = call.write(None, command).await?;
     match written.done {
         Done::LeaseRevoke { .. } => Ok(pb::LeaseRevokeResponse { header: Some(etcd_header(written.header)) }),
         done => Err(unexpected_outcome(&done).into()),
     }
 }
 
-async fn time_to_live(
-    member: &Member,
-    who: Principal,
-    request: pb::LeaseTimeToLiveRequest,
-    deadline: Instant,
-) -> Result<pb::LeaseTimeToLiveResponse> {
-    member.check(&who, Vec::new()).await?;
-    let (granted_ms, remaining_ms) = match LeaseId::new(request.id) {
-        None => (0, 0),
-        Some(lease) => member.consensus.time_to_live(lease, deadline).await.map_err(|error| member.explain(error))?,
-    };
+async fn time_to_live(call: Call, request: pb::LeaseTimeToLiveRequest) -> Result<pb::LeaseTimeToLiveResponse> {
+    let (granted_ms, remaining_ms) = call.time_to_live(LeaseId::new(request.id)).await?;
     let mut answer = pb::LeaseTimeToLiveResponse {
-        header: Some(header(member, member.hub.revision())),
+        header: Some(header(call.member(), call.member().revision())),
         id: request.id,
         ttl: -1,
         ..pb::LeaseTimeToLiveResponse::default()
@@ -100,30 +78,23 @@ async fn time_to_live(
     }
     (answer.ttl, answer.granted_ttl) = (seconds(remaining_ms), granted_s(granted_ms));
     if let Some(lease) = LeaseId::new(request.id).filter(|_| request.keys) {
-        member.barrier(deadline).await?;
-        let may = move |view: &StoreView<'_>| view.may_see_lease(&who, lease);
-        let read = member
-            .read_if(may, Weight::Heavy, move |view| Ok((view.lease_keys(lease, None, usize::MAX)?, view.revision())));
+        let may = move |view: &StoreView<'_>, who: &Principal| view.may_see_lease(who, lease);
+        let read = call.read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, move |view, _| {
+            Ok((view.lease_keys(lease, None, usize::MAX)?, view.revision()))
+        });
         let (keys, revision) = read.await?;
         answer.keys = keys.into_iter().map(Key::into_bytes).collect();
-        answer.header = Some(header(member, revision));
+        answer.header = Some(header(call.member(), revision));
     }
     Ok(answer)
 }
 
-async fn leases(
-    member: &Member,
-    who: Principal,
-    _request: pb::LeaseLeasesRequest,
-    deadline: Instant,
-) -> Result<pb::LeaseLeasesResponse> {
-    member.barrier(deadline).await?;
-    let asker = who.clone();
-    let may = move |view: &StoreView<'_>| -> Verdict {
-        let mut checked = view.may_ask(&who)?;
+async fn leases(call: Call, _request: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
+    let may = |view: &StoreView<'_>, who: &Principal| -> Verdict {
+        let mut checked = view.may_ask(who)?;
         if checked.is_ok() && view.auth().enabled {
             for (lease, _) in view.leases(None, usize::MAX)? {
-                checked = view.may_see_lease(&who, lease)?;
+                checked = view.may_see_lease(who, lease)?;
                 if checked.is_err() {
                     break;
                 }
@@ -131,32 +102,28 @@ async fn leases(
         }
         Ok(checked)
     };
-    let read = member.read_if(may, Weight::Heavy, move |view| {
+    let read = call.read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, |view, who| {
         let mut listed = Vec::new();
         for (lease, _) in view.leases(None, usize::MAX)? {
-            if view.lists_lease(&asker, lease)? {
+            if view.lists_lease(who, lease)? {
                 listed.push(pb::LeaseStatus { id: lease.get() });
             }
         }
         Ok((listed, view.revision()))
     });
     let (leases, revision) = read.await?;
-    Ok(pb::LeaseLeasesResponse { header: Some(header(member, revision)), leases })
+    Ok(pb::LeaseLeasesResponse { header: Some(header(call.member(), revision)), leases })
 }
 
-async fn keep_alive(
-    member: Arc<Member>,
-    who: Arc<Principal>,
-    request: pb::LeaseKeepAliveRequest,
-) -> Result<pb::LeaseKeepAliveResponse> {
+async fn keep_alive(call: Call, request: pb::LeaseKeepAliveRequest) -> Result<pb::LeaseKeepAliveResponse> {
     // The revision of before the renewal, because a later one could include changes of which this response knows
     // nothing.
-    let header = Some(header(&member, member.hub.revision()));
+    let header = Some(header(call.member(), call.member().revision()));
     let ttl_ms = match LeaseId::new(request.id) {
         None => 0,
         Some(lease) => {
-            let renewed = member.renew(&who, lease, Instant::now() + ETCD_REQUEST_MAX).await;
-            renewed.map_err(|error| or_corrupt(&member, error.into()))?
+            let renewed = call.renew(lease).await;
+            renewed.map_err(|error| or_corrupt(call.member(), error.into()))?
         }
     };
     let ttl = if ttl_ms == 0 { 0 } else { granted_s(ttl_ms) };
@@ -175,25 +142,27 @@ fn granted_s(ms: u64) -> i64 {
 }
 
 #[tonic::async_trait]
-impl Lease for LeaseService {
+impl Lease for EtcdLease {
     type LeaseKeepAliveStream = ReplyStream<pb::LeaseKeepAliveResponse>;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Reply<pb::LeaseGrantResponse> {
-        unary_for(&self.0, request, grant).await
+        unary(request, grant).await
     }
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Reply<pb::LeaseRevokeResponse> {
-        unary_for(&self.0, request, revoke).await
+        unary(request, revoke).await
     }
 
     async fn lease_keep_alive(
         &self,
-        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+        mut request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
-        require_leader(&self.0, request.metadata())?;
-        let over = stream_over(&self.0, request.metadata());
-        let (member, who) = (Arc::clone(&self.0), Arc::new(caller(&request)));
-        let renew = move |request| keep_alive(Arc::clone(&member), Arc::clone(&who), request).map_err(Status::from);
+        let call = call_of(&mut request)?;
+        require_leader(call.member(), request.metadata())?;
+        let over = stream_over(call.member(), request.metadata());
+        let renew = move |request| {
+            keep_alive(call.clone().until(Instant::now() + ETCD_REQUEST_MAX), request).map_err(Status::from)
+        };
         Ok(Response::new(keep_alives(request.into_inner(), over, renew)))
     }
 
@@ -201,10 +170,10 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
-        unary_for(&self.0, request, time_to_live).await
+        unary(request, time_to_live).await
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
-        unary_for(&self.0, request, leases).await
+        unary(request, leases).await
     }
 }

@@ -5,44 +5,59 @@
 //!   queue.
 //! - Error texts are etcd's. The code is `Unknown` where etcd passes on the error of a client library.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_base::error::{ConsensusError, RequestError};
 use quorate_base::runtime::due;
-use quorate_member::access::caller;
-use quorate_member::locks::{self, AcquireSpec, Call, Held, LockError, LockHandle, Locks, Name};
-use quorate_member::member::{self, Member};
-use quorate_member::port::connection::Connection;
+use quorate_member::locks::{self, AcquireSpec, Held, LockError, LockHandle, LockWait, Name};
+use quorate_member::{Call, Member, new_lease_id};
 use quorate_proto::LeaseId;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::v3lockpb::lock_server::Lock;
 use quorate_proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use quorate_state::command::{Command, Owner, Principal, Put};
+use quorate_state::command::{Command, Owner, Put};
 use quorate_state::outcome::Done;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Request, Response, Status};
 
 use super::errors::{self, EtcdError, Result};
-use super::{deadline_of, etcd_header, header, or_corrupt, requests, require_leader, wants_leader};
+use super::{etcd_header, header, or_corrupt, requests, require_leader, timed_call, wants_leader};
 use crate::answers::errors::unexpected_outcome;
 use crate::requests::deadline;
 use crate::requests::limits::{CONTENDER_TTL_MS, ETCD_REQUEST_MAX};
+use crate::{Reply, call_of};
 
-pub struct LockService(pub Locks);
+pub struct EtcdLock;
 
-/// A call that may wait for its turn as long as its caller does. Its contender must be in the store earlier.
-pub fn call<T>(member: &Member, request: &Request<T>) -> Result<Call, Status> {
-    let metadata = request.metadata();
-    require_leader(member, metadata)?;
-    let mut call = Call::new(member, Connection::of(request), deadline::of_wait(metadata)?);
-    call.needs_leader = wants_leader(metadata);
-    call.placed_by = Some(Instant::now() + ETCD_REQUEST_MAX);
-    Ok(call)
+/// Handles a request that may wait for its turn as long as its caller does. Its contender must be in the store earlier.
+pub async fn waiting<Q, A, F>(mut request: Request<Q>, run: impl FnOnce(Call, LockWait, Q) -> F) -> Reply<A>
+where
+    F: Future<Output = Result<A>>,
+{
+    let call = call_of(&mut request)?;
+    let member = Arc::clone(call.member());
+    require_leader(&member, request.metadata())?;
+    let mut wait = LockWait::new(&member, deadline::of_wait(request.metadata())?);
+    wait.needs_leader = wants_leader(request.metadata());
+    wait.placed_by = Some(Instant::now() + ETCD_REQUEST_MAX);
+    run(call, wait, request.into_inner()).await.map(Response::new).map_err(|refused| without_code(&member, refused))
+}
+
+/// Handles another request of `Lock` or `Election`.
+pub async fn at_once<Q, A, F>(mut request: Request<Q>, run: impl FnOnce(Call, Q) -> F) -> Reply<A>
+where
+    F: Future<Output = Result<A>>,
+{
+    let call = timed_call(&mut request)?;
+    let member = Arc::clone(call.member());
+    run(call, request.into_inner()).await.map(Response::new).map_err(|refused| without_code(&member, refused))
 }
 
 /// The contender of a request. Without a lease it gets one of its own, of a minute.
 pub fn wanted(name: &Name, lease: i64, value: Bytes, renews_value: bool) -> Result<(LeaseId, AcquireSpec)> {
     let given = LeaseId::new(lease);
-    let lease = given.unwrap_or_else(member::new_lease_id);
+    let lease = given.unwrap_or_else(new_lease_id);
     let owner = given.map_or(Owner::Ttl { lease, ttl_ms: CONTENDER_TTL_MS }, Owner::Lease);
     let put = Put::new(name.key(lease, None)?, value, owner);
     Ok((lease, AcquireSpec { renews_value, ..AcquireSpec::exclusive(put, 0) }))
@@ -52,13 +67,13 @@ pub fn wanted(name: &Name, lease: i64, value: Bytes, renews_value: bool) -> Resu
 /// caller named.
 pub async fn acquire(
     handle: &LockHandle,
-    call: Call,
+    wait: LockWait,
     wanted: &AcquireSpec,
     given: i64,
     gone: &'static str,
 ) -> Result<Held> {
-    let deadline = call.deadline;
-    let error = match locks::acquire(handle, call, wanted).await {
+    let deadline = wait.deadline;
+    let error = match locks::acquire(handle, wait, wanted).await {
         Ok(held) => return Ok(held),
         Err(error) => error,
     };
@@ -98,16 +113,16 @@ pub fn refusal(error: LockError, gone: &'static str) -> EtcdError {
     }
 }
 
-async fn lock(locks: &Locks, who: Principal, call: Call, request: LockRequest) -> Result<LockResponse> {
-    let handle = locks.lock(&who, &request.name);
+async fn lock(call: Call, wait: LockWait, request: LockRequest) -> Result<LockResponse> {
+    let handle = call.lock(&request.name);
     let (_, wanted) = wanted(&handle.name, request.lease, Bytes::new(), false)?;
-    let held = acquire(&handle, call, &wanted, request.lease, "mutex: session is expired").await?;
-    Ok(LockResponse { header: Some(header(&locks.member, held.revision)), key: held.key.into_bytes() })
+    let held = acquire(&handle, wait, &wanted, request.lease, "mutex: session is expired").await?;
+    Ok(LockResponse { header: Some(header(call.member(), held.revision)), key: held.key.into_bytes() })
 }
 
-async fn unlock(member: &Member, who: Principal, request: UnlockRequest, end: Instant) -> Result<UnlockResponse> {
+async fn unlock(call: Call, request: UnlockRequest) -> Result<UnlockResponse> {
     let delete = pb::DeleteRangeRequest { key: request.key, range_end: Bytes::new(), prev_kv: false };
-    let written = member.write(&who, None, Command::Delete(requests::delete(delete)?), end).await?;
+    let written = call.write(None, Command::Delete(requests::delete(delete)?)).await?;
     match written.done {
         Done::Delete(_) => Ok(UnlockResponse { header: Some(etcd_header(written.header)) }),
         done => Err(unexpected_outcome(&done).into()),
@@ -115,17 +130,12 @@ async fn unlock(member: &Member, who: Principal, request: UnlockRequest, end: In
 }
 
 #[tonic::async_trait]
-impl Lock for LockService {
-    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let (who, call) = (caller(&request), call(&self.0.member, &request)?);
-        let locked = lock(&self.0, who, call, request.into_inner()).await;
-        locked.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+impl Lock for EtcdLock {
+    async fn lock(&self, request: Request<LockRequest>) -> Reply<LockResponse> {
+        waiting(request, lock).await
     }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
-        require_leader(&self.0.member, request.metadata())?;
-        let (who, end) = (caller(&request), deadline_of(request.metadata())?);
-        let done = unlock(&self.0.member, who, request.into_inner(), end).await;
-        done.map(Response::new).map_err(|refused| without_code(&self.0.member, refused))
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
+        at_once(request, unlock).await
     }
 }

@@ -4,50 +4,46 @@
 //! - This member answers alone, so all calls except `MoveLeader` work when there is no quorum.
 //! - As in etcd, hashes need an administrator. Here, the right to change the cluster is enough.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use quorate_base::error::RequestError;
-use quorate_consensus::archive::EtcdEnding;
-use quorate_member::member::{Member, Weight};
+use quorate_member::{Call, EtcdEnding, Freshness, MemberStatus, SnapshotError, Weight, anyone};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcd::etcdserverpb::maintenance_server::Maintenance;
-use quorate_proto::{MemberId, Revision};
+use quorate_proto::{MemberId, Revision, v1};
 use quorate_state::accounts::Right;
-use quorate_state::command::Principal;
-use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status};
 
 use super::errors::{self, EtcdError, Result};
-use super::{WIRE_VERSION, has_leader, header, unary_for};
+use super::{WIRE_VERSION, header, unary};
 use crate::answers::convert::count;
-use crate::native::archive_stream;
+use crate::answers::errors::Refusal;
 use crate::{Reply, ReplyStream};
 
 /// The compaction revision in etcd's messages for a store that was never compacted.
 const NEVER_COMPACTED: i64 = -1;
 
-pub struct MaintenanceService(pub Arc<Member>);
+pub struct EtcdMaintenance;
 
-async fn status(member: &Member, _: Principal, _: pb::StatusRequest, _: Instant) -> Result<pb::StatusResponse> {
-    let read =
-        member.read(Weight::Light, |view| Ok((view.revision(), view.applied().map_or(0, |applied| applied.index))));
+async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
+    let read = call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, _| {
+        Ok((view.revision(), view.applied().map_or(0, |applied| applied.index)))
+    });
     let (revision, applied) = read.await?;
-    let status = member.consensus.status();
-    let own = status.members.iter().find(|record| record.id == member.identity.member_id);
-    let size = count(member.consensus.store().bytes());
+    let status = call.member().status();
+    let size = count(status.store_bytes);
     let mut problems = Vec::new();
-    if !has_leader(member) {
+    if !call.member().has_leader() {
         problems.push(errors::NO_LEADER.text.into_owned());
     }
-    for alarm in alarms_of(member) {
+    for alarm in alarms_of(&status) {
         problems.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
     }
     Ok(pb::StatusResponse {
-        header: Some(header(member, revision)),
+        header: Some(header(call.member(), revision)),
         version: WIRE_VERSION.to_owned(),
         db_size: size,
         leader: status.leader.map_or(0, MemberId::get),
@@ -56,49 +52,43 @@ async fn status(member: &Member, _: Principal, _: pb::StatusRequest, _: Instant)
         raft_applied_index: applied.max(status.applied_index),
         errors: problems,
         db_size_in_use: size,
-        is_learner: own.is_some_and(|own| own.learner),
+        is_learner: status.own().is_some_and(|own| own.learner),
         storage_version: WIRE_VERSION.to_owned(),
-        db_size_quota: count(member.store_bytes_max()),
+        db_size_quota: count(status.store_bytes_max()),
         downgrade_info: Some(pb::DowngradeInfo::default()),
     })
 }
 
-fn alarms_of(member: &Member) -> Vec<pb::AlarmMember> {
-    let raised = [
-        (member.consensus.disk().is_short(), pb::AlarmType::Nospace),
-        (member.consensus.diverged().is_some(), pb::AlarmType::Corrupt),
-    ];
+fn alarms_of(status: &MemberStatus) -> Vec<pb::AlarmMember> {
+    let raised = [(status.is_short_of_space(), pb::AlarmType::Nospace), (status.is_diverged(), pb::AlarmType::Corrupt)];
     let own = |(_, alarm): (bool, pb::AlarmType)| pb::AlarmMember {
-        member_id: member.identity.member_id.get(),
+        member_id: status.identity.member_id.get(),
         alarm: alarm.into(),
     };
     raised.into_iter().filter(|(raised, _)| *raised).map(own).collect()
 }
 
-async fn alarm(member: &Member, who: Principal, request: pb::AlarmRequest, _: Instant) -> Result<pb::AlarmResponse> {
+async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let only_reads = request.action == AlarmAction::Get as i32;
-    member.check(&who, if only_reads { Vec::new() } else { vec![Right::Cluster] }).await?;
+    call.check(if only_reads { Vec::new() } else { vec![Right::Cluster] }).await?;
     if request.action() == AlarmAction::Activate {
         return Err(EtcdError::unimplemented("raising an alarm", "alarms come and go with their cause"));
     }
     // To disarm an alarm has no effect: it stays as long as its cause.
-    let mut alarms = if only_reads { alarms_of(member) } else { Vec::new() };
+    let mut alarms = if only_reads { alarms_of(&call.member().status()) } else { Vec::new() };
     if request.alarm != pb::AlarmType::None as i32 {
         alarms.retain(|alarm| alarm.alarm == request.alarm);
     }
-    Ok(pb::AlarmResponse { header: Some(header(member, member.hub.revision())), alarms })
+    Ok(pb::AlarmResponse { header: Some(header(call.member(), call.member().revision())), alarms })
 }
 
 /// The hash of the readable content up to `at`, with that revision, the compaction revision and the store's revision.
-async fn content(
-    member: &Member,
-    who: Principal,
-    at: Option<Revision>,
-) -> Result<(u32, Revision, Revision, Revision), RequestError> {
-    let read = member.read_if(
-        move |view| view.may(&who, &Right::Cluster),
+async fn content(call: &Call, at: Option<Revision>) -> Result<(u32, Revision, Revision, Revision), RequestError> {
+    let read = call.read_if(
+        Freshness::LOCAL,
+        |view, who| view.may(who, &Right::Cluster),
         Weight::Heavy,
-        move |view| {
+        move |view, _| {
             let hash = view.content_hash(at)?;
             let [high, low] = [hash >> 32, hash & u64::from(u32::MAX)].map(|half| u32::try_from(half).unwrap_or(0));
             Ok((high ^ low, at.unwrap_or(view.revision()), view.compact_revision(), view.revision()))
@@ -107,21 +97,16 @@ async fn content(
     read.await
 }
 
-async fn hash(member: &Member, who: Principal, _: pb::HashRequest, _: Instant) -> Result<pb::HashResponse> {
-    let (hash, _, _, revision) = content(member, who, None).await?;
-    Ok(pb::HashResponse { header: Some(header(member, revision)), hash })
+async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
+    let (hash, _, _, revision) = content(&call, None).await?;
+    Ok(pb::HashResponse { header: Some(header(call.member(), revision)), hash })
 }
 
-async fn hash_kv(
-    member: &Member,
-    who: Principal,
-    request: pb::HashKvRequest,
-    _: Instant,
-) -> Result<pb::HashKvResponse> {
+async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
     let at = (request.revision > 0).then_some(Revision(request.revision));
-    let (hash, hashed, compacted, revision) = content(member, who, at).await?;
+    let (hash, hashed, compacted, revision) = content(&call, at).await?;
     Ok(pb::HashKvResponse {
-        header: Some(header(member, revision)),
+        header: Some(header(call.member(), revision)),
         hash,
         compact_revision: if compacted == Revision::ZERO { NEVER_COMPACTED } else { compacted.get() },
         hash_revision: hashed.get(),
@@ -129,20 +114,20 @@ async fn hash_kv(
 }
 
 /// With a leader, a snapshot has all acknowledged writes. Without one, it has what this member has, as in etcd.
-async fn may_save(member: &Member, who: Principal, _: pb::SnapshotRequest, deadline: Instant) -> Result<()> {
-    if has_leader(member) {
-        member.barrier(deadline).await?;
-    }
-    Ok(member.check(&who, vec![Right::Snapshot]).await?)
+async fn snapshot(call: Call, _: pb::SnapshotRequest) -> Result<ReplyStream<pb::SnapshotResponse>> {
+    let chunks = call.snapshot(Freshness::linearizable_if(call.member().has_leader())).await?;
+    Ok(Box::pin(with_ending(ReceiverStream::new(chunks))))
 }
 
 /// The archive with its [`EtcdEnding`]. As in etcd, the hash is a message of its own, and does not count as remaining.
-fn snapshot(member: Arc<Member>) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> {
+fn with_ending(
+    chunks: impl Stream<Item = Result<v1::SnapshotChunk, SnapshotError>>,
+) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> {
     let part = |blob: Bytes, remaining_bytes| {
         Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version: WIRE_VERSION.to_owned() })
     };
     let (mut ending, mut remaining) = (Some(EtcdEnding::new()), 0);
-    let chunks = archive_stream::open(member).map(Some).chain(stream::iter([None]));
+    let chunks = chunks.map(Some).chain(stream::iter([None]));
     chunks.flat_map(move |chunk| {
         stream::iter(match (chunk, ending.take()) {
             (Some(Ok(chunk)), Some(mut unfinished)) => {
@@ -151,7 +136,7 @@ fn snapshot(member: Arc<Member>) -> impl Stream<Item = Result<pb::SnapshotRespon
                 remaining = (remaining + EtcdEnding::padded(chunk.total_bytes)).saturating_sub(chunk.data.len() as u64);
                 vec![part(chunk.data, remaining)]
             }
-            (Some(Err(failure)), _) => vec![Err(failure)],
+            (Some(Err(failure)), _) => vec![Err(Refusal::from(failure).into())],
             (None, Some(ending)) => ending.finish().into_iter().map(|blob| part(blob.into(), 0)).collect(),
             // An archive that has failed gets no hash.
             (_, None) => Vec::new(),
@@ -160,37 +145,22 @@ fn snapshot(member: Arc<Member>) -> impl Stream<Item = Result<pb::SnapshotRespon
 }
 
 /// There is nothing to do, because the store frees space by itself.
-async fn defragment(
-    member: &Member,
-    who: Principal,
-    _: pb::DefragmentRequest,
-    _: Instant,
-) -> Result<pb::DefragmentResponse> {
-    member.check(&who, vec![Right::Cluster]).await?;
-    Ok(pb::DefragmentResponse { header: Some(header(member, member.hub.revision())) })
+async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
+    call.check(vec![Right::Cluster]).await?;
+    Ok(pb::DefragmentResponse { header: Some(header(call.member(), call.member().revision())) })
 }
 
-async fn move_leader(
-    member: &Member,
-    who: Principal,
-    request: pb::MoveLeaderRequest,
-    deadline: Instant,
-) -> Result<pb::MoveLeaderResponse> {
-    member.authorise(&who, Right::Cluster, deadline).await?;
+async fn move_leader(call: Call, request: pb::MoveLeaderRequest) -> Result<pb::MoveLeaderResponse> {
+    let operator = call.operator().await?;
     let to = MemberId::new(request.target_id).ok_or(errors::BAD_TRANSFEREE)?;
-    let moved = member.consensus.transfer_leader(Some(to), deadline).await;
+    let moved = operator.transfer_leader(Some(to)).await;
     moved.map_err(|error| EtcdError::of_change(error, errors::BAD_TRANSFEREE))?;
-    Ok(pb::MoveLeaderResponse { header: Some(header(member, member.hub.revision())) })
+    Ok(pb::MoveLeaderResponse { header: Some(header(call.member(), call.member().revision())) })
 }
 
 /// No version of etcd can open this store, so no target is valid.
-async fn downgrade(
-    member: &Member,
-    who: Principal,
-    request: pb::DowngradeRequest,
-    _: Instant,
-) -> Result<pb::DowngradeResponse> {
-    member.check(&who, vec![Right::Cluster]).await?;
+async fn downgrade(call: Call, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse> {
+    call.check(vec![Right::Cluster]).await?;
     let parts: Vec<_> = request.version.split('.').map(str::parse::<u32>).collect();
     Err(match &parts[..] {
         _ if request.action() == DowngradeAction::Cancel => errors::NO_DOWNGRADE,
@@ -200,39 +170,38 @@ async fn downgrade(
 }
 
 #[tonic::async_trait]
-impl Maintenance for MaintenanceService {
+impl Maintenance for EtcdMaintenance {
     type SnapshotStream = ReplyStream<pb::SnapshotResponse>;
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Reply<pb::AlarmResponse> {
-        unary_for(&self.0, request, alarm).await
+        unary(request, alarm).await
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        unary_for(&self.0, request, status).await
+        unary(request, status).await
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Reply<pb::DefragmentResponse> {
-        unary_for(&self.0, request, defragment).await
+        unary(request, defragment).await
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Reply<pb::HashResponse> {
-        unary_for(&self.0, request, hash).await
+        unary(request, hash).await
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Reply<pb::HashKvResponse> {
-        unary_for(&self.0, request, hash_kv).await
+        unary(request, hash_kv).await
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Reply<Self::SnapshotStream> {
-        unary_for(&self.0, request, may_save).await?;
-        Ok(Response::new(Box::pin(snapshot(Arc::clone(&self.0)))))
+        unary(request, snapshot).await
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Reply<pb::MoveLeaderResponse> {
-        unary_for(&self.0, request, move_leader).await
+        unary(request, move_leader).await
     }
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Reply<pb::DowngradeResponse> {
-        unary_for(&self.0, request, downgrade).await
+        unary(request, downgrade).await
     }
 }

@@ -27,20 +27,17 @@ mod watch;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use quorate_consensus::Leadership;
-use quorate_member::access::caller;
-use quorate_member::locks::Locks;
-use quorate_member::member::Member;
+use quorate_member::{Call, Member};
 use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use quorate_proto::{Revision, v1};
-use quorate_state::command::Principal;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::RoutesBuilder;
 use tonic::{Request, Response, Status};
 
+use crate::call_of;
 use crate::requests::deadline;
-use crate::requests::limits::{ETCD_REQUEST_MAX, MESSAGE_EXTRA_BYTES};
+use crate::requests::limits::ETCD_REQUEST_MAX;
 use crate::watches::WatchService;
 use errors::Result;
 pub(super) use errors::{EtcdError, TOO_MANY_OPS};
@@ -52,24 +49,17 @@ pub const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.
 pub const WIRE_VERSION: &str = "3.6.0";
 
 /// Adds the services of the etcd API to the client port.
-pub fn add_services(routes: &mut RoutesBuilder, locks: &Locks) {
-    let member = &locks.member;
-    let bytes_max = member.limits.request_bytes_max + MESSAGE_EXTRA_BYTES;
-    let kv = pb::kv_server::KvServer::new(kv::KvService(Arc::clone(member))).max_decoding_message_size(bytes_max);
+pub fn add_services(routes: &mut RoutesBuilder, bytes_max: usize) {
+    let election = v3electionpb::election_server::ElectionServer::new(election::EtcdElection);
     routes
-        .add_service(kv)
-        .add_service(WatchService::<watch::Watches>::new(Arc::clone(member)))
-        .add_service(pb::lease_server::LeaseServer::new(lease::LeaseService(Arc::clone(member))))
-        .add_service(pb::cluster_server::ClusterServer::new(cluster::ClusterService(Arc::clone(member))))
-        .add_service(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService(Arc::clone(
-            member,
-        ))))
-        .add_service(pb::auth_server::AuthServer::new(auth::AuthService(Arc::clone(member))))
-        .add_service(v3lockpb::lock_server::LockServer::new(lock::LockService(locks.clone())))
-        .add_service(
-            v3electionpb::election_server::ElectionServer::new(election::ElectionService(locks.clone()))
-                .max_decoding_message_size(bytes_max),
-        );
+        .add_service(pb::kv_server::KvServer::new(kv::EtcdKv).max_decoding_message_size(bytes_max))
+        .add_service(WatchService::<watch::EtcdWatches>::new())
+        .add_service(pb::lease_server::LeaseServer::new(lease::EtcdLease))
+        .add_service(pb::cluster_server::ClusterServer::new(cluster::EtcdCluster))
+        .add_service(pb::maintenance_server::MaintenanceServer::new(maintenance::EtcdMaintenance))
+        .add_service(pb::auth_server::AuthServer::new(auth::EtcdAuth))
+        .add_service(v3lockpb::lock_server::LockServer::new(lock::EtcdLock))
+        .add_service(election.max_decoding_message_size(bytes_max));
 }
 
 /// The deadline of a request: that of its caller, but at most [`ETCD_REQUEST_MAX`].
@@ -80,26 +70,26 @@ fn deadline_of(metadata: &MetadataMap) -> Result<Instant> {
     Ok(Instant::now() + timeout.min(ETCD_REQUEST_MAX))
 }
 
-/// Handles one request for its caller. If the client requires a leader and there is none, it is refused at once.
-async fn unary_for<'r, Q, A, F>(
-    member: &'r Member,
-    request: Request<Q>,
-    run: impl FnOnce(&'r Member, Principal, Q, Instant) -> F,
-) -> Result<Response<A>, Status>
+/// The call of a request. If the client requires a leader and there is none, it is refused at once.
+fn timed_call<Q>(request: &mut Request<Q>) -> Result<Call, Status> {
+    let call = call_of(request)?.until(deadline_of(request.metadata())?);
+    require_leader(call.member(), request.metadata())?;
+    Ok(call)
+}
+
+/// Handles one request.
+async fn unary<Q, A, F>(mut request: Request<Q>, run: impl FnOnce(Call, Q) -> F) -> Result<Response<A>, Status>
 where
     F: Future<Output = Result<A>>,
 {
-    let deadline = deadline_of(request.metadata())?;
-    require_leader(member, request.metadata())?;
-    match run(member, caller(&request), request.into_inner(), deadline).await {
-        Ok(answer) => Ok(Response::new(answer)),
-        Err(refused) => Err(or_corrupt(member, refused).into()),
-    }
+    let call = timed_call(&mut request)?;
+    let member = Arc::clone(call.member());
+    run(call, request.into_inner()).await.map(Response::new).map_err(|refused| or_corrupt(&member, refused).into())
 }
 
 /// Replaces `UNHEALTHY` by `CORRUPT` if this member cannot serve because members have different digests.
 fn or_corrupt(member: &Member, refused: EtcdError) -> EtcdError {
-    let differs = refused == errors::UNHEALTHY && member.consensus.diverged().is_some();
+    let differs = refused == errors::UNHEALTHY && member.status().is_diverged();
     if differs { errors::CORRUPT } else { refused }
 }
 
@@ -115,14 +105,14 @@ fn wants_leader(metadata: &MetadataMap) -> bool {
 
 /// Refuses the request if the client requires a leader and there is none.
 fn require_leader(member: &Member, metadata: &MetadataMap) -> Result<(), Status> {
-    if wants_leader(metadata) && !has_leader(member) { Err(errors::NO_LEADER.into()) } else { Ok(()) }
+    if wants_leader(metadata) && !member.has_leader() { Err(errors::NO_LEADER.into()) } else { Ok(()) }
 }
 
 /// Completes when a stream has to end, with the status for the client. Reasons: this member stops, or the client
 /// requires a leader and contact with it is lost.
 fn stream_over(member: &Arc<Member>, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
     let (closing, needs_leader) = (member.until_closing(), wants_leader(metadata));
-    let mut contact = member.hub.contact_lost();
+    let mut contact = member.contact_lost();
     Box::pin(async move {
         tokio::select! {
             biased;
@@ -131,12 +121,6 @@ fn stream_over(member: &Arc<Member>, metadata: &MetadataMap) -> BoxFuture<'stati
             _ = contact.wait_for(|lost| *lost), if needs_leader => errors::NO_LEADER.into(),
         }
     })
-}
-
-/// Whether this member knows a leader, and has recently heard from it.
-pub fn has_leader(member: &Member) -> bool {
-    let known = !matches!(*member.consensus.leadership().borrow(), Leadership::Following { leader: None });
-    known && !*member.hub.contact_lost().borrow()
 }
 
 /// The header of a response that reflects `revision`.

@@ -7,17 +7,14 @@
 //!   stream ends with an error. Only a range that is not sorted by key is read at once.
 //! - The caller needs the right to read the whole range for each chunk.
 
-use std::sync::Arc;
-
 use futures::stream::{self, StreamExt as _};
 use quorate_base::error::RequestError;
-use quorate_member::member::{Member, Weight};
+use quorate_member::{Call, Freshness, Weight};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::{Key, Revision};
-use quorate_state::command::{Principal, RangeQuery, Refine, Span};
+use quorate_state::command::{RangeQuery, Refine, Span};
 use quorate_state::outcome::RangeDone;
-use tokio::time::Instant;
 
 use super::errors::EtcdError;
 use super::{answers, header, kv, requests};
@@ -30,12 +27,7 @@ const CHUNK_BYTES: usize = 1_572_864;
 type Chunks = ReplyStream<pb::RangeStreamResponse>;
 
 /// Checks the request and reads the first chunk.
-pub async fn open(
-    member: Arc<Member>,
-    who: Principal,
-    request: pb::RangeRequest,
-    deadline: Instant,
-) -> Result<Chunks, EtcdError> {
+pub async fn open(call: Call, request: pb::RangeRequest) -> Result<Chunks, EtcdError> {
     let (serializable, order, target) = (request.serializable, request.sort_order, request.sort_target);
     let query = requests::range(request)?;
     let is_by_key = order == SortOrder::Ascend as i32 && target == SortTarget::Key as i32;
@@ -46,14 +38,14 @@ pub async fn open(
         return Err(EtcdError::not_streamed("revision filters"));
     }
     if !serializable {
-        member.barrier(deadline).await?;
+        call.barrier().await?;
     }
     if query.refine.sort.is_some() {
-        let (done, revision) = kv::read(&member, &who, query).await?;
-        return Ok(cut(answers::range(done, header(&member, revision))));
+        let (done, revision) = kv::read(&call, query).await?;
+        return Ok(cut(answers::range(done, header(call.member(), revision))));
     }
     let asked = query.span.clone();
-    let mut reader = Reader { member, who, asked, query, chunk_keys: FIRST_KEYS, revision: None, sent: 0, over: false };
+    let mut reader = Reader { call, asked, query, chunk_keys: FIRST_KEYS, revision: None, sent: 0, over: false };
     // An error in the request refuses the call itself, before a stream begins.
     let first = reader.next().await?;
     let others = stream::unfold(Some(reader), |reader| async {
@@ -84,8 +76,7 @@ fn cut(mut answer: pb::RangeResponse) -> Chunks {
 
 /// The part of a range that is still to be read.
 struct Reader {
-    member: Arc<Member>,
-    who: Principal,
+    call: Call,
     /// The whole range of the request. `query` has the part that is left.
     asked: Span,
     query: RangeQuery,
@@ -100,9 +91,9 @@ impl Reader {
         let limit = self.query.limit.map_or(self.chunk_keys, |limit| limit.min(self.chunk_keys));
         let chunk = RangeQuery { limit: Some(limit), count_all: false, ..self.query.clone() };
         let (mut done, revision) = if self.query.count_only {
-            kv::read(&self.member, &self.who, self.query.clone()).await?
+            kv::read(&self.call, self.query.clone()).await?
         } else {
-            let read = self.member.read_keys(&self.who, self.asked.clone(), Weight::Heavy, move |view| {
+            let read = self.call.read(Freshness::LOCAL, self.asked.clone(), Weight::Heavy, move |view| {
                 Ok((view.range(&chunk)?, view.revision()))
             });
             read.await?
@@ -121,7 +112,7 @@ impl Reader {
         if !self.query.count_only {
             done.count = if done.more { self.count_all().await? } else { self.sent };
         }
-        let response = answers::range(done, header(&self.member, pinned));
+        let response = answers::range(done, header(self.call.member(), pinned));
         Ok(pb::RangeStreamResponse { range_response: Some(response) })
     }
 
@@ -149,6 +140,6 @@ impl Reader {
     /// The number of keys, including those beyond the limit.
     async fn count_all(&self) -> Result<u64, RequestError> {
         let query = RangeQuery { span: self.asked.clone(), limit: None, count_only: true, ..self.query.clone() };
-        Ok(kv::read(&self.member, &self.who, query).await?.0.count)
+        Ok(kv::read(&self.call, query).await?.0.count)
     }
 }

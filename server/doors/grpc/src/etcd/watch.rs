@@ -13,13 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_member::access::call::OpenWatches;
-use quorate_member::member::Member;
-use quorate_member::watch::{Interest, OnContactLoss, Scope, Session, WatchNotice, WatchOver, WatchSpec, Wire};
+use quorate_member::watch::{Interest, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec, Wire};
+use quorate_member::{Call, Member, Watches};
 use quorate_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcd::{etcdserverpb as pb, mvccpb};
 use quorate_proto::{Key, Revision};
-use quorate_state::command::Principal;
 use quorate_state::outcome::{AccessError, Change, KeyValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -40,14 +38,13 @@ struct Open {
 }
 
 /// The watches of one stream. The session's tag of a watch is its id as an unsigned number.
-pub struct Watches {
+pub struct EtcdWatches {
     member: Arc<Member>,
     open: HashMap<i64, Open>,
-    counted: OpenWatches,
     next_id: i64,
 }
 
-impl WatchApi for Watches {
+impl WatchApi for EtcdWatches {
     type Request = pb::WatchRequest;
     type Response = pb::WatchResponse;
     type Event = mvccpb::Event;
@@ -55,21 +52,17 @@ impl WatchApi for Watches {
     const WIRE: Wire = Wire::Etcd;
     const EVENTS_FIELD: u8 = field_of_messages(11);
 
-    fn open(member: &Arc<Member>, who: &Principal, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
+    fn open(call: &Call, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
+        let member = call.member();
         require_leader(member, metadata)?;
         Ok(OpenedStream {
-            api: Self {
-                member: Arc::clone(member),
-                open: HashMap::new(),
-                counted: OpenWatches::of_current_call(),
-                next_id: 0,
-            },
-            session: member.watches(who, OnContactLoss::Wait),
+            api: Self { member: Arc::clone(member), open: HashMap::new(), next_id: 0 },
+            session: call.watches(OnContactLoss::Wait),
             over: stream_over(member, metadata),
         })
     }
 
-    fn request(&mut self, request: pb::WatchRequest, session: &mut Session, frames: &mut Frames) {
+    fn request(&mut self, request: pb::WatchRequest, session: &mut Watches, frames: &mut Frames) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 if let Err(reason) = self.create(create, session) {
@@ -85,10 +78,7 @@ impl WatchApi for Watches {
 
     /// An error ends the stream. Clients then open another stream, but they would not repeat a watch that was
     /// cancelled.
-    fn notice(&mut self, notice: WatchNotice, session: &Session, frames: &mut Frames) -> Result<(), Status> {
-        if matches!(notice, WatchNotice::Ended { .. }) {
-            self.counted.remove();
-        }
+    fn notice(&mut self, notice: WatchNotice, session: &Watches, frames: &mut Frames) -> Result<(), Status> {
         let response = match notice {
             WatchNotice::Created { tag, revision } => {
                 pb::WatchResponse { created: true, ..self.response(tag, revision) }
@@ -105,7 +95,7 @@ impl WatchApi for Watches {
             }
             WatchNotice::Ended { tag, over } => {
                 let is_created = self.open.get(&id(tag)).is_some_and(|open| open.said > Revision::ZERO);
-                let response = self.response(tag, self.member.hub.revision());
+                let response = self.response(tag, self.member.revision());
                 // Another watch may already have this id.
                 if !session.contains(tag) {
                     self.open.remove(&id(tag));
@@ -148,14 +138,14 @@ impl WatchApi for Watches {
     }
 }
 
-impl Watches {
+impl EtcdWatches {
     /// Opens a watch, or returns the reason for refusing it.
-    fn create(&mut self, create: pb::WatchCreateRequest, session: &mut Session) -> Result<(), String> {
+    fn create(&mut self, create: pb::WatchCreateRequest, session: &mut Watches) -> Result<(), String> {
         if create.start_revision < 0 {
             return Err(errors::COMPACTED.text.into_owned());
         }
         let (id, fragments) = (create.watch_id, create.fragment);
-        let spec = spec(create, self.member.limits.watch_progress)?;
+        let spec = spec(create, self.member.limits().watch_progress)?;
         let id = match id {
             0 => self.free_id(session),
             id if session.contains(tag(id)) => {
@@ -166,17 +156,15 @@ impl Watches {
         if session.len() >= ETCD_WATCHES_MAX {
             return Err(format!("quorate: a stream has at most {ETCD_WATCHES_MAX} watches; open another"));
         }
-        let counted = self.counted.add(|| spec.interest.scope.spans());
-        counted.map_err(|reached| errors::EtcdError::from(reached).text.into_owned())?;
+        session.create(tag(id), spec).map_err(|reached| errors::EtcdError::from(reached).text.into_owned())?;
         self.open.insert(id, Open { fragments, said: Revision::ZERO });
-        session.create(tag(id), spec);
         Ok(())
     }
 
     /// The response to a request for a watch that is refused.
     fn not_created(&self, reason: String) -> pb::WatchResponse {
         pb::WatchResponse {
-            header: Some(header(&self.member, self.member.hub.revision())),
+            header: Some(header(&self.member, self.member.revision())),
             watch_id: NO_WATCH,
             created: true,
             canceled: true,
@@ -193,7 +181,6 @@ impl Watches {
         response: pb::WatchResponse,
     ) -> Result<pb::WatchResponse, EtcdError> {
         let asks_for_login = error.asks_for_login();
-        self.counted.refused(&error.to_string());
         let refused = EtcdError::from(error);
         // As etcd's own program writes an error.
         let reason = format!("rpc error: code = {:?} desc = {}", refused.code, refused.text);
@@ -208,7 +195,7 @@ impl Watches {
     }
 
     /// The next of 0, 1, 2, … that no client has chosen itself.
-    fn free_id(&mut self, session: &Session) -> i64 {
+    fn free_id(&mut self, session: &Watches) -> i64 {
         loop {
             let id = self.next_id;
             self.next_id = id.checked_add(1).unwrap_or(0);

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use quorate_base::inbound::{Defect, Pace, SMALL_BYTES};
-use quorate_member::access::call::{Call, Client};
+use quorate_member::access::Meter;
 use serde_json::Value as Json;
 use tonic::body::Body;
 
@@ -30,9 +30,8 @@ pub struct BodyReader {
     body: Body,
     buffer: BytesMut,
     bytes_max: usize,
-    client: Arc<Client>,
     /// Holds the bytes of the present message against the limit of the connection.
-    counted: Arc<Call>,
+    counted: Arc<Meter>,
     scanner: Scanner,
     pace: Pace,
     /// Refuses a client without credentials. It runs once, when a message turns out to be large.
@@ -40,10 +39,9 @@ pub struct BodyReader {
 }
 
 impl BodyReader {
-    pub fn new(body: Body, bytes_max: usize, client: &Arc<Client>) -> Self {
-        let (counted, client) = (client.call(None), Arc::clone(client));
+    pub fn new(body: Body, bytes_max: usize, counted: Arc<Meter>) -> Self {
         let (scanner, pace) = Default::default();
-        Self { body, buffer: BytesMut::new(), bytes_max, client, counted, scanner, pace, admission: None }
+        Self { body, buffer: BytesMut::new(), bytes_max, counted, scanner, pace, admission: None }
     }
 
     /// The whole body.
@@ -68,7 +66,7 @@ impl BodyReader {
                     // A stream must not keep the memory of its largest message.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
-                (self.scanner, self.pace, self.counted) = (Scanner::default(), Pace::default(), self.client.call(None));
+                (self.scanner, self.pace, self.counted) = (Scanner::default(), Pace::default(), self.counted.request());
                 return object.map(Some);
             }
             if !self.read_more(self.scanner.depth > 0 || self.buffer.len() > SMALL_BYTES).await? {
@@ -161,13 +159,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use quorate_member::access::call::Calls;
-    use quorate_member::port::connection::Connection;
 
     fn reader(text: &'static str, chunk_bytes: usize) -> BodyReader {
         let chunks = text.as_bytes().chunks(chunk_bytes).map(|chunk| Ok::<_, tonic::Status>(Frame::data(chunk.into())));
-        let client = Arc::new(Calls::default()).client(&Connection::default(), None);
-        BodyReader::new(Body::new(StreamBody::new(futures::stream::iter(chunks))), 64, &client)
+        BodyReader::new(Body::new(StreamBody::new(futures::stream::iter(chunks))), 64, Meter::unlimited())
     }
 
     #[tokio::test]

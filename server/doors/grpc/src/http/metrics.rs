@@ -1,4 +1,4 @@
-//! `/metrics`, in the text format of Prometheus. It has the counters of [`telemetry`](quorate_base::telemetry), the state of
+//! `/metrics`, in the text format of Prometheus. It has the counters of `quorate_base::telemetry`, the state of
 //! the member at this moment, and copies under the names that dashboards for etcd ask for.
 //!
 //! Invariants:
@@ -7,14 +7,12 @@
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
-use prometheus::core::Collector;
+use prometheus::core::Collector as _;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
 use quorate_base::runtime::tasks::Work;
-use quorate_member::member::Member;
-use quorate_state::store::Store as _;
-use quorate_state::view::View;
+use quorate_member::{Call, Freshness, Member, MemberStatus, Weight, anyone};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
@@ -55,21 +53,22 @@ const ETCD_NAMES: [(&str, &str); 26] = [
 /// Scrapes share their threads with long reads, and must leave most of them free.
 static SCRAPES: Semaphore = Semaphore::const_new(2);
 
-pub async fn serve(member: &Arc<Member>) -> Response<Body> {
-    let (_turn, measured) = (SCRAPES.acquire().await, Arc::clone(member));
+pub async fn serve(call: &Call) -> Response<Body> {
+    let (_turn, measured) = (SCRAPES.acquire().await, Arc::clone(call.member()));
+    let content = content(call).await;
     // Counting the open files and asking the disk can take long.
-    match member.tasks.blocking(Work::Look, move || page(&measured)).await {
+    match call.member().tasks().blocking(Work::Look, move || page(&measured, content)).await {
         Ok(Ok(page)) => response(StatusCode::OK, TEXT_FORMAT, whole(page)),
         Ok(Err(error)) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping\n"),
     }
 }
 
-fn page(member: &Member) -> prometheus::Result<String> {
-    let mut families = member.tasks.metrics.gather();
+fn page(member: &Member, content: Vec<Reading>) -> prometheus::Result<String> {
+    let (mut families, status) = (member.tasks().metrics.gather(), member.status());
     families.extend(ProcessCollector::for_self().collect());
     families.extend(info(member)?);
-    for (name, help, value) in consensus(member).into_iter().chain(content(member)).chain(resources(member)) {
+    for (name, help, value) in consensus(&status).into_iter().chain(content).chain(resources(member, &status)) {
         families.extend(single(Opts::new(name, help), value)?);
     }
     for (ours, etcds) in ETCD_NAMES {
@@ -96,12 +95,12 @@ fn single(options: Opts, value: i64) -> prometheus::Result<Vec<MetricFamily>> {
 fn info(member: &Member) -> prometheus::Result<Vec<MetricFamily>> {
     let options = Opts::new("quorate_info", "Always 1. The labels describe this member.")
         .const_label("version", env!("CARGO_PKG_VERSION"))
-        .const_label("member_id", member.identity.member_id.to_string())
-        .const_label("cluster_id", format!("{:016x}", member.identity.cluster_id));
+        .const_label("member_id", member.identity().member_id.to_string())
+        .const_label("cluster_id", format!("{:016x}", member.identity().cluster_id));
     let mut families = single(options, 1)?;
     let cluster_version = WIRE_VERSION.rsplit_once('.').map_or(WIRE_VERSION, |(release, _)| release);
     for (name, label, value) in [
-        ("etcd_server_id", "server_id", format!("{:x}", member.identity.member_id.get())),
+        ("etcd_server_id", "server_id", format!("{:x}", member.identity().member_id.get())),
         ("etcd_server_version", "server_version", WIRE_VERSION.to_owned()),
         ("etcd_cluster_version", "cluster_version", cluster_version.to_owned()),
     ] {
@@ -113,53 +112,52 @@ fn info(member: &Member) -> prometheus::Result<Vec<MetricFamily>> {
 /// The name, the help text and the value of a metric.
 type Reading = (&'static str, &'static str, i64);
 
-fn consensus(member: &Member) -> Vec<Reading> {
-    let (status, own) = (member.consensus.status(), member.identity.member_id);
-    let voters = || status.members.iter().filter(|record| !record.learner);
+fn consensus(status: &MemberStatus) -> Vec<Reading> {
+    let own = status.identity.member_id;
     vec![
         ("quorate_has_leader", "1 if this member hears a leader with a quorum.", status.leader.is_some().into()),
         ("quorate_is_leader", "1 if this member leads.", (status.leader == Some(own)).into()),
-        ("quorate_is_learner", "1 if this member has no vote.", voters().all(|record| record.id != own).into()),
-        ("quorate_voters", "Members with a vote.", count(voters().count() as u64)),
+        ("quorate_is_learner", "1 if this member has no vote.", (!status.is_voter()).into()),
+        ("quorate_voters", "Members with a vote.", count(status.voters())),
         ("quorate_term", "The Raft term.", count(status.term)),
         ("quorate_log_committed_entries_total", "The last committed log index.", count(status.committed_index)),
         ("quorate_log_applied_entries_total", "The last applied log index.", count(status.applied_index)),
         ("quorate_log_bytes", "The size of the log on disk.", count(status.log_bytes)),
-        ("quorate_write_queue_length", "Writes that wait for a batch here.", count(member.consensus.queued_writes())),
+        ("quorate_write_queue_length", "Writes that wait for a batch here.", count(status.queued_writes)),
         (
             "quorate_apply_queue_length",
             "Committed log entries that are not applied yet.",
             count(status.committed_index.saturating_sub(status.applied_index)),
         ),
-        ("quorate_diverged", "1 if members differ without a majority.", member.consensus.diverged().is_some().into()),
+        ("quorate_diverged", "1 if members differ without a majority.", status.is_diverged().into()),
     ]
 }
 
 /// Empty if the store cannot be read. The other metrics matter most then.
-fn content(member: &Member) -> Vec<Reading> {
-    let store = member.consensus.store();
-    let Ok(view) = View::new(store.snapshot()) else { return Vec::new() };
-    vec![
-        ("quorate_revision", "The newest revision.", view.revision().get()),
-        ("quorate_compact_revision", "The oldest readable revision.", view.compact_revision().get()),
-        ("quorate_keys", "Keys in the store.", count(view.counts().keys)),
-        ("quorate_leases", "Leases in the store.", count(view.counts().leases)),
-    ]
+async fn content(call: &Call) -> Vec<Reading> {
+    let read = call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, _| {
+        Ok(vec![
+            ("quorate_revision", "The newest revision.", view.revision().get()),
+            ("quorate_compact_revision", "The oldest readable revision.", view.compact_revision().get()),
+            ("quorate_keys", "Keys in the store.", count(view.counts().keys)),
+            ("quorate_leases", "Leases in the store.", count(view.counts().leases)),
+        ])
+    });
+    read.await.unwrap_or_default()
 }
 
-fn resources(member: &Member) -> Vec<Reading> {
-    let disk = member.consensus.disk();
+fn resources(member: &Member, status: &MemberStatus) -> Vec<Reading> {
     let mut readings = vec![
-        ("quorate_alarms", "Problems that quorate status names.", count(member.alarms().len() as u64)),
-        ("quorate_watches", "Open watches.", count(member.hub.watches() as u64)),
-        ("quorate_slow_watches", "Watches that read stored history.", count(member.hub.slow_watches() as u64)),
-        ("quorate_store_bytes", "The size of the store.", count(member.consensus.store().bytes())),
-        ("quorate_store_max_bytes", "The quota, or the size that the disk allows.", count(member.store_bytes_max())),
-        ("quorate_disk_free_bytes", "Free space on the disk of the store.", count(member.disk_free_bytes())),
-        ("quorate_disk_reserve_bytes", "With less free space, growth is refused.", count(disk.reserve_bytes())),
-        ("quorate_space_short", "1 if the reserve or the quota is reached.", disk.is_short().into()),
+        ("quorate_alarms", "Problems that quorate status names.", count(status.alarms.len() as u64)),
+        ("quorate_watches", "Open watches.", count(status.watches)),
+        ("quorate_slow_watches", "Watches that read stored history.", count(status.slow_watches)),
+        ("quorate_store_bytes", "The size of the store.", count(status.store_bytes)),
+        ("quorate_store_max_bytes", "The quota, or the size that the disk allows.", count(status.store_bytes_max())),
+        ("quorate_disk_free_bytes", "Free space on the disk of the store.", count(status.disk_free_bytes)),
+        ("quorate_disk_reserve_bytes", "With less free space, growth is refused.", count(status.disk_reserve_bytes)),
+        ("quorate_space_short", "1 if the reserve or the quota is reached.", status.is_short_of_space().into()),
     ];
     let expiry = |ends| ("quorate_certificate_expiry_timestamp_seconds", "When the first certificate expires.", ends);
-    readings.extend(member.tls.first_expiry().map(expiry));
+    readings.extend(member.tls().first_expiry().map(expiry));
     readings
 }

@@ -32,35 +32,29 @@ use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use quorate_base::config::HttpAccess;
-use quorate_member::access::call::Client;
-use quorate_member::member::Member;
-use quorate_member::port::connection::Connection;
+use quorate_member::{Connection, Login};
 use serde_json::Value as Json;
 use tonic::body::Body;
-use tonic::service::Routes;
 
-use crate::CompatibleErrors;
-use crate::port::admission::{Counted, Identified};
-use crate::port::layer::Authenticated;
+use crate::port::admission::Admitted;
+use crate::port::compatible_errors::CompatibleErrors;
 
 const PROBES: [&str; 3] = ["livez", "readyz", "health"];
+const ONLY_PROBES: &str = "this address has only /livez, /readyz, /health, /version and /metrics\n";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The gRPC services of one connection, with all layers around them.
-pub type GrpcServices = CompatibleErrors<Counted<Authenticated<Identified<Routes>>>>;
+pub type GrpcServices = CompatibleErrors<Admitted>;
 
 /// Serves the requests of one connection that are not gRPC.
 #[derive(Clone)]
 pub struct Gateway {
-    pub grpc: GrpcServices,
-    pub member: Arc<Member>,
+    /// `None` at the address of `metrics-listen`, which has only probes and metrics.
+    pub grpc: Option<GrpcServices>,
     pub access: Arc<HttpAccess>,
     pub connection: Connection,
-    pub client: Arc<Client>,
     pub has_tls: bool,
-    /// False at the address of `metrics-listen`, which has only probes and metrics.
-    pub has_apis: bool,
 }
 
 /// Whether a request is for the gRPC services.
@@ -105,29 +99,37 @@ impl Gateway {
             return text(StatusCode::OK, "");
         }
         let is_get = matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS);
+        let page = rest.trim_end_matches('/');
         // The gRPC services count the calls of the APIs.
-        if !first.starts_with("v1")
-            && !first.starts_with("v3")
-            && let Err(reached) = self.client.call(None).begin()
-        {
-            return text(StatusCode::TOO_MANY_REQUESTS, format!("{reached}\n"));
-        }
-        match (first, rest.trim_end_matches('/')) {
-            _ if !self.has_apis && !PROBES.contains(&first) && !matches!(first, "metrics" | "version") => {
-                text(StatusCode::NOT_FOUND, "this address has only /livez, /readyz, /health, /version and /metrics\n")
-            }
-            ("v1" | "v3" | "v3beta", _) if !self.is_for_this_host(head) => {
+        match first {
+            "v1" | "v3" | "v3beta" if self.grpc.is_none() => text(StatusCode::NOT_FOUND, ONLY_PROBES),
+            "v1" | "v3" | "v3beta" if !self.is_for_this_host(head) => {
                 let reason = "the member does not answer for this host name; see http-hosts";
                 self.refuse(head, StatusCode::MISDIRECTED_REQUEST, reason, head.headers.get(header::HOST))
             }
-            ("v3" | "v3beta", call) => etcd::serve(self, call, head, body).await,
-            ("v1", "openapi.json") if is_get => response(StatusCode::OK, JSON, whole(openapi::DOCUMENT.clone())),
-            ("v1", _) => native::serve(self, rest, head, body).await,
-            ("livez" | "readyz", check) if is_get => probes::checks(&self.member, first, check, head).await,
-            ("health", "") if is_get => probes::health(&self.member, head).await,
+            "v3" | "v3beta" => etcd::serve(self, page, head, body).await,
+            "v1" if is_get && page == "openapi.json" => {
+                response(StatusCode::OK, JSON, whole(openapi::DOCUMENT.clone()))
+            }
+            "v1" => native::serve(self, rest, head, body).await,
+            _ => self.probe((first, page), is_get, head).await,
+        }
+    }
+
+    /// Serves the paths that belong to no API. They count for the limits, but are too frequent for the audit log.
+    async fn probe(&self, path: (&str, &str), is_get: bool, head: &Parts) -> Response<Body> {
+        let method = quorate_member::Method { login: Login::Ignored, ..quorate_member::Method::new(head.uri.path()) };
+        let call = match self.connection.call(&self.connection.member().register(method), None, None).await {
+            Ok(call) => call,
+            Err(refused) => return text(StatusCode::TOO_MANY_REQUESTS, format!("{}\n", refused.error)),
+        };
+        match path {
+            (probe @ ("livez" | "readyz"), check) if is_get => probes::checks(&call, probe, check, head).await,
+            ("health", "") if is_get => probes::health(&call, head).await,
             ("version", "") if is_get => probes::version(),
-            ("metrics", "") if is_get => metrics::serve(&self.member).await,
+            ("metrics", "") if is_get => metrics::serve(&call).await,
             ("livez" | "readyz" | "health" | "version" | "metrics", "") => not_allowed("GET"),
+            _ if self.grpc.is_none() => text(StatusCode::NOT_FOUND, ONLY_PROBES),
             _ => text(StatusCode::NOT_FOUND, "there is no such path; /v1/openapi.json describes the API\n"),
         }
     }
@@ -135,7 +137,7 @@ impl Gateway {
     /// Refuses a request because of a header, and notes that in the audit log.
     fn refuse(&self, head: &Parts, status: StatusCode, reason: &str, header: Option<&HeaderValue>) -> Response<Body> {
         let header = header.map(HeaderValue::as_bytes).unwrap_or_default().escape_ascii();
-        self.client.call(head.uri.path_and_query().cloned()).refused(&format!("{header}: {reason}"));
+        self.connection.refused(head.uri.path(), &format!("{header}: {reason}"));
         text(status, format!("{reason}\n"))
     }
 

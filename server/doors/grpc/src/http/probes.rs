@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use http::request::Parts;
 use http::{Response, StatusCode};
-use quorate_member::member::{Member, Weight};
+use quorate_member::{Call, Freshness, Weight, anyone};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 
 use super::{json, query, text};
-use crate::etcd::{WIRE_VERSION, has_leader};
+use crate::etcd::WIRE_VERSION;
 
 /// A check fails after this time. An election takes less with the default settings.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -37,30 +37,28 @@ const READY: &[(&str, Check)] = &[
 ];
 
 impl Check {
-    async fn run(self, member: &Member) -> Result<(), String> {
+    async fn run(self, call: &Call) -> Result<(), String> {
         let fails_if = |fails: bool, reason: &str| if fails { Err(reason.to_owned()) } else { Ok(()) };
+        let member = call.member();
         match self {
-            Self::DataCorruption => fails_if(member.consensus.diverged().is_some(), "alarm activated: CORRUPT"),
+            Self::DataCorruption => fails_if(member.status().is_diverged(), "alarm activated: CORRUPT"),
             Self::SerializableRead => {
-                let read = timeout(PATIENCE, member.read(Weight::Light, |view| Ok(view.revision()))).await;
+                let read =
+                    timeout(PATIENCE, call.read_if(Freshness::LOCAL, anyone, Weight::Light, |_, _| Ok(()))).await;
                 read.map_err(|_| "the store does not answer")?.map_err(|error| error.to_string())?;
-                member.tasks.failed().borrow().clone().map_or(Ok(()), Err)
+                member.tasks().failed().borrow().clone().map_or(Ok(()), Err)
             }
             Self::LinearizableRead => {
-                fails_if(!has_leader(member), "etcdserver: no leader")?;
-                member.barrier(Instant::now() + PATIENCE).await.map_err(|error| error.to_string())
+                fails_if(!member.has_leader(), "etcdserver: no leader")?;
+                call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }
-            Self::NonLearner => {
-                let members = member.consensus.status().members;
-                let votes = members.iter().any(|own| own.id == member.identity.member_id && !own.learner);
-                fails_if(!votes, "not supported for learner")
-            }
+            Self::NonLearner => fails_if(!member.status().is_voter(), "not supported for learner"),
         }
     }
 }
 
 /// `/livez` or `/readyz`. If `only` is not empty, it names a single check.
-pub async fn checks(member: &Member, probe: &str, only: &str, head: &Parts) -> Response<Body> {
+pub async fn checks(call: &Call, probe: &str, only: &str, head: &Parts) -> Response<Body> {
     let checks = if probe == "livez" { LIVE } else { READY };
     if !only.is_empty() && checks.iter().all(|(name, _)| *name != only) {
         return text(StatusCode::NOT_FOUND, "there is no such check; ?verbose lists them\n");
@@ -70,7 +68,7 @@ pub async fn checks(member: &Member, probe: &str, only: &str, head: &Parts) -> R
         if !only.is_empty() && *name != only || has(&query, "exclude", name) {
             continue;
         }
-        let result = check.run(member).await;
+        let result = check.run(call).await;
         is_ok &= result.is_ok();
         // Writing to a string cannot fail.
         let _ = match result {
@@ -85,16 +83,17 @@ pub async fn checks(member: &Member, probe: &str, only: &str, head: &Parts) -> R
     }
 }
 
-pub async fn health(member: &Member, head: &Parts) -> Response<Body> {
+pub async fn health(call: &Call, head: &Parts) -> Response<Body> {
     let query = query(head);
-    let alarms = [("NOSPACE", member.consensus.disk().is_short()), ("CORRUPT", member.consensus.diverged().is_some())];
+    let status = call.member().status();
+    let alarms = [("NOSPACE", status.is_short_of_space()), ("CORRUPT", status.is_diverged())];
     let alarm = alarms.into_iter().find(|(name, is_raised)| *is_raised && !has(&query, "exclude", name));
     let reason = match (alarm, has(&query, "serializable", "true")) {
         (Some((name, _)), _) => Some(format!("ALARM {name}")),
-        (None, false) if !has_leader(member) => Some("RAFT NO LEADER".to_owned()),
+        (None, false) if !call.member().has_leader() => Some("RAFT NO LEADER".to_owned()),
         (None, is_local) => {
             let check = if is_local { Check::SerializableRead } else { Check::LinearizableRead };
-            check.run(member).await.err().map(|error| format!("RANGE ERROR:{error}"))
+            check.run(call).await.err().map(|error| format!("RANGE ERROR:{error}"))
         }
     };
     match reason {

@@ -21,12 +21,11 @@ use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
-use quorate_base::error::{Happened, RequestError};
+use quorate_base::error::Happened;
 use quorate_base::inbound::{SMALL_BYTES, descriptors};
-use quorate_member::access::caller::Credentials;
+use quorate_member::Connection;
 use quorate_proto::v1::auth_client::AuthClient;
 use quorate_proto::v1::{ErrorDetail, LoginRequest};
-use quorate_state::command::Principal;
 use serde_json::{Value as Json, json};
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -37,9 +36,9 @@ use tonic::{Extensions, Request, Status};
 use super::body::BodyReader;
 use super::json::{self, Style};
 use super::status::{error_body, failure, failure_with};
-use super::{Gateway, JSON, response};
+use super::{Gateway, GrpcServices, JSON, response};
 use crate::answers::errors::Refusal;
-use crate::port::admission;
+use crate::port::token::token;
 use crate::requests::limits::MESSAGE_EXTRA_BYTES;
 
 /// Headers that mean the same in gRPC.
@@ -76,10 +75,10 @@ impl Gateway {
 
     pub(super) fn reader(&self, method: &MethodDescriptor, head: &Parts, body: Body) -> BodyReader {
         // Base64 needs four bytes for three.
-        let bytes_max = self.member.limits.request_bytes_max / 3 * 4 + MESSAGE_EXTRA_BYTES;
+        let bytes_max = self.connection.member().limits().request_bytes_max / 3 * 4 + MESSAGE_EXTRA_BYTES;
         let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES as u64);
-        let mut reader = BodyReader::new(body, bytes_max, &self.client);
-        if !is_small && self.member.authenticator.is_enabled() {
+        let mut reader = BodyReader::new(body, bytes_max, self.connection.meter());
+        if !is_small && self.connection.member().has_access_control() {
             let (gateway, path, head) = (self.clone(), descriptors::path(method), head.clone());
             reader.admission = Some(Box::pin(async move {
                 gateway.refuse_stranger(path, &head).await.map_err(|status| Refusal {
@@ -94,24 +93,12 @@ impl Gateway {
 
     /// Refuses a request without valid credentials, as the gRPC method with this path would.
     async fn refuse_stranger(&self, path: String, head: &Parts) -> Result<(), Status> {
-        let mut request = http::Request::new(());
-        *request.headers_mut() = self.headers(head).await?;
-        request.extensions_mut().insert(self.connection.clone());
-        let authenticator = &self.member.authenticator;
-        let checked = async {
-            let who = match Credentials::of(&request) {
-                None => Principal::Nobody,
-                Some(credentials) => match authenticator.recognise(credentials)? {
-                    Some(who) => who,
-                    None => authenticator.authenticate(credentials).await?,
-                },
-            };
-            if who == Principal::Nobody { admission::refuse_stranger(&self.member).await } else { Ok(()) }
-        };
-        checked.await.map_err(|error: RequestError| {
-            self.client.call(path.parse().ok()).refused(&error.to_string());
-            crate::refusal(&path, error)
-        })
+        let headers = self.headers(head).await?;
+        self.connection.refuse_stranger(&path, token(&headers)).await.map_err(|error| crate::refusal(&path, error))
+    }
+
+    fn services(&self) -> Result<GrpcServices, Status> {
+        self.grpc.clone().ok_or_else(|| Status::not_found("this address has no API"))
     }
 
     async fn call_with_stream(
@@ -150,12 +137,10 @@ impl Gateway {
     ) -> Result<Answers, Status> {
         let path =
             PathAndQuery::try_from(descriptors::path(method)).map_err(|error| Status::internal(error.to_string()))?;
-        let mut extensions = Extensions::new();
-        extensions.insert(self.connection.clone());
         let metadata = MetadataMap::from_headers(self.headers(head).await?);
-        let mut grpc = tonic::client::Grpc::new(self.grpc.clone()).max_decoding_message_size(usize::MAX);
+        let mut grpc = tonic::client::Grpc::new(self.services()?).max_decoding_message_size(usize::MAX);
         grpc.ready().await.unwrap_or_else(|never: Infallible| match never {});
-        let request = Request::from_parts(metadata, extensions, requests.boxed());
+        let request = Request::from_parts(metadata, Extensions::new(), requests.boxed());
         Ok(grpc.streaming(request, path, DynamicCodec(method.output())).await?.into_inner().boxed())
     }
 
@@ -166,10 +151,11 @@ impl Gateway {
             let value = head.headers.get(name).or_else(|| head.headers.get(format!("{METADATA_PREFIX}{name}")));
             headers.extend(value.map(|value| (HeaderName::from_static(name), value.clone())));
         }
-        if self.member.authenticator.is_enabled()
-            && let Some(login) = headers.get(AUTHORIZATION).and_then(|header| basic_credentials(header, &self.member))
+        if self.connection.member().has_access_control()
+            && let Some(login) =
+                headers.get(AUTHORIZATION).and_then(|header| basic_credentials(header, &self.connection))
         {
-            let token = AuthClient::new(self.grpc.clone()).login(login).await?.into_inner().token;
+            let token = AuthClient::new(self.services()?).login(login).await?.into_inner().token;
             headers.insert(AUTHORIZATION, token.try_into().map_err(|_| Status::internal("the token is not text"))?);
         }
         Ok(headers)
@@ -177,12 +163,12 @@ impl Gateway {
 }
 
 /// The name ends at the first `:`, unless only a longer name is that of a user.
-fn basic_credentials(header: &HeaderValue, member: &quorate_member::member::Member) -> Option<LoginRequest> {
+fn basic_credentials(header: &HeaderValue, connection: &Connection) -> Option<LoginRequest> {
     let (_, encoded) =
         header.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
     let mut splits = decoded.match_indices(':').take(16).map(|(at, _)| (&decoded[..at], &decoded[at + 1..]));
-    let (name, password) = splits.find(|(name, _)| member.authenticator.has_user(name)).or(decoded.split_once(':'))?;
+    let (name, password) = splits.find(|(name, _)| connection.knows_user(name)).or(decoded.split_once(':'))?;
     Some(LoginRequest { name: name.to_owned(), password: password.to_owned() })
 }
 

@@ -6,36 +6,34 @@
 //! - A password is hashed only for a caller who may set it, because a hash takes 100 ms of a processor.
 //! - No answer has a password or a hash. Only the answer to the creation of an API token has its text.
 
-use std::sync::Arc;
-
 use quorate_member::access::{LoginError, api_tokens, sessions};
-use quorate_member::member::{Member, StoreView, Weight};
+use quorate_member::{Call, Freshness, StoreView, Weight, anyone};
 use quorate_proto::v1::auth_server::Auth;
 use quorate_proto::{ApiTokenId, v1};
-use quorate_state::accounts::{AccountChange, ApiToken, ROOT, Role, SecretHash, User};
+use quorate_state::accounts::{AccountChange, ApiToken, ROOT, Role, SecretHash, User, Verdict};
 use quorate_state::command::{Command, Principal};
 use quorate_state::outcome::{AccessError, Done, Fault, Rejection};
 use quorate_state::view::ReadError;
 use tonic::Request;
 
-use super::{Caller, grants, unary_for};
+use super::{grants, unary};
 use crate::Reply;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
 use crate::requests::account_names::new_name;
 use crate::requests::limits::API_TOKEN_NOTE_BYTES_MAX;
 use crate::requests::validate;
 
-pub struct AuthService(pub Arc<Member>);
+pub struct AuthService;
 
-async fn login(member: &Member, caller: Caller, request: v1::LoginRequest) -> Result<v1::LoginResponse> {
-    match member.authenticator.log_in(&request.name, &request.password, caller.deadline).await {
+async fn login(call: Call, request: v1::LoginRequest) -> Result<v1::LoginResponse> {
+    match call.log_in(&request.name, &request.password).await {
         Ok(token) => Ok(v1::LoginResponse {
             expires_ms: sessions::end_of(&token).unwrap_or(0),
             token,
             early_token: String::new(),
         }),
         Err(LoginError::Disabled) => {
-            let session = member.authenticator.log_in_while_disabled(&request.name, &request.password, caller.deadline);
+            let session = call.log_in_while_disabled(&request.name, &request.password);
             Ok(v1::LoginResponse { early_token: session.await.unwrap_or_default(), ..v1::LoginResponse::default() })
         }
         Err(error) => Err(refused(error)),
@@ -49,9 +47,9 @@ fn refused(error: LoginError) -> Refusal {
     }
 }
 
-async fn status(member: &Member, caller: Caller, _: v1::AuthStatusRequest) -> Result<v1::AuthStatusResponse> {
-    let (auth, header) = read(member, &caller, |view| Ok(view.auth())).await?;
-    let (user, token) = match caller.who {
+async fn status(call: Call, _: v1::AuthStatusRequest) -> Result<v1::AuthStatusResponse> {
+    let (auth, header) = read(&call, anyone, |view, _| Ok(view.auth())).await?;
+    let (user, token) = match call.who().clone() {
         Principal::User { name, .. } if auth.enabled => (name, 0),
         Principal::ApiToken(id) if auth.enabled => (String::new(), id.get()),
         _ => (String::new(), 0),
@@ -62,24 +60,20 @@ async fn status(member: &Member, caller: Caller, _: v1::AuthStatusRequest) -> Re
 
 /// Reads from a view that has everything acknowledged before the call. Returns the header of the answer, too.
 async fn read<T: Send + 'static>(
-    member: &Member,
-    caller: &Caller,
-    read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+    call: &Call,
+    may: impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static,
+    read: impl Fn(&StoreView<'_>, &Principal) -> Result<T, ReadError> + Send + 'static,
 ) -> Result<(T, Option<v1::Header>)> {
-    member.wait_until_fresh(None, caller.deadline).await?;
-    let (found, revision) = member.read(Weight::Heavy, move |view| Ok((read(view)?, view.revision()))).await?;
-    Ok((found, Some(member.header(revision))))
+    let read = call
+        .read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, move |view, who| Ok((read(view, who)?, view.revision())));
+    let (found, revision) = read.await?;
+    Ok((found, Some(call.header(revision))))
 }
 
 /// Sends a change to the log. Returns the header and the log index of the answer.
-async fn change(
-    member: &Member,
-    caller: &Caller,
-    id: Option<v1::WriteId>,
-    change: AccountChange,
-) -> Result<(Option<v1::Header>, u64)> {
+async fn change(call: &Call, id: Option<v1::WriteId>, change: AccountChange) -> Result<(Option<v1::Header>, u64)> {
     let id = validate::request_id(id.as_ref())?;
-    let written = member.write(&caller.who, id, Command::Accounts(change), caller.deadline).await?;
+    let written = call.write(id, Command::Accounts(change)).await?;
     let Done::Accounts = written.done else { return Err(unexpected_outcome(&written.done)) };
     Ok((Some(written.header), written.log_index))
 }
@@ -87,9 +81,9 @@ async fn change(
 /// Makes the handler of a change. Its answer has only the header and the log index.
 macro_rules! changes {
     ($($handler:ident: $asked:ident { $($field:ident),* } => $answer:ident, $change:expr;)*) => {$(
-        async fn $handler(member: &Member, caller: Caller, request: v1::$asked) -> Result<v1::$answer> {
+        async fn $handler(call: Call, request: v1::$asked) -> Result<v1::$answer> {
             let v1::$asked { id, $($field),* } = request;
-            let (header, log_index) = change(member, &caller, id, $change).await?;
+            let (header, log_index) = change(&call, id, $change).await?;
             Ok(v1::$answer { header, log_index })
         }
     )*};
@@ -115,10 +109,10 @@ fn api_token_id(id: u64) -> Result<ApiTokenId> {
     ApiTokenId::new(id).ok_or_else(|| Refusal::invalid("token_id is 0, which names no API token"))
 }
 
-async fn enable(member: &Member, caller: Caller, request: v1::AuthEnableRequest) -> Result<v1::AuthEnableResponse> {
-    let has_tls = member.tls.clients.is_on();
+async fn enable(call: Call, request: v1::AuthEnableRequest) -> Result<v1::AuthEnableResponse> {
+    let has_tls = call.member().tls().clients.is_on();
     // If it is enabled already, apply says whether the caller may ask for that.
-    let checked = read(member, &caller, move |view| Ok((view.auth().enabled, has_tls || can_root_log_in(view)?)));
+    let checked = read(&call, anyone, move |view, _| Ok((view.auth().enabled, has_tls || can_root_log_in(view)?)));
     let ((is_enabled, can_log_in), _) = checked.await?;
     if !is_enabled && !can_log_in {
         let text = "no user with the role root has a password, and this member has no TLS for certificates, so nobody \
@@ -126,17 +120,15 @@ async fn enable(member: &Member, caller: Caller, request: v1::AuthEnableRequest)
         return Err(Refusal::precondition(text));
     }
     // Until then, everybody may enable it, whatever its credentials.
-    let caller = if is_enabled { caller } else { Caller { who: Principal::Nobody, ..caller } };
-    let (header, log_index) = change(member, &caller, request.id, AccountChange::Enable).await?;
+    let call = if is_enabled { call } else { call.anonymous() };
+    let (header, log_index) = change(&call, request.id, AccountChange::Enable).await?;
     Ok(v1::AuthEnableResponse { header, log_index })
 }
 
-async fn would_refuse(member: &Member, caller: Caller, _: v1::WouldRefuseRequest) -> Result<v1::WouldRefuseResponse> {
-    let who = caller.who.clone();
-    let checked = read(member, &caller, move |view| Ok(view.may_change_accounts(&who)?.map(|()| view.auth().enabled)));
-    let (is_enabled, header) = checked.await?;
-    let callers = if is_enabled? { Vec::new() } else { member.authenticator.would_refuse() };
-    let others = member.consensus.status().members.into_iter().filter(|other| other.id != member.identity.member_id);
+async fn would_refuse(call: Call, _: v1::WouldRefuseRequest) -> Result<v1::WouldRefuseResponse> {
+    let (callers, revision) = call.would_refuse().await?;
+    let (header, status) = (Some(call.header(revision)), call.member().status());
+    let others = status.members.into_iter().filter(|other| other.id != status.identity.member_id);
     let other_members = others.map(|other| other.client_address).filter(|address| !address.is_empty()).collect();
     Ok(v1::WouldRefuseResponse { header, callers, other_members })
 }
@@ -153,24 +145,20 @@ fn can_root_log_in(view: &StoreView<'_>) -> Result<bool, Fault> {
     Ok(view.api_tokens()?.iter().any(|(_, token)| token.role == ROOT))
 }
 
-async fn user_add(member: &Member, caller: Caller, request: v1::UserAddRequest) -> Result<v1::UserAddResponse> {
+async fn user_add(call: Call, request: v1::UserAddRequest) -> Result<v1::UserAddResponse> {
     let v1::UserAddRequest { id, name, password, no_password } = request;
     let name = new_name(name)?;
     let password = NewPassword::new(password, no_password)?;
     let add = |password| AccountChange::UserAdd { name: name.clone(), password };
-    let (header, log_index) = password.store(member, &caller, id, &name, add).await?;
+    let (header, log_index) = password.store(&call, id, &name, add).await?;
     Ok(v1::UserAddResponse { header, log_index })
 }
 
-async fn set_password(
-    member: &Member,
-    caller: Caller,
-    request: v1::SetPasswordRequest,
-) -> Result<v1::SetPasswordResponse> {
+async fn set_password(call: Call, request: v1::SetPasswordRequest) -> Result<v1::SetPasswordResponse> {
     let v1::SetPasswordRequest { id, name, password, no_password } = request;
     let password = NewPassword::new(password, no_password)?;
     let set = |password| AccountChange::UserPassword { name: name.clone(), password };
-    let (header, log_index) = password.store(member, &caller, id, &name, set).await?;
+    let (header, log_index) = password.store(&call, id, &name, set).await?;
     Ok(v1::SetPasswordResponse { header, log_index })
 }
 
@@ -192,33 +180,25 @@ impl NewPassword {
     /// Hashes the password, if the caller may make the change that it is for, and sends the change to the log.
     async fn store(
         self,
-        member: &Member,
-        caller: &Caller,
+        call: &Call,
         id: Option<v1::WriteId>,
         name: &str,
         with: impl Fn(Option<SecretHash>) -> AccountChange,
     ) -> Result<(Option<v1::Header>, u64)> {
-        let Some(password) = self.0 else { return change(member, caller, id, with(None)).await };
-        let (who, command) = (caller.who.clone(), Command::Accounts(with(Some(SecretHash::UNUSABLE))));
-        let (checked, _) = read(member, caller, move |view| Ok(view.may_run(&who, &command)?)).await?;
-        checked?;
-        let hash = member.authenticator.hash_password(password.clone(), caller.deadline).await.map_err(refused)?;
+        let Some(password) = self.0 else { return change(call, id, with(None)).await };
+        let command = Command::Accounts(with(Some(SecretHash::UNUSABLE)));
+        read(call, move |view, who| view.may_run(who, &command), |_, _| Ok(())).await?;
+        let hash = call.hash_password(password.clone()).await.map_err(refused)?;
         let (id, command) = (validate::request_id(id.as_ref())?, Command::Accounts(with(Some(hash))));
-        let written = member.write(&caller.who, id, command, caller.deadline).await?;
+        let written = call.write(id, command).await?;
         // Each attempt has its own salt, so apply cannot see whether the first one had this password.
-        if written.replayed && id.is_some() && !is_stored(member, caller, name, &password).await {
+        if written.replayed && id.is_some() && !call.has_password(name, &password).await {
             let message = "an earlier request with this id has set a password, but perhaps another one; \
                            set the password again with a new id";
             return Err(Refusal { message: message.to_owned(), ..Rejection::RequestExpired.into() });
         }
         Ok((Some(written.header), written.log_index))
     }
-}
-
-/// Whether a user certainly has this password now.
-async fn is_stored(member: &Member, caller: &Caller, name: &str, password: &str) -> bool {
-    member.barrier(caller.deadline).await.is_ok()
-        && matches!(member.authenticator.has_password(name, password, caller.deadline).await, Ok(Some(_)))
 }
 
 /// Whether a caller sees all accounts. A rejection says that it must log in.
@@ -233,14 +213,12 @@ fn sees_all(view: &StoreView<'_>, who: &Principal) -> Result<Result<bool, Reject
 
 /// Reads accounts. `found` gets the caller if it sees only its own ones.
 async fn list<T: Send + 'static>(
-    member: &Member,
-    caller: &Caller,
+    call: &Call,
     found: fn(&StoreView<'_>, Option<&Principal>) -> Result<Vec<T>, Fault>,
 ) -> Result<(Vec<T>, Option<v1::Header>)> {
-    let who = caller.who.clone();
-    let listed = read(member, caller, move |view| {
-        Ok(match sees_all(view, &who)? {
-            Ok(all) => Ok(found(view, Some(&who).filter(|_| !all))?),
+    let listed = read(call, anyone, move |view, who| {
+        Ok(match sees_all(view, who)? {
+            Ok(all) => Ok(found(view, Some(who).filter(|_| !all))?),
             Err(refused) => Err(refused),
         })
     });
@@ -280,8 +258,8 @@ fn tokens(view: &StoreView<'_>, of: Option<&Principal>) -> Result<Vec<(ApiTokenI
     }
 }
 
-async fn user_list(member: &Member, caller: Caller, _: v1::UserListRequest) -> Result<v1::UserListResponse> {
-    let (users, header) = list(member, &caller, users).await?;
+async fn user_list(call: Call, _: v1::UserListRequest) -> Result<v1::UserListResponse> {
+    let (users, header) = list(&call, users).await?;
     let wire = |(name, user): (String, User)| v1::User {
         name,
         has_password: user.has_password(),
@@ -290,8 +268,8 @@ async fn user_list(member: &Member, caller: Caller, _: v1::UserListRequest) -> R
     Ok(v1::UserListResponse { header, users: users.into_iter().map(wire).collect() })
 }
 
-async fn role_list(member: &Member, caller: Caller, _: v1::RoleListRequest) -> Result<v1::RoleListResponse> {
-    let (roles, header) = list(member, &caller, roles).await?;
+async fn role_list(call: Call, _: v1::RoleListRequest) -> Result<v1::RoleListResponse> {
+    let (roles, header) = list(&call, roles).await?;
     let wire = |(name, role): (String, Role)| {
         let grants = role.shown().into_iter().map(grants::wire).collect();
         v1::Role { name, grants }
@@ -299,8 +277,8 @@ async fn role_list(member: &Member, caller: Caller, _: v1::RoleListRequest) -> R
     Ok(v1::RoleListResponse { header, roles: roles.into_iter().map(wire).collect() })
 }
 
-async fn token_list(member: &Member, caller: Caller, _: v1::TokenListRequest) -> Result<v1::TokenListResponse> {
-    let (tokens, header) = list(member, &caller, tokens).await?;
+async fn token_list(call: Call, _: v1::TokenListRequest) -> Result<v1::TokenListResponse> {
+    let (tokens, header) = list(&call, tokens).await?;
     let wire = |(id, token): (ApiTokenId, ApiToken)| {
         let ApiToken { role, expires_ms, note, .. } = token;
         v1::ApiToken { id: id.get(), role, expires_ms: expires_ms.unwrap_or(0), note }
@@ -308,31 +286,27 @@ async fn token_list(member: &Member, caller: Caller, _: v1::TokenListRequest) ->
     Ok(v1::TokenListResponse { header, tokens: tokens.into_iter().map(wire).collect() })
 }
 
-async fn token_create(
-    member: &Member,
-    caller: Caller,
-    request: v1::TokenCreateRequest,
-) -> Result<v1::TokenCreateResponse> {
+async fn token_create(call: Call, request: v1::TokenCreateRequest) -> Result<v1::TokenCreateResponse> {
     let v1::TokenCreateRequest { role, ttl_ms, note } = request;
     if note.len() > API_TOKEN_NOTE_BYTES_MAX {
         return Err(Refusal::invalid(format!("the note is longer than {API_TOKEN_NOTE_BYTES_MAX} bytes")));
     }
-    let end = |ttl_ms: u64| member.tasks.wall_ms().saturating_add(i64::try_from(ttl_ms).unwrap_or(i64::MAX));
+    let end = |ttl_ms: u64| call.member().tasks().wall_ms().saturating_add(i64::try_from(ttl_ms).unwrap_or(i64::MAX));
     let expires_ms = (ttl_ms > 0).then(|| end(ttl_ms));
     let (id, token, text) = api_tokens::create(role, expires_ms, note);
-    let (header, _) = change(member, &caller, None, AccountChange::TokenAdd { id, token }).await?;
+    let (header, _) = change(&call, None, AccountChange::TokenAdd { id, token }).await?;
     Ok(v1::TokenCreateResponse { header, id: id.get(), token: text, expires_ms: expires_ms.unwrap_or(0) })
 }
 
-async fn can(member: &Member, caller: Caller, request: v1::CanRequest) -> Result<v1::CanResponse> {
+async fn can(call: Call, request: v1::CanRequest) -> Result<v1::CanResponse> {
     let right = grants::right(request.grant)?;
-    let (who, asked) = (caller.who.clone(), request.user);
-    let decided = read(member, &caller, move |view| {
-        let is_own = asked.is_empty() || matches!(&who, Principal::User { name, .. } if *name == asked);
+    let asked = request.user;
+    let decided = read(&call, anyone, move |view, who| {
+        let is_own = asked.is_empty() || matches!(who, Principal::User { name, .. } if *name == asked);
         if is_own {
-            return Ok(Ok(view.explain(&who, &right)?));
+            return Ok(Ok(view.explain(who, &right)?));
         }
-        if let Err(refused) = view.may_change_accounts(&who)? {
+        if let Err(refused) = view.may_change_accounts(who)? {
             return Ok(Err(refused));
         }
         let asked = Principal::User { name: asked.clone(), auth_revision: u64::MAX };
@@ -349,7 +323,7 @@ macro_rules! service {
         #[tonic::async_trait]
         impl Auth for AuthService {
             $(async fn $handler(&self, request: Request<v1::$asked>) -> Reply<v1::$answer> {
-                unary_for(&*self.0, request, $handler).await
+                unary(request, $handler).await
             })*
         }
     };

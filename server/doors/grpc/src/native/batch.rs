@@ -15,25 +15,30 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
+use quorate_base::error::LimitReached;
 use quorate_base::runtime::due;
-use quorate_member::access::call::{self, Call};
-use quorate_member::access::caller;
-use quorate_member::member::Member;
+use quorate_member::access::Meter;
+use quorate_member::{Call, Member};
 use quorate_proto::v1;
 use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_server::Batch;
-use quorate_state::command::Principal;
-use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{Caller, kv, reads};
-use crate::ReplyStream;
+use super::{kv, reads};
 use crate::answers::errors::Refusal;
-use crate::port::admission::refuse_stranger;
+use crate::port::methods::Methods;
 use crate::requests::limits::{BATCH_ANSWER_BYTES_MAX, BATCH_ITEMS_MAX};
 use crate::requests::streams::next_request;
+use crate::{ReplyStream, call_of};
 
-pub struct BatchService(pub Arc<Member>);
+/// Metrics count an item like the same request outside a batch.
+pub struct BatchService(Arc<Methods>);
+
+impl BatchService {
+    pub fn new(member: &Member) -> Self {
+        Self(Arc::new(Methods::register(member)))
+    }
+}
 
 #[tonic::async_trait]
 impl Batch for BatchService {
@@ -41,18 +46,15 @@ impl Batch for BatchService {
 
     async fn execute(
         &self,
-        request: Request<Streaming<v1::BatchRequest>>,
+        mut request: Request<Streaming<v1::BatchRequest>>,
     ) -> Result<Response<Self::ExecuteStream>, Status> {
-        let who = caller(&request);
-        if who == Principal::Nobody {
-            // Even a small message can start thousands of items.
-            refuse_stranger(&self.0).await.map_err(Refusal::from)?;
-        }
+        let call = call_of(&mut request)?;
+        // Even a small message can start thousands of items.
+        call.refuse_stranger().await.map_err(Refusal::from)?;
         let pipeline = Pipeline {
-            closing: self.0.until_closing(),
-            member: Arc::clone(&self.0),
-            who: Arc::new(who),
-            call: call::current(),
+            closing: call.member().until_closing(),
+            methods: Arc::clone(&self.0),
+            call,
             requests: Some(request.into_inner()),
             waiting: None,
             failure: None,
@@ -68,10 +70,9 @@ impl Batch for BatchService {
 
 struct Pipeline {
     closing: BoxFuture<'static, ()>,
-    member: Arc<Member>,
-    who: Arc<Principal>,
+    methods: Arc<Methods>,
     /// The call of this stream. Each item is a call of its own.
-    call: Option<Arc<Call>>,
+    call: Call,
     /// `None` once the client has ended its side.
     requests: Option<Streaming<v1::BatchRequest>>,
     waiting: Option<Waiting>,
@@ -85,7 +86,7 @@ struct Waiting {
     /// Each item follows its length.
     encoded: Bytes,
     /// Counts these bytes for the limits of the client.
-    _counted: Option<Arc<Call>>,
+    _counted: Option<Arc<Meter>>,
 }
 
 impl Pipeline {
@@ -115,7 +116,7 @@ impl Pipeline {
         if items.len() > BATCH_ITEMS_MAX {
             let later = items.drain(BATCH_ITEMS_MAX..).flat_map(|item| item.encode_length_delimited_to_vec());
             let encoded: Bytes = later.collect();
-            let counted = self.call.as_ref().map(|stream| stream.request());
+            let counted = self.call.meter().map(|stream| stream.request());
             if let Some(Err(reached)) = counted.as_ref().map(|call| call.received(encoded.len())) {
                 return self.fail(Refusal::from(reached).into());
             }
@@ -139,9 +140,9 @@ impl Pipeline {
     }
 
     fn start(&mut self, item: v1::BatchItem) {
-        let call = self.call.as_ref().map(|stream| stream.request());
-        let answer = answer(Arc::clone(&self.member), Arc::clone(&self.who), call.clone(), item);
-        self.in_flight.push(call::within(call, answer).boxed());
+        let method = item.request.as_ref().map(|request| self.methods.at(self.call.member(), method_of(request)));
+        let call = self.call.request(method.as_ref(), item.encoded_len());
+        self.in_flight.push(answer(call, item).boxed());
     }
 
     fn fail(&mut self, status: Status) {
@@ -161,35 +162,25 @@ impl Pipeline {
     }
 }
 
-async fn answer(
-    member: Arc<Member>,
-    who: Arc<Principal>,
-    call: Option<Arc<Call>>,
-    item: v1::BatchItem,
-) -> v1::BatchAnswer {
+async fn answer(call: Result<Call, LimitReached>, item: v1::BatchItem) -> v1::BatchAnswer {
     let timeout = if item.timeout_ms == 0 { due::DEADLINE_DEFAULT } else { Duration::from_millis(item.timeout_ms) };
-    if let (Some(call), Some(request)) = (&call, &item.request) {
-        call.measure(method_of(request), None);
-    }
-    let counted = call.as_ref().map_or(Ok(()), |call| call.begin_request(item.encoded_len()));
-    let answer = match counted {
-        Ok(()) => execute(&member, &who, due::after(timeout), item.request).await,
+    let answer = match call {
+        Ok(call) => {
+            let answer = execute(call.clone().until(due::after(timeout)), item.request).await;
+            match &answer {
+                Ok(_) => call.end(Code::Ok, ""),
+                Err(refusal) => call.end(refusal.code, &refusal.message),
+            }
+            answer
+        }
         Err(reached) => Err(reached.into()),
     };
-    if let Some(call) = call {
-        call.ended(answer.as_ref().map_or_else(|refusal| refusal.code, |_| Code::Ok));
-        match &answer {
-            Ok(_) => call.succeeded(),
-            Err(refusal) => call.failed(refusal.code, &refusal.message),
-        }
-    }
     v1::BatchAnswer {
         tag: item.tag,
         answer: Some(answer.unwrap_or_else(|refusal| Answer::Error(refusal.into_batch_error()))),
     }
 }
 
-/// Metrics count an item like the same request outside a batch.
 fn method_of(request: &v1::batch_item::Request) -> &'static str {
     use v1::batch_item::Request;
     match request {
@@ -201,20 +192,15 @@ fn method_of(request: &v1::batch_item::Request) -> &'static str {
     }
 }
 
-async fn execute(
-    member: &Member,
-    who: &Principal,
-    deadline: Instant,
-    request: Option<v1::batch_item::Request>,
-) -> Result<Answer, Refusal> {
+async fn execute(call: Call, request: Option<v1::batch_item::Request>) -> Result<Answer, Refusal> {
     use v1::batch_item::Request;
-    let caller = Caller { who: member.current(who).await?, deadline };
+    let call = call.with_current_rights().await?;
     Ok(match request {
         None => return Err(Refusal::invalid("an item of the batch is empty")),
-        Some(Request::Get(request)) => Answer::Get(reads::get(member, caller, request).await?),
-        Some(Request::Put(request)) => Answer::Put(kv::put(member, caller, request).await?),
-        Some(Request::Delete(request)) => Answer::Delete(kv::delete(member, caller, request).await?),
-        Some(Request::Range(request)) => Answer::Range(reads::range(member, caller, request).await?),
-        Some(Request::Txn(request)) => Answer::Txn(kv::txn(member, caller, request).await?),
+        Some(Request::Get(request)) => Answer::Get(reads::get(call, request).await?),
+        Some(Request::Put(request)) => Answer::Put(kv::put(call, request).await?),
+        Some(Request::Delete(request)) => Answer::Delete(kv::delete(call, request).await?),
+        Some(Request::Range(request)) => Answer::Range(reads::range(call, request).await?),
+        Some(Request::Txn(request)) => Answer::Txn(kv::txn(call, request).await?),
     })
 }

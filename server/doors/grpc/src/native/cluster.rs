@@ -4,27 +4,20 @@
 //! - Consensus decides whether a change is possible. Only the right of the caller and the form of its request are
 //!   checked here.
 
-use std::sync::Arc;
-
 use quorate_base::runtime::due;
-use quorate_consensus::MemberRecord;
-use quorate_member::access::{call, caller};
-use quorate_member::member::Member;
+use quorate_member::{Call, MemberRecord};
 use quorate_proto::v1::cluster_server::Cluster;
 use quorate_proto::{MemberId, v1};
-use quorate_state::accounts::Right;
-use quorate_state::command::Principal;
-use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
-use crate::Reply;
+use super::timed_call;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::deadline;
 use crate::requests::limits::MEMBERSHIP_DEADLINE;
+use crate::{Reply, call_of};
 
-pub struct ClusterService(pub Arc<Member>);
+pub struct ClusterService;
 
 fn member_id(id: u64) -> Result<MemberId> {
     MemberId::new(id).ok_or_else(|| Refusal::invalid("the member's id is 0; `quorate status` lists the ids"))
@@ -57,77 +50,71 @@ fn new_member(member: v1::Member) -> Result<Option<MemberRecord>> {
     }))
 }
 
-/// The deadline of a change of the membership. Its default is longer than for other requests.
-fn change_deadline(metadata: &MetadataMap) -> Result<Instant> {
-    Ok(due::after(deadline::timeout(metadata)?.unwrap_or(MEMBERSHIP_DEADLINE)))
+/// The call for a change of the membership. Its default deadline is longer than for other requests.
+fn changing<Q>(request: &mut Request<Q>) -> Result<Call, Status> {
+    Ok(call_of(request)?.until(due::after(deadline::timeout(request.metadata())?.unwrap_or(MEMBERSHIP_DEADLINE))))
 }
 
 fn wire(members: Vec<MemberRecord>) -> Vec<v1::Member> {
     members.into_iter().map(convert::member).collect()
 }
 
-impl ClusterService {
-    fn header(&self) -> v1::Header {
-        self.0.header(self.0.hub.revision())
-    }
-
-    /// Refuses a caller that may not change the cluster.
-    async fn authorise(&self, who: Principal, deadline: Instant) -> Result<()> {
-        Ok(self.0.authorise(&who, Right::Cluster, deadline).await?)
-    }
+fn header(call: &Call) -> v1::Header {
+    call.header(call.member().revision())
 }
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn member_list(&self, request: Request<v1::MemberListRequest>) -> Reply<v1::MemberListResponse> {
-        let (who, deadline) = (caller(&request), deadline::of_request(request.metadata())?);
-        self.0.wait_until_fresh(request.into_inner().read.as_ref(), deadline).await.map_err(Refusal::from)?;
-        self.0.check(&who, Vec::new()).await.map_err(Refusal::from)?;
-        let status = self.0.consensus.status();
+    async fn member_list(&self, mut request: Request<v1::MemberListRequest>) -> Reply<v1::MemberListResponse> {
+        let call = timed_call(&mut request)?;
+        call.wait_until_fresh(request.into_inner().read.into()).await.map_err(Refusal::from)?;
+        call.check(Vec::new()).await.map_err(Refusal::from)?;
+        let status = call.member().status();
         Ok(Response::new(v1::MemberListResponse {
-            header: Some(self.header()),
+            header: Some(header(&call)),
             members: wire(status.members),
             leader_id: status.leader.map_or(0, MemberId::get),
         }))
     }
 
-    async fn member_add(&self, request: Request<v1::MemberAddRequest>) -> Reply<v1::MemberAddResponse> {
-        let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
+    async fn member_add(&self, mut request: Request<v1::MemberAddRequest>) -> Reply<v1::MemberAddResponse> {
+        let call = changing(&mut request)?;
         let v1::MemberAddRequest { member, state_version_max } = request.into_inner();
         let member = member.ok_or_else(|| Refusal::invalid("no member is given"))?;
         let (peer_address, record) = (member.peer_address.clone(), new_member(member)?);
-        self.authorise(who, deadline).await?;
+        let operator = call.operator().await.map_err(Refusal::from)?;
         let members = match record {
-            Some(record) => self.0.consensus.add_learner(record, state_version_max, deadline).await,
-            None => self.0.consensus.announce(peer_address, deadline).await.map(|(_, members)| members),
+            Some(record) => operator.add(record, state_version_max).await,
+            None => operator.announce(peer_address).await.map(|(_, members)| members),
         };
         let members = members.map_err(Refusal::from)?;
-        Ok(Response::new(v1::MemberAddResponse { header: Some(self.header()), members: wire(members) }))
+        Ok(Response::new(v1::MemberAddResponse { header: Some(header(&call)), members: wire(members) }))
     }
 
-    async fn member_promote(&self, request: Request<v1::MemberPromoteRequest>) -> Reply<v1::MemberPromoteResponse> {
-        let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
+    async fn member_promote(&self, mut request: Request<v1::MemberPromoteRequest>) -> Reply<v1::MemberPromoteResponse> {
+        let call = changing(&mut request)?;
         let id = member_id(request.into_inner().id)?;
-        self.authorise(who, deadline).await?;
-        let members = self.0.consensus.promote(id, deadline).await.map_err(Refusal::from)?;
-        Ok(Response::new(v1::MemberPromoteResponse { header: Some(self.header()), members: wire(members) }))
+        let operator = call.operator().await.map_err(Refusal::from)?;
+        let members = operator.promote(id).await.map_err(Refusal::from)?;
+        Ok(Response::new(v1::MemberPromoteResponse { header: Some(header(&call)), members: wire(members) }))
     }
 
-    async fn member_remove(&self, request: Request<v1::MemberRemoveRequest>) -> Reply<v1::MemberRemoveResponse> {
-        let (who, deadline) = (caller(&request), change_deadline(request.metadata())?);
+    async fn member_remove(&self, mut request: Request<v1::MemberRemoveRequest>) -> Reply<v1::MemberRemoveResponse> {
+        let call = changing(&mut request)?;
         let id = member_id(request.into_inner().id)?;
-        self.authorise(who, deadline).await?;
-        let known = self.0.consensus.status().members.into_iter().find(|known| known.id == id);
-        call::removes_member(id, known.as_ref().map_or("", |known| &known.name));
-        let members = self.0.consensus.remove(id, deadline).await.map_err(Refusal::from)?;
-        Ok(Response::new(v1::MemberRemoveResponse { header: Some(self.header()), members: wire(members) }))
+        let operator = call.operator().await.map_err(Refusal::from)?;
+        let members = operator.remove(id).await.map_err(Refusal::from)?;
+        Ok(Response::new(v1::MemberRemoveResponse { header: Some(header(&call)), members: wire(members) }))
     }
 
-    async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderResponse> {
-        let (who, deadline) = (caller(&request), deadline::of_request(request.metadata())?);
+    async fn transfer_leader(
+        &self,
+        mut request: Request<v1::TransferLeaderRequest>,
+    ) -> Reply<v1::TransferLeaderResponse> {
+        let call = timed_call(&mut request)?;
         let to = MemberId::new(request.into_inner().to);
-        self.authorise(who, deadline).await?;
-        let leader = self.0.consensus.transfer_leader(to, deadline).await.map_err(Refusal::from)?;
-        Ok(Response::new(v1::TransferLeaderResponse { header: Some(self.header()), leader_id: leader.get() }))
+        let operator = call.operator().await.map_err(Refusal::from)?;
+        let leader = operator.transfer_leader(to).await.map_err(Refusal::from)?;
+        Ok(Response::new(v1::TransferLeaderResponse { header: Some(header(&call)), leader_id: leader.get() }))
     }
 }

@@ -7,9 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_member::locks::Call;
-use quorate_member::member::{self, Member};
-use quorate_member::port::connection::Connection;
+use quorate_member::locks::LockWait;
+use quorate_member::{Call, new_lease_id};
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::command::Owner;
 use tokio::time::Instant;
@@ -64,7 +63,7 @@ fn own_lease(name: &[u8], id: u64) -> LeaseId {
     hash.update(&id.to_be_bytes());
     hash.update(name);
     let lease = LeaseId::new(hash.digest().cast_signed() & i64::MAX);
-    lease.unwrap_or_else(member::new_lease_id)
+    lease.unwrap_or_else(new_lease_id)
 }
 
 /// A token or a term. 0 means any.
@@ -75,11 +74,11 @@ pub fn token(field: &str, token: i64) -> Result<Revision> {
     Ok(Revision(token))
 }
 
-/// A call that may wait for its turn.
-pub fn call<T>(member: &Member, request: &Request<T>, wait_ms: u64) -> Result<Call> {
-    let mut call = Call::new(member, Connection::of(request), deadline::of_wait(request.metadata())?);
+/// How long a call may wait for its turn.
+pub fn wait<T>(call: &Call, request: &Request<T>, wait_ms: u64) -> Result<LockWait> {
+    let mut wait = LockWait::new(call.member(), deadline::of_wait(request.metadata())?);
     if wait_ms > 0 {
-        call.wait_until = Instant::now().checked_add(Duration::from_millis(wait_ms));
+        wait.wait_until = Instant::now().checked_add(Duration::from_millis(wait_ms));
     }
-    Ok(call)
+    Ok(wait)
 }

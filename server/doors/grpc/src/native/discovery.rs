@@ -7,75 +7,68 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::runtime::due;
-use quorate_member::access::caller;
-use quorate_member::discovery::{Discovery, Filter, InstanceName, Watching, maintenance, reported};
-use quorate_member::member::Member;
+use quorate_member::discovery::{Filter, InstanceName, Watching, maintenance, reported};
+use quorate_member::{Call, Member};
 use quorate_proto::v1;
 use quorate_proto::v1::discovery_server::Discovery as Wire;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Caller, register_stream, unary_for};
+use super::{register_stream, unary};
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::cursor::Cursor;
 use crate::requests::{deadline, validate};
-use crate::{Reply, ReplyStream};
+use crate::{Reply, ReplyStream, call_of};
 
 /// The name of the list of services in its cursors.
 const ALL_SERVICES: &[u8] = b"services";
 
-pub struct DiscoveryService(pub Arc<Discovery>);
+pub struct DiscoveryService;
 
-impl DiscoveryService {
-    async fn deregister(&self, caller: Caller, request: v1::DeregisterRequest) -> Result<v1::DeregisterResponse> {
-        let name = InstanceName::new(request.service, request.id)?;
-        let (header, deregistered) = self.0.deregister(&caller.who, &name, caller.deadline).await?;
-        Ok(v1::DeregisterResponse { header: Some(header), deregistered })
-    }
+async fn deregister(call: Call, request: v1::DeregisterRequest) -> Result<v1::DeregisterResponse> {
+    let name = InstanceName::new(request.service, request.id)?;
+    let (header, deregistered) = call.services().deregister(&name).await?;
+    Ok(v1::DeregisterResponse { header: Some(header), deregistered })
+}
 
-    async fn resolve(&self, caller: Caller, request: v1::ResolveRequest) -> Result<v1::ResolveResponse> {
-        let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
-        let resolved = self.0.resolve(&caller.who, &filter, request.read.as_ref(), caller.deadline).await?;
-        Ok(v1::ResolveResponse {
-            header: Some(self.0.member.header(resolved.revision)),
-            instances: resolved.instances,
-            protected: resolved.protected,
-        })
-    }
+async fn resolve(call: Call, request: v1::ResolveRequest) -> Result<v1::ResolveResponse> {
+    let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
+    let resolved = call.services().resolve(&filter, request.read.into()).await?;
+    Ok(v1::ResolveResponse {
+        header: Some(call.header(resolved.revision)),
+        instances: resolved.instances,
+        protected: resolved.protected,
+    })
+}
 
-    async fn services(&self, caller: Caller, request: v1::ServicesRequest) -> Result<v1::ServicesResponse> {
-        let limit = validate::page(request.page_size)?;
-        let after = Cursor::given(&request.cursor, ALL_SERVICES)?.map(|cursor| cursor.after);
-        let page = self.0.services(&caller.who, after, limit, request.read.as_ref(), caller.deadline).await?;
-        let cursor = |after: Bytes| Cursor { revision: page.revision, after }.encode(ALL_SERVICES);
-        let next_cursor = page.more_after.map(cursor).unwrap_or_default();
-        Ok(v1::ServicesResponse {
-            header: Some(self.0.member.header(page.revision)),
-            services: page.services,
-            next_cursor,
-        })
-    }
+async fn services(call: Call, request: v1::ServicesRequest) -> Result<v1::ServicesResponse> {
+    let limit = validate::page(request.page_size)?;
+    let after = Cursor::given(&request.cursor, ALL_SERVICES)?.map(|cursor| cursor.after);
+    let page = call.services().services(after, limit, request.read.into()).await?;
+    let cursor = |after: Bytes| Cursor { revision: page.revision, after }.encode(ALL_SERVICES);
+    let next_cursor = page.more_after.map(cursor).unwrap_or_default();
+    Ok(v1::ServicesResponse { header: Some(call.header(page.revision)), services: page.services, next_cursor })
+}
 
-    async fn report(&self, caller: Caller, request: v1::ReportHealthRequest) -> Result<v1::ReportHealthResponse> {
-        let name = InstanceName::new(request.service, request.id)?;
-        let reported = reported(request.health, request.note)?;
-        let (header, health) = self.0.report(&caller.who, &name, reported, caller.deadline).await?;
-        Ok(v1::ReportHealthResponse { header: Some(header), health: v1::Health::from(health).into() })
-    }
+async fn report(call: Call, request: v1::ReportHealthRequest) -> Result<v1::ReportHealthResponse> {
+    let name = InstanceName::new(request.service, request.id)?;
+    let reported = reported(request.health, request.note)?;
+    let (header, health) = call.services().report(&name, reported).await?;
+    Ok(v1::ReportHealthResponse { header: Some(header), health: v1::Health::from(health).into() })
+}
 
-    async fn maintain(&self, caller: Caller, request: v1::SetMaintenanceRequest) -> Result<v1::SetMaintenanceResponse> {
-        let name = InstanceName::new(request.service, request.id)?;
-        let maintenance = maintenance(request.on, request.note)?;
-        let (header, health) = self.0.set_maintenance(&caller.who, &name, maintenance, caller.deadline).await?;
-        let health = health.map_or(v1::Health::Unspecified, v1::Health::from);
-        Ok(v1::SetMaintenanceResponse { header: Some(header), health: health.into() })
-    }
+async fn maintain(call: Call, request: v1::SetMaintenanceRequest) -> Result<v1::SetMaintenanceResponse> {
+    let name = InstanceName::new(request.service, request.id)?;
+    let maintenance = maintenance(request.on, request.note)?;
+    let (header, health) = call.services().set_maintenance(&name, maintenance).await?;
+    let health = health.map_or(v1::Health::Unspecified, v1::Health::from);
+    Ok(v1::SetMaintenanceResponse { header: Some(header), health: health.into() })
+}
 
-    async fn watch(&self, caller: Caller, request: v1::WatchServiceRequest) -> Result<WatchAnswers> {
-        let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
-        let after = validate::at_revision(request.after_revision)?;
-        let watching = self.0.watch(&caller.who, filter, after, caller.deadline).await?;
-        Ok(answers(&self.0.member, watching))
-    }
+async fn watch(call: Call, request: v1::WatchServiceRequest) -> Result<WatchAnswers> {
+    let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
+    let after = validate::at_revision(request.after_revision)?;
+    let watching = call.services().watch(filter, after).await?;
+    Ok(answers(call.member(), watching))
 }
 
 /// The answers of a watch.
@@ -105,35 +98,35 @@ impl Wire for DiscoveryService {
     type RegisterStream = ReplyStream<v1::RegisterResponse>;
     type WatchStream = WatchAnswers;
 
-    async fn register(&self, request: Request<Streaming<v1::RegisterRequest>>) -> Reply<Self::RegisterStream> {
-        let answers = register_stream::serve(&self.0, caller(&request), request.into_inner());
+    async fn register(&self, mut request: Request<Streaming<v1::RegisterRequest>>) -> Reply<Self::RegisterStream> {
+        let answers = register_stream::serve(call_of(&mut request)?, request.into_inner());
         Ok(Response::new(Box::pin(answers)))
     }
 
     async fn deregister(&self, request: Request<v1::DeregisterRequest>) -> Reply<v1::DeregisterResponse> {
-        unary_for(self, request, Self::deregister).await
+        unary(request, deregister).await
     }
 
     async fn resolve(&self, request: Request<v1::ResolveRequest>) -> Reply<v1::ResolveResponse> {
-        unary_for(self, request, Self::resolve).await
+        unary(request, resolve).await
     }
 
-    async fn watch(&self, request: Request<v1::WatchServiceRequest>) -> Reply<Self::WatchStream> {
+    async fn watch(&self, mut request: Request<v1::WatchServiceRequest>) -> Reply<Self::WatchStream> {
         // A timeout in the metadata applies to the whole stream. This deadline is only for its beginning.
         let deadline = deadline::of_request(request.metadata())?.min(due::default());
-        let caller = Caller { who: caller(&request), deadline };
-        Ok(Response::new(self.watch(caller, request.into_inner()).await?))
+        let call = call_of(&mut request)?.until(deadline);
+        Ok(Response::new(watch(call, request.into_inner()).await?))
     }
 
     async fn services(&self, request: Request<v1::ServicesRequest>) -> Reply<v1::ServicesResponse> {
-        unary_for(self, request, Self::services).await
+        unary(request, services).await
     }
 
     async fn report_health(&self, request: Request<v1::ReportHealthRequest>) -> Reply<v1::ReportHealthResponse> {
-        unary_for(self, request, Self::report).await
+        unary(request, report).await
     }
 
     async fn set_maintenance(&self, request: Request<v1::SetMaintenanceRequest>) -> Reply<v1::SetMaintenanceResponse> {
-        unary_for(self, request, Self::maintain).await
+        unary(request, maintain).await
     }
 }

@@ -7,22 +7,21 @@ use std::sync::Arc;
 
 use futures::stream::StreamExt as _;
 use quorate_base::config::Limits;
-use quorate_member::access::caller;
-use quorate_member::locks::{self, AcquireSpec, Call, LockError, Locks, Name, Observed, Observer};
-use quorate_member::member::Member;
+use quorate_member::locks::{self, AcquireSpec, LockError, LockWait, Name, Observed, Observer};
+use quorate_member::{Call, Member};
 use quorate_proto::v1::election_server::Election;
 use quorate_proto::{Key, LeaseId, Revision, v1};
-use quorate_state::command::{Principal, Put};
+use quorate_state::command::Put;
 use quorate_state::outcome::KeyValue;
 use tonic::{Request, Response};
 
-use super::{Caller, contenders, unary_for};
+use super::{contenders, unary};
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::streams::leaders;
 use crate::requests::validate;
-use crate::{Reply, ReplyStream};
+use crate::{Reply, ReplyStream, call_of};
 
-pub struct ElectionService(pub Locks);
+pub struct ElectionService;
 
 /// Checks a campaign. Returns the put of the contender key, and its lease.
 pub fn candidate(request: v1::CampaignRequest, limits: &Limits) -> Result<(Put, LeaseId)> {
@@ -46,19 +45,14 @@ pub fn leadership(request: &v1::ProclaimRequest, limits: &Limits) -> Result<(Key
     Ok((Name::new(&request.name).key(lease, Some(campaign))?, term))
 }
 
-async fn campaign(
-    locks: &Locks,
-    who: Principal,
-    call: Call,
-    request: v1::CampaignRequest,
-) -> Result<v1::CampaignResponse> {
-    let handle = locks.election(&who, &request.name);
+async fn campaign(call: Call, wait: LockWait, request: v1::CampaignRequest) -> Result<v1::CampaignResponse> {
+    let handle = call.election(&request.name);
     let acquire = request.campaign_id;
-    let (put, lease) = candidate(request, &locks.member.limits)?;
+    let (put, lease) = candidate(request, call.member().limits())?;
     // An attempt that comes late must not say what its leader has replaced since.
-    let held = locks::acquire(&handle, call, &AcquireSpec::exclusive(put, acquire)).await?;
+    let held = locks::acquire(&handle, wait, &AcquireSpec::exclusive(put, acquire)).await?;
     Ok(v1::CampaignResponse {
-        header: Some(locks.member.header(held.revision)),
+        header: Some(call.header(held.revision)),
         key: held.key.into_bytes(),
         term: held.token.get(),
         lease_id: lease.get(),
@@ -76,30 +70,30 @@ fn check_value(limits: &Limits, value: &[u8]) -> Result<()> {
     Ok(())
 }
 
-async fn proclaim(locks: &Locks, caller: Caller, request: v1::ProclaimRequest) -> Result<v1::ProclaimResponse> {
-    let (key, term) = leadership(&request, &locks.member.limits)?;
-    let handle = locks.election(&caller.who, &request.name);
-    match locks::proclaim(&handle, &key, term, request.value, false, caller.deadline).await? {
+async fn proclaim(call: Call, request: v1::ProclaimRequest) -> Result<v1::ProclaimResponse> {
+    let (key, term) = leadership(&request, call.member().limits())?;
+    let handle = call.election(&request.name);
+    match locks::proclaim(&handle, &key, term, request.value, false).await? {
         Some(written) => Ok(v1::ProclaimResponse { header: Some(written.header) }),
         None => Err(LockError::Lost { what: "the leadership", name: handle.name.to_string() }.into()),
     }
 }
 
-async fn resign(locks: &Locks, caller: Caller, request: v1::ResignRequest) -> Result<v1::ResignResponse> {
+async fn resign(call: Call, request: v1::ResignRequest) -> Result<v1::ResignResponse> {
     contenders::name(&request.name)?;
     let acquire = contenders::id("campaign_id", request.campaign_id)?;
     let term = contenders::token("term", request.term)?;
     let lease = contenders::lease(&request.name, acquire, request.lease_id);
-    let handle = locks.election(&caller.who, &request.name);
-    let (revision, resigned) = locks::release(&handle, lease, acquire, term, caller.deadline).await?;
-    Ok(v1::ResignResponse { header: Some(locks.member.header(revision)), resigned })
+    let handle = call.election(&request.name);
+    let (revision, resigned) = locks::release(&handle, lease, acquire, term).await?;
+    Ok(v1::ResignResponse { header: Some(call.header(revision)), resigned })
 }
 
-async fn leader(locks: &Locks, caller: Caller, request: v1::LeaderRequest) -> Result<v1::LeaderResponse> {
+async fn leader(call: Call, request: v1::LeaderRequest) -> Result<v1::LeaderResponse> {
     contenders::name(&request.name)?;
-    locks.member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
-    let (leader, revision) = locks.election(&caller.who, &request.name).leader().await?;
-    Ok(response(&locks.member, Observed { revision, leader }))
+    call.wait_until_fresh(request.read.into()).await?;
+    let (leader, revision) = call.election(&request.name).leader().await?;
+    Ok(response(call.member(), Observed { revision, leader }))
 }
 
 fn response(member: &Member, observed: Observed) -> v1::LeaderResponse {
@@ -114,12 +108,12 @@ fn response(member: &Member, observed: Observed) -> v1::LeaderResponse {
 
 type Leaders = ReplyStream<v1::LeaderResponse>;
 
-async fn observe(locks: &Locks, caller: Caller, request: v1::ObserveRequest) -> Result<Leaders> {
+async fn observe(call: Call, request: v1::ObserveRequest) -> Result<Leaders> {
     contenders::name(&request.name)?;
     let min_revision = validate::at_revision(request.min_revision)?;
-    let handle = locks.election(&caller.who, &request.name);
-    let (observer, first) = Observer::begin(handle, min_revision, true, caller.deadline).await?;
-    let member = Arc::clone(&locks.member);
+    let handle = call.election(&request.name);
+    let (observer, first) = Observer::begin(handle, min_revision, true).await?;
+    let member = Arc::clone(call.member());
     Ok(Box::pin(leaders(observer, first).map(move |next| match next {
         Ok(leader) => Ok(response(&member, leader)),
         Err(error) => Err(Refusal::from(error.unwrap_or_else(LockError::stopping)).into()),
@@ -130,24 +124,25 @@ async fn observe(locks: &Locks, caller: Caller, request: v1::ObserveRequest) -> 
 impl Election for ElectionService {
     type ObserveStream = Leaders;
 
-    async fn campaign(&self, request: Request<v1::CampaignRequest>) -> Reply<v1::CampaignResponse> {
-        let (who, call) = (caller(&request), contenders::call(&self.0.member, &request, request.get_ref().wait_ms)?);
-        Ok(Response::new(campaign(&self.0, who, call, request.into_inner()).await?))
+    async fn campaign(&self, mut request: Request<v1::CampaignRequest>) -> Reply<v1::CampaignResponse> {
+        let call = call_of(&mut request)?;
+        let wait = contenders::wait(&call, &request, request.get_ref().wait_ms)?;
+        Ok(Response::new(campaign(call, wait, request.into_inner()).await?))
     }
 
     async fn proclaim(&self, request: Request<v1::ProclaimRequest>) -> Reply<v1::ProclaimResponse> {
-        unary_for(&self.0, request, proclaim).await
+        unary(request, proclaim).await
     }
 
     async fn resign(&self, request: Request<v1::ResignRequest>) -> Reply<v1::ResignResponse> {
-        unary_for(&self.0, request, resign).await
+        unary(request, resign).await
     }
 
     async fn leader(&self, request: Request<v1::LeaderRequest>) -> Reply<v1::LeaderResponse> {
-        unary_for(&self.0, request, leader).await
+        unary(request, leader).await
     }
 
     async fn observe(&self, request: Request<v1::ObserveRequest>) -> Reply<Self::ObserveStream> {
-        unary_for(&self.0, request, observe).await
+        unary(request, observe).await
     }
 }

@@ -23,7 +23,7 @@ fn requests_of_the_native_api() {
     let target = |input: &[u8]| {
         let Some((which, message)) = input.split_first() else { return false };
         let passed = match which {
-            0..=4 => write(&store, &limits, *which, message),
+            0..=4 => write(&store, *which, message),
             5..=7 => read(&store, *which, message),
             8..=12 => contend(&store, &limits, *which, message),
             _ => discover(*which, message),
@@ -44,11 +44,11 @@ fn passed<M: Message + Default, T>(message: &[u8], check: impl FnOnce(M) -> Resu
     }
 }
 
-fn write(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Option<()> {
+fn write(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
     let id = |id: Option<&v1::WriteId>| validate::request_id(id);
     let (id, command): (Option<RequestId>, Command) = match which {
         0 => passed(message, |request: v1::PutRequest| {
-            Ok((id(request.id.as_ref())?, Command::Put(validate::put(request, limits)?)))
+            Ok((id(request.id.as_ref())?, Command::Put(validate::put(request)?)))
         })?,
         1 => passed(message, |request: v1::DeleteRequest| {
             Ok((id(request.id.as_ref())?, Command::Delete(validate::delete(request)?)))

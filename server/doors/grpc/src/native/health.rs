@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream::StreamExt as _;
-use quorate_member::member::Member;
+use quorate_member::Member;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -35,7 +35,7 @@ impl Health for HealthService {
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         if is_known(&request.get_ref().service) {
-            Ok(Response::new(response(*self.0.hub.contact_lost().borrow())))
+            Ok(Response::new(response(*self.0.contact_lost().borrow())))
         } else {
             Err(Status::not_found("there is no such service here"))
         }
@@ -46,7 +46,7 @@ impl Health for HealthService {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             return Ok(Response::new(Box::pin(futures::stream::iter([Ok(unknown)]))));
         }
-        let mut states = self.0.hub.contact_lost();
+        let mut states = self.0.contact_lost();
         let now = *states.borrow_and_update();
         let states = futures::stream::iter([now]).chain(states.into_changes()).map(|lost| Ok(response(lost)));
         // An open stream would delay the end of a member that stops.

@@ -5,86 +5,78 @@
 //! - An answer is marked as `replayed` if it is remembered from an earlier attempt. It then lacks the values that were
 //!   asked for.
 
-use std::sync::Arc;
-
-use quorate_member::member::Member;
+use quorate_member::{Call, Freshness};
 use quorate_proto::v1;
 use quorate_proto::v1::kv_server::Kv;
 use quorate_state::command::{Command, RequestId};
 use quorate_state::outcome::Done;
 use tonic::Request;
 
-use super::{Caller, reads, unary_for};
+use super::{reads, unary};
 use crate::Reply;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
 use crate::requests::{validate, validate_txn};
 
-pub struct KvService(pub Arc<Member>);
+pub struct KvService;
 
-pub async fn put(member: &Member, caller: Caller, request: v1::PutRequest) -> Result<v1::PutResponse> {
+pub async fn put(call: Call, request: v1::PutRequest) -> Result<v1::PutResponse> {
     let id = validate::request_id(request.id.as_ref())?;
-    let put = validate::put(request, &member.limits)?;
-    let written = member.write(&caller.who, id, Command::Put(put), caller.deadline).await?;
+    let put = validate::put(request)?;
+    let written = call.write(id, Command::Put(put)).await?;
     let Done::Put(done) = written.done else { return Err(unexpected_outcome(&written.done)) };
     let response = convert::put(done, Some(written.header), written.log_index);
     Ok(v1::PutResponse { replayed: written.replayed, ..response })
 }
 
-pub async fn delete(member: &Member, caller: Caller, request: v1::DeleteRequest) -> Result<v1::DeleteResponse> {
+pub async fn delete(call: Call, request: v1::DeleteRequest) -> Result<v1::DeleteResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     let delete = validate::delete(request)?;
-    let written = member.write(&caller.who, id, Command::Delete(delete), caller.deadline).await?;
+    let written = call.write(id, Command::Delete(delete)).await?;
     let Done::Delete(done) = written.done else { return Err(unexpected_outcome(&written.done)) };
     let response = convert::delete(done, Some(written.header), written.log_index);
     Ok(v1::DeleteResponse { replayed: written.replayed, ..response })
 }
 
 /// A transaction that only reads also goes through the log. This makes it linearizable.
-pub async fn txn(member: &Member, caller: Caller, request: v1::TxnRequest) -> Result<v1::TxnResponse> {
+pub async fn txn(call: Call, request: v1::TxnRequest) -> Result<v1::TxnResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     if let Some(read) = request.read.filter(|read| read.min_revision != 0) {
-        member.wait_until_fresh(Some(&v1::ReadOptions { serializable: true, ..read }), caller.deadline).await?;
+        call.wait_until_fresh(Freshness { min_revision: read.min_revision, ..Freshness::LOCAL }).await?;
     }
-    let txn = validate_txn::txn(request, &member.limits)?;
-    let written = member.write(&caller.who, id, Command::Txn(txn.clone()), caller.deadline).await?;
+    let txn = validate_txn::txn(request, call.member().limits())?;
+    let written = call.write(id, Command::Txn(txn.clone())).await?;
     let Done::Txn(done) = written.done else { return Err(unexpected_outcome(&written.done)) };
     let response = convert::txn(done, &txn, Some(written.header), written.log_index);
     Ok(v1::TxnResponse { replayed: written.replayed, ..response })
 }
 
-async fn copy(member: &Member, caller: Caller, request: v1::CopyRequest) -> Result<v1::CopyResponse> {
+async fn copy(call: Call, request: v1::CopyRequest) -> Result<v1::CopyResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     let command = validate::copy(request.from, request.to, request.keep_leases, false)?;
-    let (header, copied, log_index) = copy_tree(member, &caller, id, command).await?;
+    let (header, copied, log_index) = copy_tree(&call, id, command).await?;
     Ok(v1::CopyResponse { header, copied, log_index })
 }
 
-async fn move_tree(member: &Member, caller: Caller, request: v1::MoveRequest) -> Result<v1::MoveResponse> {
+async fn move_tree(call: Call, request: v1::MoveRequest) -> Result<v1::MoveResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     let command = validate::copy(request.from, request.to, request.keep_leases, true)?;
-    let (header, moved, log_index) = copy_tree(member, &caller, id, command).await?;
+    let (header, moved, log_index) = copy_tree(&call, id, command).await?;
     Ok(v1::MoveResponse { header, moved, log_index })
 }
 
 /// Copies or moves keys. Returns their number, and the log index.
-async fn copy_tree(
-    member: &Member,
-    caller: &Caller,
-    id: Option<RequestId>,
-    command: Command,
-) -> Result<(Option<v1::Header>, i64, u64)> {
-    let written = member.write(&caller.who, id, command, caller.deadline).await?;
+async fn copy_tree(call: &Call, id: Option<RequestId>, command: Command) -> Result<(Option<v1::Header>, i64, u64)> {
+    let written = call.write(id, command).await?;
     let Done::CopyTree(copied) = written.done else { return Err(unexpected_outcome(&written.done)) };
     Ok((Some(written.header), convert::count(copied), written.log_index))
 }
 
-async fn compact(member: &Member, caller: Caller, request: v1::CompactRequest) -> Result<v1::CompactResponse> {
+async fn compact(call: Call, request: v1::CompactRequest) -> Result<v1::CompactResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     let revision = validate::at_revision(request.revision)?
         .ok_or_else(|| Refusal::invalid("revision is 0; name the oldest revision that is to stay readable"))?;
-    let written =
-        member.write(&caller.who, id, Command::Compact { revision, only_forward: false }, caller.deadline).await?;
+    let written = call.write(id, Command::Compact { revision, only_forward: false }).await?;
     let Done::Compact = written.done else { return Err(unexpected_outcome(&written.done)) };
     Ok(v1::CompactResponse { header: Some(written.header), log_index: written.log_index })
 }
@@ -92,42 +84,42 @@ async fn compact(member: &Member, caller: Caller, request: v1::CompactRequest) -
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn get(&self, request: Request<v1::GetRequest>) -> Reply<v1::GetResponse> {
-        unary_for(&*self.0, request, reads::get).await
+        unary(request, reads::get).await
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Reply<v1::PutResponse> {
-        unary_for(&*self.0, request, put).await
+        unary(request, put).await
     }
 
     async fn delete(&self, request: Request<v1::DeleteRequest>) -> Reply<v1::DeleteResponse> {
-        unary_for(&*self.0, request, delete).await
+        unary(request, delete).await
     }
 
     async fn range(&self, request: Request<v1::RangeRequest>) -> Reply<v1::RangeResponse> {
-        unary_for(&*self.0, request, reads::range).await
+        unary(request, reads::range).await
     }
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Reply<v1::ListResponse> {
-        unary_for(&*self.0, request, reads::list).await
+        unary(request, reads::list).await
     }
 
     async fn stat(&self, request: Request<v1::StatRequest>) -> Reply<v1::StatResponse> {
-        unary_for(&*self.0, request, reads::stat).await
+        unary(request, reads::stat).await
     }
 
     async fn txn(&self, request: Request<v1::TxnRequest>) -> Reply<v1::TxnResponse> {
-        unary_for(&*self.0, request, txn).await
+        unary(request, txn).await
     }
 
     async fn copy(&self, request: Request<v1::CopyRequest>) -> Reply<v1::CopyResponse> {
-        unary_for(&*self.0, request, copy).await
+        unary(request, copy).await
     }
 
     async fn r#move(&self, request: Request<v1::MoveRequest>) -> Reply<v1::MoveResponse> {
-        unary_for(&*self.0, request, move_tree).await
+        unary(request, move_tree).await
     }
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Reply<v1::CompactResponse> {
-        unary_for(&*self.0, request, compact).await
+        unary(request, compact).await
     }
 }

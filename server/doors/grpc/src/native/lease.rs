@@ -6,13 +6,10 @@
 //! - A lease is listed only for callers who may read all its keys, and one without keys only for the role `root`. A
 //!   cursor never names another one.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _};
 use quorate_base::runtime::due;
-use quorate_member::access::caller;
-use quorate_member::member::{self, Member, StoreView, Weight};
+use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
 use quorate_proto::v1::lease_server::Lease;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Command, LeaseEnd, Principal};
@@ -20,26 +17,26 @@ use quorate_state::outcome::{Done, Rejection};
 use quorate_state::view::ReadError;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Caller, unary_for};
+use super::unary;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
 use crate::requests::cursor::Cursor;
 use crate::requests::limits::ANSWER_BYTES_MAX;
 use crate::requests::streams::keep_alives;
 use crate::requests::validate;
-use crate::{Reply, ReplyStream};
+use crate::{Reply, ReplyStream, call_of};
 
-pub struct LeaseService(pub Arc<Member>);
+pub struct LeaseService;
 
 /// The command for a grant.
 pub fn granting(request: &v1::GrantRequest) -> Result<Command> {
     let ttl_ms = validate::ttl(request.ttl_ms)?;
-    Ok(Command::LeaseGrant { lease: LeaseId::new(request.lease_id).unwrap_or_else(member::new_lease_id), ttl_ms })
+    Ok(Command::LeaseGrant { lease: LeaseId::new(request.lease_id).unwrap_or_else(new_lease_id), ttl_ms })
 }
 
-async fn grant(member: &Member, caller: Caller, request: v1::GrantRequest) -> Result<v1::GrantResponse> {
+async fn grant(call: Call, request: v1::GrantRequest) -> Result<v1::GrantResponse> {
     let id = validate::request_id(request.id.as_ref())?;
-    let written = member.write(&caller.who, id, granting(&request)?, caller.deadline).await?;
+    let written = call.write(id, granting(&request)?).await?;
     let Done::LeaseGrant { lease, ttl_ms } = written.done else { return Err(unexpected_outcome(&written.done)) };
     if request.lease_id != 0 && request.lease_id != lease.get() {
         // Apply does not compare the ids of two attempts, because members usually choose them.
@@ -49,35 +46,28 @@ async fn grant(member: &Member, caller: Caller, request: v1::GrantRequest) -> Re
     Ok(v1::GrantResponse { header, lease_id, ttl_ms, log_index: written.log_index })
 }
 
-async fn revoke(member: &Member, caller: Caller, request: v1::RevokeRequest) -> Result<v1::RevokeResponse> {
+async fn revoke(call: Call, request: v1::RevokeRequest) -> Result<v1::RevokeResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     let leases = vec![validate::lease(request.lease_id)?];
     let command = Command::LeaseRevoke { leases, cause: LeaseEnd::Asked };
-    let written = member.write(&caller.who, id, command, caller.deadline).await?;
+    let written = call.write(id, command).await?;
     let Done::LeaseRevoke { deleted } = written.done else { return Err(unexpected_outcome(&written.done)) };
     let (header, deleted) = (Some(written.header), convert::count(deleted));
     Ok(v1::RevokeResponse { header, deleted, log_index: written.log_index })
 }
 
-async fn time_to_live(
-    member: &Member,
-    Caller { who, deadline }: Caller,
-    request: v1::TimeToLiveRequest,
-) -> Result<v1::TimeToLiveResponse> {
+async fn time_to_live(call: Call, request: v1::TimeToLiveRequest) -> Result<v1::TimeToLiveResponse> {
     let lease = validate::lease(request.lease_id)?;
     let limit = validate::page(request.page_size)?;
     let listed = format!("keys of lease {lease}");
     let cursor = Cursor::given(&request.cursor, listed.as_bytes())?;
     let after = cursor.map(|cursor| Key::new(cursor.after)).transpose()?;
-    member.check(&who, Vec::new()).await?;
-    let (granted_ttl_ms, remaining_ms) =
-        member.consensus.time_to_live(lease, deadline).await.map_err(|error| member.explain(error))?;
-    let mut revision = member.hub.revision();
+    let (granted_ttl_ms, remaining_ms) = call.time_to_live(Some(lease)).await?;
+    let mut revision = call.member().revision();
     let (mut keys, mut next_cursor) = (Vec::new(), Bytes::new());
     if request.with_keys {
-        member.wait_until_fresh(None, deadline).await?;
-        let may = move |view: &StoreView<'_>| view.may_see_lease(&who, lease);
-        let read = member.read_if(may, Weight::Heavy, move |view| {
+        let may = move |view: &StoreView<'_>, who: &Principal| view.may_see_lease(who, lease);
+        let read = call.read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, move |view, _| {
             Ok((view.lease_keys(lease, after.as_ref(), limit + 1)?, view.revision()))
         });
         let (mut found, at) = read.await?;
@@ -89,7 +79,7 @@ async fn time_to_live(
         keys = found.into_iter().map(Key::into_bytes).collect();
         revision = at;
     }
-    let header = Some(member.header(revision));
+    let header = Some(call.header(revision));
     Ok(v1::TimeToLiveResponse { header, lease_id: lease.get(), granted_ttl_ms, remaining_ms, keys, next_cursor })
 }
 
@@ -134,11 +124,7 @@ fn visible(
     }
 }
 
-async fn list_leases(
-    member: &Member,
-    Caller { who, deadline }: Caller,
-    request: v1::ListLeasesRequest,
-) -> Result<v1::ListLeasesResponse> {
+async fn list_leases(call: Call, request: v1::ListLeasesRequest) -> Result<v1::ListLeasesResponse> {
     let limit = validate::page(request.page_size)?;
     let after = match Cursor::given(&request.cursor, ALL_LEASES)? {
         None => None,
@@ -147,12 +133,11 @@ async fn list_leases(
             Some(validate::lease(id.map_err(|_| Refusal::invalid("the page cursor names no lease"))?)?)
         }
     };
-    member.wait_until_fresh(None, deadline).await?;
-    let asker = who.clone();
-    let read = member.read_if(
-        move |view| view.may_ask(&asker),
+    let read = call.read_if(
+        Freshness::LINEARIZABLE,
+        |view, who| view.may_ask(who),
         Weight::Heavy,
-        move |view| Ok((visible(view, &who, after, limit + 1)?, view.revision())),
+        move |view, who| Ok((visible(view, who, after, limit + 1)?, view.revision())),
     );
     let (mut leases, revision) = read.await?;
     let mut next_cursor = Bytes::new();
@@ -162,18 +147,14 @@ async fn list_leases(
         next_cursor = next(last.as_ref().map(<[u8; 8]>::as_slice), revision, ALL_LEASES);
     }
     let lease_ids = leases.into_iter().map(LeaseId::get).collect();
-    Ok(v1::ListLeasesResponse { header: Some(member.header(revision)), lease_ids, next_cursor })
+    Ok(v1::ListLeasesResponse { header: Some(call.header(revision)), lease_ids, next_cursor })
 }
 
-async fn keep_alive(
-    member: Arc<Member>,
-    who: Arc<Principal>,
-    request: v1::KeepAliveRequest,
-) -> Result<v1::KeepAliveResponse> {
+async fn keep_alive(call: Call, request: v1::KeepAliveRequest) -> Result<v1::KeepAliveResponse> {
     let lease = validate::lease(request.lease_id)?;
-    let ttl_ms = member.renew(&who, lease, due::default()).await?;
-    let revision: Revision = member.hub.revision();
-    Ok(v1::KeepAliveResponse { header: Some(member.header(revision)), lease_id: lease.get(), ttl_ms })
+    let ttl_ms = call.renew(lease).await?;
+    let revision: Revision = call.member().revision();
+    Ok(v1::KeepAliveResponse { header: Some(call.header(revision)), lease_id: lease.get(), ttl_ms })
 }
 
 #[tonic::async_trait]
@@ -181,25 +162,25 @@ impl Lease for LeaseService {
     type KeepAliveStream = ReplyStream<v1::KeepAliveResponse>;
 
     async fn grant(&self, request: Request<v1::GrantRequest>) -> Reply<v1::GrantResponse> {
-        unary_for(&*self.0, request, grant).await
+        unary(request, grant).await
     }
 
     async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Reply<v1::RevokeResponse> {
-        unary_for(&*self.0, request, revoke).await
+        unary(request, revoke).await
     }
 
-    async fn keep_alive(&self, request: Request<Streaming<v1::KeepAliveRequest>>) -> Reply<Self::KeepAliveStream> {
-        let (member, who) = (Arc::clone(&self.0), Arc::new(caller(&request)));
-        let over = member.until_closing().map(|()| Refusal::shutting_down().into()).boxed();
-        let renew = move |request| keep_alive(Arc::clone(&member), Arc::clone(&who), request).map_err(Status::from);
+    async fn keep_alive(&self, mut request: Request<Streaming<v1::KeepAliveRequest>>) -> Reply<Self::KeepAliveStream> {
+        let call = call_of(&mut request)?;
+        let over = call.member().until_closing().map(|()| Refusal::shutting_down().into()).boxed();
+        let renew = move |request| keep_alive(call.clone().until(due::default()), request).map_err(Status::from);
         Ok(Response::new(keep_alives(request.into_inner(), over, renew)))
     }
 
     async fn time_to_live(&self, request: Request<v1::TimeToLiveRequest>) -> Reply<v1::TimeToLiveResponse> {
-        unary_for(&*self.0, request, time_to_live).await
+        unary(request, time_to_live).await
     }
 
     async fn list_leases(&self, request: Request<v1::ListLeasesRequest>) -> Reply<v1::ListLeasesResponse> {
-        unary_for(&*self.0, request, list_leases).await
+        unary(request, list_leases).await
     }
 }

@@ -4,24 +4,23 @@
 //! - Only holders have a token.
 
 use quorate_base::runtime::due;
-use quorate_member::access::caller;
-use quorate_member::locks::{self, AcquireSpec, Call, LockDocument, LockHandle, LockMode, Locks, Name, ReleaseTarget};
-use quorate_member::member::{self, StoreView, Weight};
+use quorate_member::locks::{self, AcquireSpec, LockDocument, LockHandle, LockMode, LockWait, Name, ReleaseTarget};
+use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
 use quorate_proto::v1::lock_server::Lock;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Owner, Principal, Put};
 use quorate_state::outcome::KeyValue;
 use tonic::{Request, Response};
 
-use super::{Caller, contenders, unary_for};
-use crate::Reply;
+use super::{contenders, unary};
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::limits::{
     METADATA_BYTES_MAX, OWNER_BYTES_MAX, PERMITS_MAX, TTL_MS_MAX, WAITERS_DEFAULT, WAITERS_MAX,
 };
 use crate::requests::validate;
+use crate::{Reply, call_of};
 
-pub struct LockService(pub Locks);
+pub struct LockService;
 
 /// A checked acquire.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,20 +61,16 @@ impl AcquireParams {
     }
 }
 
-async fn acquire(
-    locks: &Locks,
-    who: Principal,
-    call: Call,
-    request: v1::AcquireRequest,
-) -> Result<v1::AcquireResponse> {
-    let handle = locks.lock(&who, &request.name);
+async fn acquire(call: Call, wait: LockWait, request: v1::AcquireRequest) -> Result<v1::AcquireResponse> {
+    let handle = call.lock(&request.name);
     let asked = AcquireParams::new(request)?;
     let AcquireParams { acquire, mode, lease, owner, key, mut document, try_only, reentrant, .. } = asked;
     let companion = match asked.delay_ms {
         0 => None,
         delay_ms => {
-            let ttl_ms = delay_ttl(&handle, owner, delay_ms, &call).await?;
-            let delay = member::new_lease_id();
+            let ttl_ms =
+                delay_ttl(call.clone().until(wait.deadline.unwrap_or_else(due::default)), owner, delay_ms).await?;
+            let delay = new_lease_id();
             let companion = handle.name.key(delay, Some(acquire))?;
             let segment = |key| handle.name.segment_of(key).map(str::to_owned);
             let mut stands = document.clone();
@@ -86,9 +81,9 @@ async fn acquire(
     };
     let put = Put::new(key, document.encode(), owner);
     let spec = AcquireSpec { put, companion, renews_value: false, acquire, mode, try_only, reentrant };
-    let held = locks::acquire(&handle, call, &spec).await?;
+    let held = locks::acquire(&handle, wait, &spec).await?;
     Ok(v1::AcquireResponse {
-        header: Some(locks.member.header(held.revision)),
+        header: Some(call.header(held.revision)),
         key: held.key.into_bytes(),
         token: held.token.get(),
         lease_id: lease.get(),
@@ -119,14 +114,14 @@ fn check_texts(request: &v1::AcquireRequest) -> Result<()> {
 }
 
 /// The time to live of a contender's companion key: that of the session, plus the delay.
-async fn delay_ttl(handle: &LockHandle, owner: Owner, delay_ms: u64, call: &Call) -> Result<u64> {
+async fn delay_ttl(call: Call, owner: Owner, delay_ms: u64) -> Result<u64> {
     let session_ms = match owner {
         Owner::Ttl { ttl_ms, .. } => ttl_ms,
         Owner::Lease(lease) => {
-            handle.member.barrier(call.deadline.unwrap_or_else(due::default)).await?;
-            let who = handle.who.clone();
-            let may = move |view: &StoreView<'_>| view.may_renew(&who, lease);
-            let record = handle.member.read_if(may, Weight::Light, move |view| Ok(view.lease(lease)?)).await?;
+            let may = move |view: &StoreView<'_>, who: &Principal| view.may_renew(who, lease);
+            let record = call
+                .read_if(Freshness::LINEARIZABLE, may, Weight::Light, move |view, _| Ok(view.lease(lease)?))
+                .await?;
             let missing = quorate_state::outcome::Rejection::LeaseNotFound { lease };
             record.ok_or_else(|| Refusal::from(missing))?.ttl_ms
         }
@@ -138,35 +133,35 @@ async fn delay_ttl(handle: &LockHandle, owner: Owner, delay_ms: u64, call: &Call
     }
 }
 
-async fn release(locks: &Locks, caller: Caller, request: v1::ReleaseRequest) -> Result<v1::ReleaseResponse> {
+async fn release(call: Call, request: v1::ReleaseRequest) -> Result<v1::ReleaseResponse> {
     contenders::name(&request.name)?;
     let acquire = contenders::id("acquire_id", request.acquire_id)?;
     let token = contenders::token("token", request.token)?;
     let lease = contenders::lease(&request.name, acquire, request.lease_id);
-    let handle = locks.lock(&caller.who, &request.name);
-    let (revision, released) = locks::release(&handle, lease, acquire, token, caller.deadline).await?;
-    Ok(v1::ReleaseResponse { header: Some(locks.member.header(revision)), released })
+    let handle = call.lock(&request.name);
+    let (revision, released) = locks::release(&handle, lease, acquire, token).await?;
+    Ok(v1::ReleaseResponse { header: Some(call.header(revision)), released })
 }
 
-async fn downgrade(locks: &Locks, caller: Caller, request: v1::DowngradeRequest) -> Result<v1::DowngradeResponse> {
+async fn downgrade(call: Call, request: v1::DowngradeRequest) -> Result<v1::DowngradeResponse> {
     contenders::name(&request.name)?;
     let acquire = contenders::id("acquire_id", request.acquire_id)?;
     let token = contenders::token("token", request.token)?;
     let lease = contenders::lease(&request.name, acquire, request.lease_id);
-    let handle = locks.lock(&caller.who, &request.name);
-    let revision = locks::downgrade(&handle, lease, acquire, token, caller.deadline).await?;
-    Ok(v1::DowngradeResponse { header: Some(locks.member.header(revision)) })
+    let handle = call.lock(&request.name);
+    let revision = locks::downgrade(&handle, lease, acquire, token).await?;
+    Ok(v1::DowngradeResponse { header: Some(call.header(revision)) })
 }
 
-async fn describe(locks: &Locks, caller: Caller, request: v1::DescribeLockRequest) -> Result<v1::DescribeLockResponse> {
+async fn describe(call: Call, request: v1::DescribeLockRequest) -> Result<v1::DescribeLockResponse> {
     contenders::name(&request.name)?;
     let waiters_max = match usize::try_from(request.waiters_max).unwrap_or(usize::MAX) {
         0 => WAITERS_DEFAULT,
         max if max <= WAITERS_MAX => max,
         _ => return Err(Refusal::invalid(format!("waiters_max is over the bound of {WAITERS_MAX}"))),
     };
-    locks.member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
-    let handle = locks.lock(&caller.who, &request.name);
+    call.wait_until_fresh(request.read.into()).await?;
+    let handle = call.lock(&request.name);
     let view = handle.read_queue().await?;
     let (mut holders, mut waiters, mut waiting) = (Vec::new(), Vec::new(), 0);
     for entry in view.queue.entries() {
@@ -181,7 +176,7 @@ async fn describe(locks: &Locks, caller: Caller, request: v1::DescribeLockReques
             waiters.push(shown());
         }
     }
-    Ok(v1::DescribeLockResponse { header: Some(locks.member.header(view.revision)), holders, waiters, waiting })
+    Ok(v1::DescribeLockResponse { header: Some(call.header(view.revision)), holders, waiters, waiting })
 }
 
 fn shown_as(handle: &LockHandle, kv: &KeyValue, holds: bool, delaying: bool) -> v1::Contender {
@@ -218,41 +213,38 @@ pub fn contender_to_release(request: &v1::ForceReleaseRequest) -> Result<Release
     }
 }
 
-async fn force_release(
-    locks: &Locks,
-    caller: Caller,
-    request: v1::ForceReleaseRequest,
-) -> Result<v1::ForceReleaseResponse> {
+async fn force_release(call: Call, request: v1::ForceReleaseRequest) -> Result<v1::ForceReleaseResponse> {
     let which = contender_to_release(&request)?;
-    let handle = locks.lock(&caller.who, &request.name);
-    let (revision, taken) = locks::force_release(&handle, &which, caller.deadline).await?;
+    let handle = call.lock(&request.name);
+    let (revision, taken) = locks::force_release(&handle, &which).await?;
     let released = taken.map(|taken| {
         let delaying = handle.document(&taken.kv).is_some_and(|document| document.stands_for.is_some());
         shown_as(&handle, &taken.kv, taken.held, delaying)
     });
-    Ok(v1::ForceReleaseResponse { header: Some(locks.member.header(revision)), released })
+    Ok(v1::ForceReleaseResponse { header: Some(call.header(revision)), released })
 }
 
 #[tonic::async_trait]
 impl Lock for LockService {
-    async fn acquire(&self, request: Request<v1::AcquireRequest>) -> Reply<v1::AcquireResponse> {
-        let (who, call) = (caller(&request), contenders::call(&self.0.member, &request, request.get_ref().wait_ms)?);
-        Ok(Response::new(acquire(&self.0, who, call, request.into_inner()).await?))
+    async fn acquire(&self, mut request: Request<v1::AcquireRequest>) -> Reply<v1::AcquireResponse> {
+        let call = call_of(&mut request)?;
+        let wait = contenders::wait(&call, &request, request.get_ref().wait_ms)?;
+        Ok(Response::new(acquire(call, wait, request.into_inner()).await?))
     }
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::ReleaseResponse> {
-        unary_for(&self.0, request, release).await
+        unary(request, release).await
     }
 
     async fn downgrade(&self, request: Request<v1::DowngradeRequest>) -> Reply<v1::DowngradeResponse> {
-        unary_for(&self.0, request, downgrade).await
+        unary(request, downgrade).await
     }
 
     async fn describe(&self, request: Request<v1::DescribeLockRequest>) -> Reply<v1::DescribeLockResponse> {
-        unary_for(&self.0, request, describe).await
+        unary(request, describe).await
     }
 
     async fn force_release(&self, request: Request<v1::ForceReleaseRequest>) -> Reply<v1::ForceReleaseResponse> {
-        unary_for(&self.0, request, force_release).await
+        unary(request, force_release).await
     }
 }

@@ -4,7 +4,6 @@
 //! - The services only translate. The crate `quorate-state` decides what a request means, and what its caller may do.
 
 mod admin;
-pub(super) mod archive_stream;
 mod auth;
 mod batch;
 mod broken_streams;
@@ -25,65 +24,53 @@ mod watch;
 
 use std::sync::Arc;
 
-use quorate_member::access::caller;
-use quorate_member::discovery::Discovery;
-use quorate_member::locks::Locks;
+use quorate_member::{Call, Member};
 use quorate_proto::v1;
-use quorate_state::command::Principal;
-use tokio::time::Instant;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::answers::errors::Refusal;
-use crate::etcd;
 use crate::requests::deadline;
 use crate::requests::limits::MESSAGE_EXTRA_BYTES;
 use crate::watches::WatchService;
+use crate::{call_of, etcd};
 
-/// Who sent a request, and how long it waits for the answer.
-#[derive(Debug, Clone)]
-pub struct Caller {
-    pub who: Principal,
-    pub deadline: Instant,
+/// The call of a request, with the deadline of its caller.
+fn timed_call<Q>(request: &mut Request<Q>) -> Result<Call, Status> {
+    Ok(call_of(request)?.until(deadline::of_request(request.metadata())?))
 }
 
-/// Handles one request for its caller.
-async fn unary_for<'s, S, Q, A, F>(
-    service: &'s S,
-    request: Request<Q>,
-    handle: impl FnOnce(&'s S, Caller, Q) -> F,
-) -> Result<Response<A>, Status>
+/// Handles one request.
+async fn unary<Q, A, F>(mut request: Request<Q>, handle: impl FnOnce(Call, Q) -> F) -> Result<Response<A>, Status>
 where
     F: Future<Output = Result<A, Refusal>>,
 {
-    let caller = Caller { who: caller(&request), deadline: deadline::of_request(request.metadata())? };
-    Ok(Response::new(handle(service, caller, request.into_inner()).await?))
+    let call = timed_call(&mut request)?;
+    Ok(Response::new(handle(call, request.into_inner()).await?))
 }
 
-/// All services of the client port: the native API, the etcd API, and health.
-pub fn routes(locks: &Locks, discovery: &Arc<Discovery>) -> Routes {
-    let member = &locks.member;
-    let bytes_max = member.limits.request_bytes_max + MESSAGE_EXTRA_BYTES;
-    let kv = v1::kv_server::KvServer::new(kv::KvService(Arc::clone(member))).max_decoding_message_size(bytes_max);
-    let found = v1::discovery_server::DiscoveryServer::new(discovery::DiscoveryService(Arc::clone(discovery)));
-    let batch = v1::batch_server::BatchServer::new(batch::BatchService(Arc::clone(member)));
+/// All services of the client port: the native API, the etcd API, and health. They find the [`Call`] of a request in its
+/// extensions.
+pub fn routes(member: &Arc<Member>) -> Routes {
+    let bytes_max = member.limits().request_bytes_max + MESSAGE_EXTRA_BYTES;
+    let found = v1::discovery_server::DiscoveryServer::new(discovery::DiscoveryService);
+    let batch = v1::batch_server::BatchServer::new(batch::BatchService::new(member));
     let mut routes = Routes::builder();
     routes
-        .add_service(kv)
+        .add_service(v1::kv_server::KvServer::new(kv::KvService).max_decoding_message_size(bytes_max))
         .add_service(batch.max_decoding_message_size(bytes_max))
-        .add_service(WatchService::<watch::Watches>::new(Arc::clone(member)))
-        .add_service(v1::lease_server::LeaseServer::new(lease::LeaseService(Arc::clone(member))))
-        .add_service(v1::lock_server::LockServer::new(lock::LockService(locks.clone())))
+        .add_service(WatchService::<watch::NativeWatches>::new())
+        .add_service(v1::lease_server::LeaseServer::new(lease::LeaseService))
+        .add_service(v1::lock_server::LockServer::new(lock::LockService))
         .add_service(
-            v1::election_server::ElectionServer::new(election::ElectionService(locks.clone()))
-                .max_decoding_message_size(bytes_max),
+            v1::election_server::ElectionServer::new(election::ElectionService).max_decoding_message_size(bytes_max),
         )
-        .add_service(v1::cluster_server::ClusterServer::new(cluster::ClusterService(Arc::clone(member))))
-        .add_service(v1::admin_server::AdminServer::new(admin::AdminService(Arc::clone(member))))
-        .add_service(v1::auth_server::AuthServer::new(auth::AuthService(Arc::clone(member))))
+        .add_service(v1::cluster_server::ClusterServer::new(cluster::ClusterService))
+        .add_service(v1::admin_server::AdminServer::new(admin::AdminService))
+        .add_service(v1::auth_server::AuthServer::new(auth::AuthService))
         .add_service(broken_streams::ReportsBrokenStreams(found))
         .add_service(health::service(member));
-    etcd::add_services(&mut routes, locks);
+    etcd::add_services(&mut routes, bytes_max);
     routes.routes().prepare()
 }
 

@@ -6,12 +6,11 @@
 //!   is refused as compacted.
 
 use bytes::Bytes;
-use quorate_member::member::{Member, StoreView, Weight};
+use quorate_member::{Call, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::command::Span;
 use quorate_state::view::{Child, ListQuery, ReadError};
 
-use super::Caller;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::cursor::Cursor;
@@ -23,31 +22,29 @@ const LIGHT_MAX: usize = 100;
 /// If values are wanted, this many children are read at a time.
 const CHILDREN_STEP: usize = 256;
 
-pub async fn get(member: &Member, caller: Caller, request: v1::GetRequest) -> Result<v1::GetResponse> {
+pub async fn get(call: Call, request: v1::GetRequest) -> Result<v1::GetResponse> {
     let key = Key::new(request.key)?;
     let at = validate::at_revision(request.revision)?;
-    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
-    let read = member.read_keys(&caller.who, Span::Key(key.clone()), Weight::Light, move |view| {
+    let read = call.read(request.read.into(), Span::Key(key.clone()), Weight::Light, move |view| {
         Ok((view.get(&key, at)?, view.revision()))
     });
     let (kv, revision) = read.await?;
-    Ok(v1::GetResponse { header: Some(member.header(revision)), kv: kv.map(convert::key_value) })
+    Ok(v1::GetResponse { header: Some(call.header(revision)), kv: kv.map(convert::key_value) })
 }
 
-pub async fn range(member: &Member, caller: Caller, request: v1::RangeRequest) -> Result<v1::RangeResponse> {
-    let read = request.read;
+pub async fn range(call: Call, request: v1::RangeRequest) -> Result<v1::RangeResponse> {
+    let fresh = request.read.into();
     let query = validate::range(request)?;
-    member.wait_until_fresh(read.as_ref(), caller.deadline).await?;
     let weight = if query.limit.is_some_and(|limit| limit <= LIGHT_MAX) { Weight::Light } else { Weight::Heavy };
-    let read = member.read_keys(&caller.who, query.span.clone(), weight, move |view| {
+    let read = call.read(fresh, query.span.clone(), weight, move |view| {
         Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())))
     });
     let (done, revision) = read.await?;
-    Ok(convert::range(done, Some(member.header(revision))))
+    Ok(convert::range(done, Some(call.header(revision))))
 }
 
 /// Lists the direct children of a directory.
-pub async fn list(member: &Member, caller: Caller, request: v1::ListRequest) -> Result<v1::ListResponse> {
+pub async fn list(call: Call, request: v1::ListRequest) -> Result<v1::ListResponse> {
     let directory = validate::directory(request.path)?;
     let at = validate::at_revision(request.revision)?;
     let limit = validate::page(request.page_size)?;
@@ -57,7 +54,6 @@ pub async fn list(member: &Member, caller: Caller, request: v1::ListRequest) -> 
     {
         return Err(Refusal::invalid("revision differs from the one that the page cursor is for; leave it out"));
     }
-    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
     let query = ListQuery {
         dir: directory.clone(),
         revision: cursor.as_ref().map(|cursor| cursor.revision).or(at),
@@ -72,14 +68,14 @@ pub async fn list(member: &Member, caller: Caller, request: v1::ListRequest) -> 
     };
     let with_values = request.with_values;
     let span = Span::below(&directory);
-    let page = member.read_keys(&caller.who, span, weight, move |view| page(view, query.clone(), with_values)).await?;
+    let page = call.read(request.read.into(), span, weight, move |view| page(view, query.clone(), with_values)).await?;
     let next_cursor = match page.children.last() {
         Some(last) if page.more => {
             Cursor { revision: page.revision, after: last.name.clone().into_bytes().into() }.encode(&directory)
         }
         _ => Bytes::new(),
     };
-    Ok(v1::ListResponse { header: Some(member.header(page.revision)), children: page.children, next_cursor })
+    Ok(v1::ListResponse { header: Some(call.header(page.revision)), children: page.children, next_cursor })
 }
 
 struct Page {
@@ -132,21 +128,21 @@ fn value_of(view: &StoreView<'_>, query: &ListQuery, child: &Child) -> Result<Op
 
 /// The key and the directory at a path. The number of children tells something about all keys below, so the caller must
 /// be able to read them.
-pub async fn stat(member: &Member, caller: Caller, request: v1::StatRequest) -> Result<v1::StatResponse> {
+pub async fn stat(call: Call, request: v1::StatRequest) -> Result<v1::StatResponse> {
     let path = validate::directory(request.path)?;
-    member.wait_until_fresh(request.read.as_ref(), caller.deadline).await?;
     let (span, key) = match Path::new(path.clone()) {
         Ok(path) => (Span::Subtree(path.clone()), Some(path.into_key())),
         Err(_) => (Span::below(&path), None),
     };
-    let read = member.read_keys(&caller.who, span, Weight::Light, move |view| Ok((view.stat(&path)?, view.revision())));
+    let read =
+        call.read(request.read.into(), span, Weight::Light, move |view| Ok((view.stat(&path)?, view.revision())));
     let (stat, revision) = read.await?;
     let (kv, value_bytes) = match (stat.meta, key) {
         (Some((meta, value_bytes)), Some(key)) => (Some(convert::meta(key, &meta)), value_bytes),
         _ => (None, 0),
     };
     Ok(v1::StatResponse {
-        header: Some(member.header(revision)),
+        header: Some(call.header(revision)),
         kv,
         directory: stat.directory.map(|directory| v1::Directory {
             children: convert::count(directory.children),

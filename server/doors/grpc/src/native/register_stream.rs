@@ -8,16 +8,13 @@
 //!   stays until its time to live is over. The client can meanwhile continue at another member (see
 //!   [`super::broken_streams`]).
 
-use std::sync::Arc;
-
 use futures::stream::Stream;
 use quorate_base::runtime::due;
 use quorate_base::runtime::tasks::Task;
-use quorate_member::access::call::carry;
-use quorate_member::discovery::{Discovery, Registration};
+use quorate_member::Call;
+use quorate_member::discovery::Registration;
 use quorate_proto::v1::register_request::Message;
 use quorate_proto::{LeaseId, v1};
-use quorate_state::command::Principal;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,20 +26,18 @@ use crate::answers::errors::Refusal;
 const ANSWERS_MAX: usize = 4;
 
 pub fn serve(
-    discovery: &Arc<Discovery>,
-    who: Principal,
+    call: Call,
     requests: Streaming<v1::RegisterRequest>,
 ) -> impl Stream<Item = Result<v1::RegisterResponse, Status>> + Send + use<> {
     let (answers, received) = mpsc::channel(ANSWERS_MAX);
-    let stream = RegisterStream { discovery: Arc::clone(discovery), who, registration: None, lease: None };
-    discovery.member.tasks.spawn(Task::Stream, &Handle::current(), carry(stream.run(requests, answers)));
+    let tasks = call.member().tasks().clone();
+    let stream = RegisterStream { call, registration: None, lease: None };
+    tasks.spawn(Task::Stream, &Handle::current(), stream.run(requests, answers));
     ReceiverStream::new(received)
 }
 
 struct RegisterStream {
-    discovery: Arc<Discovery>,
-    /// The client that opened the stream.
-    who: Principal,
+    call: Call,
     registration: Option<Registration>,
     lease: Option<LeaseId>,
 }
@@ -54,7 +49,7 @@ impl RegisterStream {
         mut requests: Streaming<v1::RegisterRequest>,
         answers: mpsc::Sender<Result<v1::RegisterResponse, Status>>,
     ) -> Result<(), Status> {
-        let mut closing = self.discovery.member.until_closing();
+        let mut closing = self.call.member().until_closing();
         loop {
             let message = tokio::select! {
                 biased;
@@ -79,7 +74,7 @@ impl RegisterStream {
     }
 
     async fn answer(&mut self, request: v1::RegisterRequest) -> Result<v1::RegisterResponse, Refusal> {
-        let (deadline, who) = (due::default(), self.discovery.member.current(&self.who).await?);
+        let services = self.call.clone().until(due::default()).with_current_rights().await?.services();
         let response = match (request.message, &self.registration) {
             (Some(Message::Register(register)), before) => {
                 let asked = Registration::new(register)?;
@@ -89,14 +84,12 @@ impl RegisterStream {
                     ));
                 }
                 let held = asked.lease.or(self.lease).filter(|_| asked.ttl_ms.is_some());
-                let registered = self.discovery.register(&who, &asked, held, deadline).await?;
-                let warnings = self.discovery.warnings(&asked).await;
+                let registered = services.register(&asked, held).await?;
+                let warnings = services.warnings(&asked).await;
                 self.registration = Some(asked);
                 v1::RegisterResponse { warnings, ..registered }
             }
-            (Some(Message::Heartbeat(_)), Some(asked)) => {
-                self.discovery.heartbeat(&who, asked, self.lease, deadline).await?
-            }
+            (Some(Message::Heartbeat(_)), Some(asked)) => services.heartbeat(asked, self.lease).await?,
             (Some(Message::Heartbeat(_)), None) => {
                 return Err(Refusal::invalid("nothing is registered in this stream yet; send register first"));
             }
@@ -109,8 +102,8 @@ impl RegisterStream {
     /// The client has ended its side properly. A permanent registration stays.
     async fn leave(self) -> Result<(), Status> {
         if let (Some(registration), Some(lease)) = (self.registration, self.lease) {
-            let who = self.discovery.member.current(&self.who).await.map_err(Refusal::from)?;
-            let left = self.discovery.leave(&who, &registration.name, lease, due::default()).await;
+            let call = self.call.until(due::default()).with_current_rights().await.map_err(Refusal::from)?;
+            let left = call.services().leave(&registration.name, lease).await;
             // If this fails, the instance is removed when its time to live is over.
             left.map_err(Refusal::from)?;
         }

@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::runtime::due;
-use quorate_member::access::call::OpenWatches;
-use quorate_member::member::Member;
-use quorate_member::watch::{self, Interest, OnContactLoss, Scope, Session, WatchNotice, WatchOver, WatchSpec};
+use quorate_member::watch::{self, Interest, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
+use quorate_member::{Call, Member, Watches};
 use quorate_proto::v1::watch_request::Request as Wire;
 use quorate_proto::{Key, Path, Revision, v1};
-use quorate_state::command::{Principal, Span};
+use quorate_state::command::Span;
 use quorate_state::outcome::{Change, KeyValue, Rejection};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -26,12 +25,11 @@ use crate::requests::validate;
 use crate::watches::{Frames, OpenedStream, WatchApi, field_of_messages, frame, pack};
 
 /// The watches of one stream. The session's tag of a watch is its id.
-pub struct Watches {
+pub struct NativeWatches {
     member: Arc<Member>,
-    open: OpenWatches,
 }
 
-impl WatchApi for Watches {
+impl WatchApi for NativeWatches {
     type Request = v1::WatchRequest;
     type Response = v1::WatchResponse;
     type Event = v1::Event;
@@ -39,11 +37,11 @@ impl WatchApi for Watches {
     const WIRE: watch::Wire = watch::Wire::Native;
     const EVENTS_FIELD: u8 = field_of_messages(6);
 
-    fn open(member: &Arc<Member>, who: &Principal, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
-        let closing = member.until_closing();
+    fn open(call: &Call, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
+        let closing = call.member().until_closing();
         Ok(OpenedStream {
-            api: Self { member: Arc::clone(member), open: OpenWatches::of_current_call() },
-            session: member.watches(who, OnContactLoss::End),
+            api: Self { member: Arc::clone(call.member()) },
+            session: call.watches(OnContactLoss::End),
             over: Box::pin(async move {
                 closing.await;
                 Refusal::shutting_down().into()
@@ -51,13 +49,13 @@ impl WatchApi for Watches {
         })
     }
 
-    fn request(&mut self, request: v1::WatchRequest, session: &mut Session, frames: &mut Frames) {
+    fn request(&mut self, request: v1::WatchRequest, session: &mut Watches, frames: &mut Frames) {
         match request.request {
             Some(Wire::Create(create)) => {
                 let tag = create.watch_id;
                 let refused = match checked(create, session) {
-                    Ok(spec) => match self.open.add(|| spec.interest.scope.spans()) {
-                        Ok(()) => return session.create(tag, spec),
+                    Ok(spec) => match session.create(tag, spec) {
+                        Ok(()) => return,
                         // Another member may have room for the watch.
                         Err(reached) => (v1::watch_end::Reason::Unavailable, reached.to_string()),
                     },
@@ -75,10 +73,7 @@ impl WatchApi for Watches {
         }
     }
 
-    fn notice(&mut self, notice: WatchNotice, _: &Session, frames: &mut Frames) -> Result<(), Status> {
-        if matches!(notice, WatchNotice::Ended { .. }) {
-            self.open.remove();
-        }
+    fn notice(&mut self, notice: WatchNotice, _: &Watches, frames: &mut Frames) -> Result<(), Status> {
         let response = match notice {
             WatchNotice::Created { tag, revision } => {
                 v1::WatchResponse { created: true, ..self.head(tag, revision, false) }
@@ -102,9 +97,7 @@ impl WatchApi for Watches {
                     return Err(Refusal::from(Rejection::from(error)).into());
                 }
                 WatchOver::Refused(error) => {
-                    let message = error.to_string();
-                    self.open.refused(&message);
-                    self.end(tag, v1::watch_end::Reason::PermissionDenied, message, Revision::ZERO)
+                    self.end(tag, v1::watch_end::Reason::PermissionDenied, error.to_string(), Revision::ZERO)
                 }
                 WatchOver::Unavailable(message) => {
                     self.end(tag, v1::watch_end::Reason::Unavailable, message, Revision::ZERO)
@@ -129,15 +122,15 @@ impl WatchApi for Watches {
     }
 }
 
-impl Watches {
+impl NativeWatches {
     fn end(&self, tag: u64, reason: v1::watch_end::Reason, message: String, compacted: Revision) -> v1::WatchResponse {
         let end = v1::WatchEnd { reason: reason.into(), message, compact_revision: compacted.get() };
-        v1::WatchResponse { end: Some(end), ..self.head(tag, self.member.hub.revision(), false) }
+        v1::WatchResponse { end: Some(end), ..self.head(tag, self.member.revision(), false) }
     }
 }
 
 /// Checks a new watch, and whether the stream may have another.
-fn checked(create: v1::WatchCreate, session: &Session) -> Result<WatchSpec> {
+fn checked(create: v1::WatchCreate, session: &Watches) -> Result<WatchSpec> {
     if create.watch_id == 0 {
         return Err(Refusal::invalid("watch_id is 0; choose another"));
     }

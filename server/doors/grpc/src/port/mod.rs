@@ -1,5 +1,4 @@
-//! The client port: accepts connections, distributes them over the client runtimes, serves gRPC and HTTP on them,
-//! and drains.
+//! Serves gRPC and HTTP on the connections of the client port.
 //!
 //! Each client runtime has one thread. All streams that were woken queue their frames before the connection writes, so
 //! many small messages leave in one write call.
@@ -12,20 +11,21 @@
 //! - When the member loses its leader, each open connection of HTTP/2 gets one GOAWAY. Its calls go on, and its client
 //!   opens another connection for new ones, which a load balancer may lead to another member.
 
-pub(crate) mod admission;
+pub mod admission;
 mod authority;
-pub(crate) mod compatible_errors;
-pub mod layer;
+pub mod compatible_errors;
+pub mod heads;
+pub mod methods;
+pub mod token;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::TcpListener;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::Either;
 use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -33,33 +33,24 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_base::config::HttpAccess;
-use quorate_base::net::open_files::{Caller, has_room};
-use quorate_base::net::socket::{GatheringSocket, pause_after};
-use quorate_base::runtime::latest;
-use quorate_base::runtime::tasks::Task;
+use quorate_base::net::goodbye::say_goodbye;
+use quorate_base::net::open_files::Caller;
+use quorate_base::net::socket::GatheringSocket;
 use quorate_base::tls::Tls;
 use quorate_base::tls::socket::Socket;
-use quorate_member::access::call::Calls;
-use quorate_member::discovery::Discovery;
-use quorate_member::locks::Locks;
-use quorate_member::member::Member;
-use quorate_member::port::connection::{Connection, HEAD_TIMEOUT, MonitoredSocket};
-use quorate_member::port::overflow::Overflow;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::task::TaskTracker;
+use quorate_member::{Accepted, Door, Member, Port, PortHandle, PortRules, PortThreads};
+use tokio::time::{timeout, timeout_at};
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service as _;
 
 use crate::http::{Gateway, is_grpc};
-use crate::port::admission::{Counted, Identified};
+use crate::native;
 use crate::port::authority::LenientSocket;
-use crate::port::layer::Authenticated;
-use crate::{CompatibleErrors, native};
-use quorate_member::port::newcomers::{Newcomer, Newcomers};
+use admission::Admitted;
+use compatible_errors::CompatibleErrors;
+use heads::{Exchange, HEAD_TIMEOUT, HeadSocket, Turn};
+use methods::Methods;
 
 /// hyper buffers at most this much for a stream whose client does not read.
 const SEND_BUFFER_BYTES_MAX: usize = 32 << 10;
@@ -84,306 +75,125 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const HTTP1_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Everything that the client port serves.
-pub struct Services {
-    /// Inside the layers that find out who sends a request.
-    routes: Authenticated<Identified<Routes>>,
-    member: Arc<Member>,
-    calls: Arc<Calls>,
-    access: Arc<HttpAccess>,
-    metrics_port: Option<std::net::TcpListener>,
-}
-
-impl Services {
-    pub fn new(
-        locks: &Locks,
-        discovery: &Arc<Discovery>,
-        calls: &Arc<Calls>,
-        access: &HttpAccess,
-    ) -> Result<Self, tonic_reflection::server::Error> {
-        let member = Arc::clone(&locks.member);
-        let routes = Identified {
-            service: native::with_reflection(native::routes(locks, discovery))?,
-            member: Arc::clone(&member),
-        };
-        let routes = Authenticated::new(routes, &member.authenticator);
-        Ok(Self { routes, member, calls: Arc::clone(calls), access: Arc::new(access.clone()), metrics_port: None })
-    }
-
-    /// Serves probes and metrics at a second address too, in plain HTTP.
-    #[must_use]
-    pub fn with_metrics_port(self, metrics_port: Option<std::net::TcpListener>) -> Self {
-        Self { metrics_port, ..self }
-    }
-
-    /// The services for one connection.
-    fn gateway(&self, socket: &Socket, has_apis: bool) -> Arc<Gateway> {
-        let connection = Connection::new(socket.certificate());
-        let client = self.calls.client(&connection, socket.peer_address());
-        let grpc = CompatibleErrors(Counted::new(self.routes.clone(), Arc::clone(&client)));
-        let (member, access) = (Arc::clone(&self.member), Arc::clone(&self.access));
-        Arc::new(Gateway {
-            grpc,
-            member,
-            access,
-            connection,
-            client,
-            has_tls: matches!(socket, Socket::Tls(_)),
-            has_apis,
-        })
-    }
-}
-
-/// The open client port of a member.
-pub struct ClientPort {
-    address: SocketAddr,
-    /// The time at which draining ends, once it has begun.
-    drain: latest::Sender<Option<Instant>>,
-    connections: TaskTracker,
-}
-
-impl ClientPort {
-    /// Serves every connection to `listener`, on `threads` runtimes. `accept_on` accepts the connections.
-    pub fn open(
-        listener: std::net::TcpListener,
-        mut services: Services,
-        threads: usize,
-        accept_on: &Handle,
-    ) -> io::Result<Self> {
-        let tasks = services.member.tasks.clone();
-        let address = listener.local_addr()?;
-        let drain = latest::Sender::new(None);
-        let connections = TaskTracker::new();
-        let mut runtimes = Vec::new();
-        for _ in 0..threads.max(1) {
-            runtimes.push(tasks.own_runtime(Task::ClientRuntime, "q-read")?);
-        }
-        let metrics_port = services.metrics_port.take();
-        let port = Port { services: Arc::new(services), drain: drain.subscribe(), has_apis: true };
-        if let Some(listener) = metrics_port {
-            tracing::info!(address = %listener.local_addr()?, "serving probes and metrics");
-            let port = Port { has_apis: false, ..port.clone() };
-            Accept::start(listener, port, runtimes.clone(), TaskTracker::new(), accept_on)?;
-        }
-        Accept::start(listener, port, runtimes, connections.clone(), accept_on)?;
-        Ok(Self { address, drain, connections })
-    }
-
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Accepts no more connections, sends GOAWAY, and waits until the requests in flight are answered, at most for
-    /// `patience`.
-    pub async fn drain(&self, patience: Duration) {
-        let until = Instant::now() + patience;
-        self.drain.send_replace(Some(until));
-        self.connections.close();
-        // Connections that are still open are closed when the member stops.
-        let _ = timeout_at(until, self.connections.wait()).await;
-    }
-}
-
-struct Accept {
-    runtimes: Vec<Handle>,
-    port: Port,
-    connections: TaskTracker,
-    newcomers: Newcomers,
-    overflow: Overflow,
-}
-
-/// What each connection knows of its port.
 #[derive(Clone)]
-struct Port {
-    services: Arc<Services>,
-    drain: latest::Receiver<Option<Instant>>,
-    /// False at the address of `metrics-listen`.
-    has_apis: bool,
+pub struct GrpcDoor {
+    /// `None` at the address of `metrics-listen`, which has only probes and metrics.
+    services: Option<Arc<(Routes, Methods)>>,
+    access: Arc<HttpAccess>,
 }
 
-impl Accept {
-    fn start(
-        listener: std::net::TcpListener,
-        port: Port,
-        runtimes: Vec<Handle>,
-        connections: TaskTracker,
-        on: &Handle,
-    ) -> io::Result<()> {
-        listener.set_nonblocking(true)?;
-        let entered = on.enter();
-        let listener = TcpListener::from_std(listener)?;
-        drop(entered);
-        let tasks = port.services.member.tasks.clone();
-        let accept =
-            Self { runtimes, port, connections, newcomers: Newcomers::default(), overflow: Overflow::default() };
-        tasks.spawn(Task::Accept, on, accept.run(listener));
-        Ok(())
+impl GrpcDoor {
+    /// Serves all APIs at the client port.
+    pub fn open(
+        member: &Arc<Member>,
+        listener: TcpListener,
+        access: &HttpAccess,
+        threads: PortThreads,
+    ) -> io::Result<Port> {
+        let routes = native::with_reflection(native::routes(member)).map_err(io::Error::other)?;
+        let door =
+            Self { services: Some(Arc::new((routes, Methods::register(member)))), access: Arc::new(access.clone()) };
+        let tls = member.tls().clients.clone();
+        member.port(listener, PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls, threads }, door)
     }
 
-    async fn run(mut self, listener: TcpListener) -> io::Result<()> {
-        let port = self.port.clone();
-        for runtime in self.runtimes.clone().iter().cycle() {
-            tokio::select! {
-                biased;
-                _ = port.closing() => break,
-                () = self.accept(&listener, runtime) => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Accepts one connection. Errors that concern only this connection are logged.
-    async fn accept(&mut self, listener: &TcpListener, runtime: &Handle) {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => return pause_after(&error, "a connection of a client").await,
-        };
-        if let Err(error) = self.admit(stream, runtime).await {
-            tracing::debug!(%error, "a connection broke at once");
-        }
-    }
-
-    /// Serves a connection if the port has room for it, or can make room.
-    async fn admit(&mut self, mut stream: TcpStream, runtime: &Handle) -> io::Result<()> {
-        let (most, caller) = if self.port.has_apis {
-            (CONNECTIONS_MAX, Caller::Client)
-        } else {
-            (METRICS_CONNECTIONS_MAX, Caller::Member)
-        };
-        let connections = self.connections.len();
-        let mut fits = connections < most && has_room(&stream, caller);
-        while !fits && self.newcomers.close_oldest().await {
-            // The copy gets the lowest free number, which the closed connection has left.
-            stream = TcpStream::from_std(stream.into_std()?.try_clone()?)?;
-            fits = has_room(&stream, caller);
-        }
-        if !fits {
-            self.overflow.refuse(stream, &self.port.tls(), connections, &self.port.services.member.tasks);
-            return Ok(());
-        }
-        self.overflow.accepted();
-        self.serve(stream, runtime)
-    }
-
-    /// Moves a connection to a client runtime and serves it there.
-    fn serve(&mut self, stream: TcpStream, runtime: &Handle) -> io::Result<()> {
-        stream.set_nodelay(true)?;
-        // HTTP/1 has no pings that would find a client whose machine is gone.
-        let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_INTERVAL * 3).with_interval(KEEP_ALIVE_INTERVAL);
-        SockRef::from(&stream).set_tcp_keepalive(&keep_alive)?;
-        let stream = stream.into_std()?;
-        let entered = runtime.enter();
-        let stream = TcpStream::from_std(stream)?;
-        drop(entered);
-        let (port, newcomer) = (self.port.clone(), Arc::new(self.newcomers.add()));
-        let connection = self.connections.track_future(async move {
-            let closed = tokio::select! {
-                biased;
-                done = port.serve(stream, &newcomer) => return done,
-                closed = newcomer.displaced() => closed,
-            };
-            drop(closed);
-            Ok(())
-        });
-        self.port.services.member.tasks.spawn(Task::Connection, runtime, connection);
-        Ok(())
+    /// Serves only probes and metrics, in plain HTTP.
+    pub fn open_metrics(
+        member: &Arc<Member>,
+        listener: TcpListener,
+        access: &HttpAccess,
+        threads: PortThreads,
+    ) -> io::Result<Port> {
+        let rules =
+            PortRules { connections_max: METRICS_CONNECTIONS_MAX, files: Caller::Member, tls: Tls::default(), threads };
+        member.port(listener, rules, Self { services: None, access: Arc::new(access.clone()) })
     }
 }
 
-impl Port {
-    /// Completes when the port closes, with the end of draining. `None`: the member was dropped without draining, so its
-    /// clients get no answers.
-    async fn closing(&self) -> Option<Instant> {
-        let mut drain = self.drain.clone();
-        tokio::select! {
-            biased;
-            until = drain.wait_for(Option::is_some) => until.ok().and_then(|until| *until),
-            () = self.services.member.tasks.stopped() => None,
-        }
-    }
-
-    fn tls(&self) -> Tls {
-        if self.has_apis { self.services.member.tls.clients.clone() } else { Tls::default() }
-    }
-
-    async fn serve(&self, stream: TcpStream, newcomer: &Arc<Newcomer>) -> Result<(), hyper::Error> {
-        let member = &self.services.member;
-        let greeting = async {
-            let socket = self.tls().accept(stream).await?;
-            let gateway = self.services.gateway(&socket, self.has_apis);
-            let mut socket =
-                MonitoredSocket::new(socket, gateway.connection.clone(), Arc::clone(&member.tasks.metrics));
-            Some((timeout(HEAD_TIMEOUT, socket.speaks_http1()).await.ok()?.ok()?, socket, gateway))
-        };
+impl Door for GrpcDoor {
+    async fn serve(&self, Accepted { connection, socket, port }: Accepted) -> io::Result<()> {
+        let (member, has_tls, turn) = (Arc::clone(connection.member()), socket.has_tls(), Turn::default());
+        let mut socket = HeadSocket::new(socket, turn.clone());
         let greeted = tokio::select! {
             biased;
-            greeted = greeting => greeted,
-            _ = self.closing() => None,
+            greeted = timeout(HEAD_TIMEOUT, socket.speaks_http1()) => greeted.ok().and_then(Result::ok),
+            _ = port.closing() => None,
         };
-        let Some((is_http1, socket, gateway)) = greeted else { return Ok(()) };
-        let newcomer = Arc::clone(newcomer);
-        let service = service_fn(move |mut request: Request<Incoming>| {
+        let Some(is_http1) = greeted else { return Ok(()) };
+        let grpc = self
+            .services
+            .clone()
+            .map(|services| CompatibleErrors(Admitted { services, connection: connection.clone() }));
+        let (gateway, place) =
+            (Arc::new(Gateway { grpc, access: Arc::clone(&self.access), connection, has_tls }), port.clone());
+        let service = service_fn(move |request: Request<Incoming>| {
             // A client of probes and metrics may always be displaced, because it only reads.
-            if gateway.has_apis {
-                newcomer.stays();
+            if let Some(grpc) = &gateway.grpc {
+                place.stays();
+                if is_grpc(&request) {
+                    return grpc.clone().call(request);
+                }
             }
-            if gateway.has_apis && is_grpc(&request) {
-                request.extensions_mut().insert(gateway.connection.clone());
-                // The routes are always ready.
-                Either::Left(gateway.grpc.clone().call(request))
-            } else {
-                Either::Right(serve_http(Arc::clone(&gateway), request, is_http1).map(Ok::<_, Infallible>).boxed())
-            }
+            serve_http(Arc::clone(&gateway), request, is_http1.then(|| turn.exchange()))
+                .map(Ok::<_, Infallible>)
+                .boxed()
         });
-        if is_http1 {
+        let done = if is_http1 {
             let mut builder = http1::Builder::new();
             // An idle connection stays open. If the member closed it, a client might just be sending a write.
             builder.header_read_timeout(None).max_buf_size(HTTP1_BUFFER_BYTES_MAX);
             let connection = builder.serve_connection(TokioIo::new(socket), service);
-            self.run(connection, http1::Connection::graceful_shutdown, std::future::pending()).await
+            run(&member, &port, connection, http1::Connection::graceful_shutdown, std::future::pending()).await
         } else {
             let socket = GatheringSocket::new(LenientSocket::new(socket));
-            let builder = http2_builder(self.services.calls.connection_bytes_max());
-            let connection = builder.serve_connection(TokioIo::new(socket), service);
-            self.run(connection, http2::Connection::graceful_shutdown, self.leader_lost()).await
-        }
-    }
-
-    /// Completes when this member loses its leader. A loss before now does not count, so that a client which has no other
-    /// member does not connect again and again.
-    async fn leader_lost(&self) {
-        let mut lost = self.services.member.hub.contact_lost();
-        while lost.changed().await.is_ok() {
-            if *lost.borrow() {
-                return;
-            }
-        }
-        std::future::pending::<()>().await;
-    }
-
-    /// Runs a connection until it ends. After `retire`, and when the port closes, `finish` lets it end after the requests
-    /// in flight.
-    async fn run<C: Future<Output = Result<(), hyper::Error>>>(
-        &self,
-        connection: C,
-        finish: fn(Pin<&mut C>),
-        retire: impl Future<Output = ()>,
-    ) -> C::Output {
-        let (mut connection, mut retire) = (pin!(connection), pin!(retire.fuse()));
-        let until = loop {
-            tokio::select! {
-                biased;
-                () = retire.as_mut() => finish(connection.as_mut()),
-                done = connection.as_mut() => return done,
-                until = self.closing() => break until,
-            }
+            let connection =
+                http2_builder(member.connection_bytes_max()).serve_connection(TokioIo::new(socket), service);
+            run(&member, &port, connection, http2::Connection::graceful_shutdown, leader_lost(&member)).await
         };
-        let Some(until) = until else { return Ok(()) };
-        finish(connection.as_mut());
+        done.map_err(io::Error::other)
+    }
+
+    async fn refuse(socket: Socket, reason: String) {
+        say_goodbye(socket, http::StatusCode::SERVICE_UNAVAILABLE, &reason).await;
+    }
+}
+
+/// Completes when this member loses its leader. A loss before now does not count, so that a client which has no other
+/// member does not connect again and again.
+async fn leader_lost(member: &Member) {
+    let mut lost = member.contact_lost();
+    while lost.changed().await.is_ok() {
+        if *lost.borrow() {
+            return;
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Runs a connection until it ends. After `retire`, and when the port closes, `finish` lets it end after the requests in
+/// flight.
+async fn run<C: Future<Output = Result<(), hyper::Error>>>(
+    member: &Member,
+    port: &PortHandle,
+    connection: C,
+    finish: fn(Pin<&mut C>),
+    retire: impl Future<Output = ()>,
+) -> C::Output {
+    let (mut connection, mut retire) = (pin!(connection), pin!(retire.fuse()));
+    let until = loop {
         tokio::select! {
             biased;
-            done = timeout_at(until, connection) => done.unwrap_or(Ok(())),
-            () = self.services.member.tasks.stopped() => Ok(()),
+            () = retire.as_mut() => finish(connection.as_mut()),
+            done = connection.as_mut() => return done,
+            until = port.closing() => break until,
         }
+    };
+    let Some(until) = until else { return Ok(()) };
+    finish(connection.as_mut());
+    tokio::select! {
+        biased;
+        done = timeout_at(until, connection) => done.unwrap_or(Ok(())),
+        () = member.tasks().stopped() => Ok(()),
     }
 }
 
@@ -391,9 +201,8 @@ impl Port {
 fn serve_http(
     gateway: Arc<Gateway>,
     request: Request<Incoming>,
-    is_http1: bool,
+    exchange: Option<Exchange>,
 ) -> impl Future<Output = http::Response<Body>> {
-    let exchange = is_http1.then(|| gateway.connection.exchange());
     gateway.serve(request.map(Body::new)).map(|response| {
         response.map(|body| {
             // The closure lives as long as the body.

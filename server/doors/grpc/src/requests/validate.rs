@@ -1,11 +1,11 @@
 //! Translates requests to commands and reads, and makes all checks that need only the request.
 //!
 //! Invariants:
-//! - A request that passes is within all limits. Every refusal says what is wrong, and what to do instead.
+//! - A request that passes is within all limits, except for the size of values: `Call::write` checks that.
+//! - Every refusal says what is wrong, and what to do instead.
 
 use bytes::Bytes;
-use quorate_base::config::Limits;
-use quorate_member::member::new_lease_id;
+use quorate_member::new_lease_id;
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision, v1};
 use quorate_state::command::{Command, CopyTree, Delete, Expect, Owner, Put, RangeQuery, Refine, RequestId, Span};
 
@@ -90,15 +90,8 @@ pub fn bounds(start: Bytes, end: Bytes) -> Result<Span> {
     Ok(Span::Range { start, end: (!end.is_empty()).then_some(end) })
 }
 
-pub fn put(request: v1::PutRequest, limits: &Limits) -> Result<Put> {
+pub fn put(request: v1::PutRequest) -> Result<Put> {
     let key = Key::new(request.key)?;
-    if request.value.len() > limits.value_bytes_max {
-        return Err(Refusal::too_large(format!(
-            "the value of {key} has {} bytes, at most {} are allowed; split it, or raise value-bytes-max",
-            request.value.len(),
-            limits.value_bytes_max
-        )));
-    }
     let expect = expect(request.expect)?;
     if request.sequential {
         Path::new(key.to_bytes())?;

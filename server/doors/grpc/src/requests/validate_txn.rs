@@ -68,7 +68,7 @@ impl Bound<'_> {
         Ok(match op {
             Op::Get(get) => TxnOp::Range(self::get(get)?),
             Op::Range(op) => TxnOp::Range(range(op)?),
-            Op::Put(op) => TxnOp::Put(put(op, self.limits)?),
+            Op::Put(op) => TxnOp::Put(put(op)?),
             Op::Delete(op) => TxnOp::Delete(delete(op)?),
             Op::Txn(op) => TxnOp::Txn(self.txn(op, depth + 1)?),
         })

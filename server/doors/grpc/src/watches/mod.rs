@@ -17,18 +17,15 @@ mod stream;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http::HeaderValue;
 use prost::Message;
-use quorate_member::access::caller;
-use quorate_member::member::Member;
-use quorate_member::watch::{Session, WatchNotice, Wire};
+use quorate_member::watch::{WatchNotice, Wire};
+use quorate_member::{Call, Watches};
 use quorate_proto::{CallCodec, Revision};
-use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, KeyValue};
 use tonic::body::Body;
 use tonic::codec::{Codec as _, Streaming};
@@ -38,6 +35,7 @@ use tonic::{Request, Status};
 use tower::Service;
 
 use crate::answers::errors::relabel_too_large;
+use crate::call_of;
 pub use messages::{Frames, field_of_messages, frame, pack};
 use stream::WatchStream;
 
@@ -54,11 +52,11 @@ pub trait WatchApi: Send + Sized + Unpin + 'static {
     const EVENTS_FIELD: u8;
 
     /// Opens a stream for a caller, or refuses it.
-    fn open(member: &Arc<Member>, who: &Principal, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status>;
+    fn open(call: &Call, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status>;
     /// Handles a request. Answers go into `frames`.
-    fn request(&mut self, request: Self::Request, session: &mut Session, frames: &mut Frames);
+    fn request(&mut self, request: Self::Request, session: &mut Watches, frames: &mut Frames);
     /// Encodes a notice of the session. An error ends the stream.
-    fn notice(&mut self, notice: WatchNotice, session: &Session, frames: &mut Frames) -> Result<(), Status>;
+    fn notice(&mut self, notice: WatchNotice, session: &Watches, frames: &mut Frames) -> Result<(), Status>;
 
     /// The revision for the header of the watch's next message, whose last event is of revision `last`.
     fn header_revision(&mut self, tag: u64, last: Revision) -> Revision;
@@ -69,25 +67,22 @@ pub trait WatchApi: Send + Sized + Unpin + 'static {
 
 pub struct OpenedStream<D> {
     pub api: D,
-    pub session: Session,
+    pub session: Watches,
     /// Completes when the stream has to end, with the status for the client.
     pub over: BoxFuture<'static, Status>,
 }
 
-pub struct WatchService<D> {
-    member: Arc<Member>,
-    api: PhantomData<fn() -> D>,
-}
+pub struct WatchService<D>(PhantomData<fn() -> D>);
 
 impl<D> WatchService<D> {
-    pub fn new(member: Arc<Member>) -> Self {
-        Self { member, api: PhantomData }
+    pub fn new() -> Self {
+        Self(PhantomData)
     }
 }
 
 impl<D> Clone for WatchService<D> {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.member))
+        Self::new()
     }
 }
 
@@ -105,16 +100,16 @@ impl<D: WatchApi> Service<http::Request<Body>> for WatchService<D> {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        ready(Ok(answer::<D>(&self.member, request).unwrap_or_else(Status::into_http)))
+        ready(Ok(answer::<D>(request).unwrap_or_else(Status::into_http)))
     }
 }
 
-fn answer<D: WatchApi>(member: &Arc<Member>, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+fn answer<D: WatchApi>(request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
     let method = request.uri().path().strip_prefix('/').and_then(|path| path.strip_prefix(D::SERVICE));
     if method != Some("/Watch") {
         return Err(Status::unimplemented("the service has one method, Watch"));
     }
-    let request = Request::from_http(request);
+    let mut request = Request::from_http(request);
     if let Some(encoding) = request.metadata().get("grpc-encoding").filter(|encoding| *encoding != "identity") {
         let mut status =
             Status::unimplemented(format!("messages cannot be compressed as {encoding:?}; send them as they are"));
@@ -123,13 +118,13 @@ fn answer<D: WatchApi>(member: &Arc<Member>, request: http::Request<Body>) -> Re
             .insert("grpc-accept-encoding", "identity".parse().map_err(|_| Status::internal("metadata"))?);
         return Err(status);
     }
-    let opened = D::open(member, &caller(&request), request.metadata())?;
+    let call = call_of(&mut request)?;
+    let opened = D::open(&call, request.metadata())?;
     let decoder = CallCodec::<(), D::Request>::default().decoder();
-    let member = Arc::clone(member);
     let requests = Streaming::new_request(decoder, request.into_inner(), None, None).then(move |request| {
-        let member = Arc::clone(&member);
+        let call = call.clone();
         async move {
-            member.catch_up().await;
+            call.catch_up().await;
             request.map_err(relabel_too_large)
         }
     });

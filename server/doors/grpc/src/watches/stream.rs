@@ -14,7 +14,8 @@ use futures::future::FutureExt as _;
 use futures::stream::{self, BoxStream, SelectAll, StreamExt as _, TryStreamExt as _, select_all};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
-use quorate_member::watch::Session;
+use quorate_member::Watches;
+
 use tonic::{Code, Status};
 
 use super::{Frames, OpenedStream, WatchApi};
@@ -27,7 +28,7 @@ type Input<R> = Result<Option<R>, Status>;
 
 pub struct WatchStream<D: WatchApi> {
     api: D,
-    session: Session,
+    session: Watches,
     /// The client's requests, and the end of the stream from outside. `SelectAll` polls them only after they have woken
     /// this stream: to poll them at each event would cost more than the event.
     inputs: SelectAll<BoxStream<'static, Input<D::Request>>>,

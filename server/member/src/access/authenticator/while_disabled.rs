@@ -1,28 +1,22 @@
 //! Credentials while access control is disabled. They refuse nothing yet, but they prepare for the moment when it is
 //! enabled: open calls have their principal, and an operator can ask which callers would be refused.
 
-use std::sync::Arc;
-
-use http::Request;
 use quorate_proto::v1::RefusedCaller;
 use quorate_state::accounts::Right;
 use quorate_state::command::{Command, Principal};
-use tokio::time::Instant;
 
-use super::Authenticator;
-use crate::access::call::{self, Call};
-use crate::access::caller::Credentials;
+use super::{Authenticator, Credentials};
+use crate::access::Meter;
 use crate::access::sessions::{Session, end_of};
-use crate::port::connection::Connection;
+use crate::{Call, Login};
 
 impl Authenticator {
     /// The sender of a request, if its credentials will be valid. Otherwise a request that needs a login is noted.
-    pub fn sender_while_disabled<B>(&self, request: &Request<B>, needs_login: bool) -> Option<Principal> {
-        let credentials = Credentials::of(request);
+    pub fn sender_while_disabled(&self, call: &Meter, credentials: Option<Credentials<'_>>) -> Option<Principal> {
         let who = credentials.and_then(|credentials| self.look_up(credentials).ok()?.1);
-        // The operator who sets up the accounts has no credentials yet.
-        let is_wanted = who.is_none() && needs_login && !request.uri().path().contains(".Auth/");
-        let Some(call) = request.extensions().get::<Arc<Call>>().filter(|_| is_wanted) else { return who };
+        if who.is_some() || call.method().is_none_or(|method| method.login != Login::Needed) {
+            return who;
+        }
         let of_certificate;
         let reason = match credentials {
             None => "no credentials",
@@ -39,15 +33,16 @@ impl Authenticator {
         let now_ms = self.tasks.wall_ms();
         let mut refused = self.would_refuse.lock();
         if call.address().is_none_or(|from| refused.logins.get(&from).is_none()) {
-            refused.note(call, reason, now_ms, reason, request.extensions().get::<Connection>());
+            refused.note(call, reason, now_ms, reason, Some(call.link()));
         }
         None
     }
 
     /// A session for a right password. A wrong password is no error yet, and neither is a check that fails.
-    pub async fn log_in_while_disabled(&self, name: &str, password: &str, deadline: Instant) -> Option<String> {
-        let auth_revision = self.has_password(name, password, deadline).await.ok()??;
-        if let Some(from) = call::current().and_then(|call| call.address()) {
+    pub async fn log_in_while_disabled(&self, call: &Call, name: &str, password: &str) -> Option<String> {
+        let deadline = call.deadline();
+        let auth_revision = self.has_password(call, name, password).await.ok()??;
+        if let Some(from) = call.meter().and_then(|meter| meter.address()) {
             self.would_refuse.lock().logins.insert(from, ());
         }
         self.announced.get_or_try_init(|| self.announce(deadline)).await.ok()?;
@@ -55,15 +50,16 @@ impl Authenticator {
         Some(self.key().sign(&Session { user: name.to_owned(), auth_revision, ends_ms }))
     }
 
-    /// While access control is disabled, notes the current call if its sender would lack a right.
-    pub fn rehearse(&self, who: &Principal, rights: &[Right], command: Option<&Command>) {
+    /// While access control is disabled, notes a call if its sender would lack a right.
+    pub fn rehearse(&self, call: &Call, rights: &[Right], command: Option<&Command>) {
+        let who = call.who();
         if matches!(who, Principal::Nobody | Principal::Cluster) || self.is_enabled() {
             return;
         }
         if let Ok(Err(refused)) = self.read(|view| view.would_allow(who, rights, command))
-            && let Some(call) = call::current()
+            && let Some(call) = call.meter()
         {
-            self.would_refuse.lock().note(&call, &who.to_string(), self.tasks.wall_ms(), &refused.to_string(), None);
+            self.would_refuse.lock().note(call, &who.to_string(), self.tasks.wall_ms(), &refused.to_string(), None);
         }
     }
 

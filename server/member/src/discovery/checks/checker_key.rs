@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::runtime::latest;
 use quorate_proto::{Key, LeaseId};
-use quorate_state::command::{Command, Delete, Owner, Principal, Put, Span};
-use tokio::time::{Instant, sleep};
+use quorate_state::command::{Command, Delete, Owner, Put, Span};
+use tokio::time::sleep;
 
 use crate::discovery::names::checker;
-use crate::discovery::{Discovery, DiscoveryError};
-use crate::member::new_lease_id;
+use crate::discovery::{DiscoveryError, Services};
+use crate::new_lease_id;
 
 /// The other members take over the checks of a dead member after this time.
 const TTL: Duration = Duration::from_secs(4);
@@ -22,9 +22,9 @@ const RENEWED_EVERY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Keeps the key while `wanted` is true, until the member stops.
-pub async fn run(discovery: &Discovery, mut wanted: latest::Receiver<bool>) {
-    let key = checker(discovery.member.identity.member_id);
-    let mut closing = discovery.member.until_closing();
+pub async fn run(discovery: &Services, mut wanted: latest::Receiver<bool>) {
+    let key = checker(discovery.call.member.identity.member_id);
+    let mut closing = discovery.call.member.until_closing();
     loop {
         tokio::select! {
             biased;
@@ -48,7 +48,7 @@ pub async fn run(discovery: &Discovery, mut wanted: latest::Receiver<bool>) {
     }
 }
 
-async fn keep(discovery: &Discovery, key: &Key) -> std::convert::Infallible {
+async fn keep(discovery: &Services, key: &Key) -> std::convert::Infallible {
     let mut held = None;
     loop {
         let done = match held {
@@ -68,22 +68,19 @@ async fn keep(discovery: &Discovery, key: &Key) -> std::convert::Infallible {
     }
 }
 
-async fn put(discovery: &Discovery, key: Key) -> Result<LeaseId, DiscoveryError> {
+async fn put(discovery: &Services, key: Key) -> Result<LeaseId, DiscoveryError> {
     let lease = new_lease_id();
     let ttl_ms = u64::try_from(TTL.as_millis()).unwrap_or(u64::MAX);
     let put = Put::new(key, Bytes::new(), Owner::Ttl { lease, ttl_ms });
-    discovery.member.write(&Principal::Cluster, None, Command::Put(put), Instant::now() + PATIENCE).await?;
+    discovery.within(PATIENCE).call.write_unbounded(None, Command::Put(put)).await?;
     Ok(lease)
 }
 
-async fn renew(discovery: &Discovery, lease: LeaseId) -> Result<bool, DiscoveryError> {
-    Ok(discovery.keep_alive(&Principal::Cluster, Some(lease), Instant::now() + PATIENCE).await? > 0)
+async fn renew(discovery: &Services, lease: LeaseId) -> Result<bool, DiscoveryError> {
+    Ok(discovery.within(PATIENCE).keep_alive(Some(lease)).await? > 0)
 }
 
-async fn delete(discovery: &Discovery, key: Key) -> Result<(), DiscoveryError> {
-    discovery
-        .member
-        .write(&Principal::Cluster, None, Command::Delete(Delete::new(Span::Key(key))), Instant::now() + PATIENCE)
-        .await?;
+async fn delete(discovery: &Services, key: Key) -> Result<(), DiscoveryError> {
+    discovery.within(PATIENCE).call.write_unbounded(None, Command::Delete(Delete::new(Span::Key(key)))).await?;
     Ok(())
 }

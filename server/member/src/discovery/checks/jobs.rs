@@ -7,16 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
-use quorate_state::command::{Compare, Principal, Target};
-use tokio::time::Instant;
+use quorate_state::command::{Compare, Target};
 
 use super::CheckId;
 use super::probe::{Outcome, Prober};
+use crate::Weight;
 use crate::discovery::check::Check;
 use crate::discovery::document::Health;
 use crate::discovery::report::unchanged_since;
-use crate::discovery::{Discovery, DiscoveryError, get};
-use crate::member::Weight;
+use crate::discovery::{DiscoveryError, Services, get};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The note of a TTL check without a report.
@@ -54,7 +53,7 @@ pub struct FinishedJob {
 }
 
 impl Job {
-    pub fn run(self, discovery: Arc<Discovery>, id: CheckId, check: Check) -> BoxFuture<'static, FinishedJob> {
+    pub fn run(self, discovery: Services, id: CheckId, check: Check) -> BoxFuture<'static, FinishedJob> {
         async move {
             let result = self.result(&discovery, &id, &check).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, instance = %id.0, "a job of a health check failed");
@@ -65,9 +64,9 @@ impl Job {
         .boxed()
     }
 
-    async fn result(self, discovery: &Discovery, id: &CheckId, check: &Check) -> Result<JobResult, DiscoveryError> {
+    async fn result(self, discovery: &Services, id: &CheckId, check: &Check) -> Result<JobResult, DiscoveryError> {
         let (name, at) = id;
-        let deadline = Instant::now() + PATIENCE;
+        let discovery = &discovery.within(PATIENCE);
         match self {
             Self::Probe(prober) => Ok(JobResult::Outcome(prober.probe(check).await)),
             Self::FindReport => {
@@ -75,23 +74,25 @@ impl Job {
                     return Ok(JobResult::Nothing);
                 }
                 let key = name.ttl_key(*at);
-                let exists =
-                    discovery.member.read(Weight::Light, move |view| Ok(view.get(&key, None)?.is_some())).await?;
+                let exists = discovery
+                    .call
+                    .read_unchecked(Weight::Light, move |view| Ok(view.get(&key, None)?.is_some()))
+                    .await?;
                 Ok(if exists { JobResult::Nothing } else { JobResult::MissingReport })
             }
             Self::WriteResult { status, note } => {
-                write_result(discovery, id, Check { status, note, ..check.clone() }, Vec::new(), deadline).await
+                write_result(discovery, id, Check { status, note, ..check.clone() }, Vec::new()).await
             }
             Self::WriteMissingReport => {
                 let result = Check { status: Health::Critical, note: SILENT.to_owned(), ..check.clone() };
                 // A report that comes now takes precedence.
                 let no_report = Compare::equal(name.ttl_key(*at), Target::Exists(false));
-                write_result(discovery, id, result, vec![no_report], deadline).await
+                write_result(discovery, id, result, vec![no_report]).await
             }
             Self::RemoveInstance => {
-                discovery.barrier(deadline).await?;
+                discovery.call.barrier().await?;
                 let key = name.key();
-                let stored = discovery.member.read(Weight::Light, move |view| get(view, &key)).await?;
+                let stored = discovery.call.read_unchecked(Weight::Light, move |view| get(view, &key)).await?;
                 let Some(stored) = stored else { return Ok(JobResult::Nothing) };
                 let checks = stored.document.as_ref().map(|document| document.checks.as_slice()).unwrap_or_default();
                 let is_critical = |stored: &Check| stored.is_same(check) && stored.status == Health::Critical;
@@ -100,7 +101,7 @@ impl Job {
                 }
                 if checks.get(*at).is_some_and(is_critical) {
                     let unchanged = vec![unchanged_since(name, stored.meta.mod_revision)];
-                    let (_, removed) = discovery.remove(&Principal::Cluster, name, unchanged, deadline).await?;
+                    let (_, removed) = discovery.remove(name, unchanged).await?;
                     tracing::info!(instance = %name, removed, "removed an instance that was critical for too long");
                 }
                 Ok(JobResult::Nothing)
@@ -111,13 +112,12 @@ impl Job {
 
 /// Writes the result of a check into its document, if the compares hold and the document still has this check.
 async fn write_result(
-    discovery: &Discovery,
+    discovery: &Services,
     (name, at): &CheckId,
     result: Check,
     compares: Vec<Compare>,
-    deadline: Instant,
 ) -> Result<JobResult, DiscoveryError> {
-    let rewritten = discovery.rewrite(&Principal::Cluster, name, deadline, false, compares, |document| {
+    let rewritten = discovery.rewrite(name, false, compares, |document| {
         if let Some(stored) = document.checks.get_mut(*at).filter(|stored| stored.is_same(&result)) {
             stored.clone_from(&result);
         }

@@ -29,20 +29,19 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use quorate_base::runtime::{chance, due, latest};
 use quorate_proto::{Key, MemberId, Revision};
-use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, ChangeKind};
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep};
 
-use super::Discovery;
+use super::Services;
 use super::check::{Check, Kind};
 use super::document::Document;
 use super::faults::{LoggedFaults, fault};
 use super::names::{
     CHECKERS_PREFIX, InstanceName, ROOT, ServiceKey, TTL_PREFIX, checker_of, parse_key, span_of_prefix, ttl_check_of,
 };
-use crate::member::{StoreView, Weight, scan};
-use crate::watch::{MatchedRevision, OnContactLoss, Scope, Session, WatchNotice, WatchSpec};
+use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
+use crate::{StoreView, Weight, scan};
 use jobs::{FinishedJob, Job, JobResult};
 use probe::Prober;
 use tracked::TrackedCheck;
@@ -63,8 +62,8 @@ const TTLS: u64 = 3;
 type CheckId = (InstanceName, usize);
 
 /// Makes checks until the member stops.
-pub async fn run(discovery: Arc<Discovery>) -> Result<(), Infallible> {
-    let mut closing = discovery.member.until_closing();
+pub async fn run(discovery: Services) -> Result<(), Infallible> {
+    let mut closing = discovery.call.member.until_closing();
     let wanted = latest::Sender::new(false);
     let key = checker_key::run(&discovery, wanted.subscribe());
     let checker = async {
@@ -78,20 +77,20 @@ pub async fn run(discovery: Arc<Discovery>) -> Result<(), Infallible> {
     Ok(())
 }
 
-async fn follow(discovery: &Arc<Discovery>, wanted: &latest::Sender<bool>) {
-    let prober = Arc::new(Prober::new(discovery.networks.clone()));
+async fn follow(discovery: &Services, wanted: &latest::Sender<bool>) {
+    let prober = Arc::new(Prober::new(discovery.shared().networks.clone()));
     loop {
         let mut checker = Checker {
-            discovery: Arc::clone(discovery),
+            discovery: discovery.clone(),
             prober: Arc::clone(&prober),
-            me: discovery.member.identity.member_id,
+            me: discovery.call.member.identity.member_id,
             checks: BTreeMap::new(),
             members: BTreeSet::new(),
             due: BTreeSet::new(),
             jobs: FuturesUnordered::new(),
             faults: LoggedFaults::default(),
         };
-        match discovery.member.read(Weight::Heavy, load).await {
+        match discovery.call.read_unchecked(Weight::Heavy, load).await {
             Ok(loaded) => checker.run(loaded, wanted).await,
             Err(error) => tracing::warn!(%error, "the instances with health checks cannot be read"),
         }
@@ -148,7 +147,7 @@ fn load(view: &StoreView<'_>) -> Result<Loaded, ReadError> {
 }
 
 struct Checker {
-    discovery: Arc<Discovery>,
+    discovery: Services,
     prober: Arc<Prober>,
     me: MemberId,
     checks: BTreeMap<CheckId, TrackedCheck>,
@@ -194,8 +193,8 @@ impl Checker {
         }
     }
 
-    fn open(&self, revision: Revision) -> Session {
-        let mut session = self.discovery.member.watches(&Principal::Cluster, OnContactLoss::Wait).internal();
+    fn open(&self, revision: Revision) -> WatchSession {
+        let mut session = self.discovery.call.session(OnContactLoss::Wait).internal();
         let range = |prefix| {
             let (start, end) = span_of_prefix(prefix);
             Scope::Range { start, end: Some(end) }
@@ -295,7 +294,7 @@ impl Checker {
                     _ => Job::Probe(Arc::clone(&self.prober)),
                 };
                 let check = tracked.check.clone();
-                self.jobs.push(job.run(Arc::clone(&self.discovery), id.clone(), check));
+                self.jobs.push(job.run(self.discovery.clone(), id.clone(), check));
             }
             self.schedule(&id, next);
         }
@@ -321,7 +320,7 @@ impl Checker {
         };
         if let Some(job) = next {
             let check = tracked.start_write();
-            self.jobs.push(job.run(Arc::clone(&self.discovery), id, check));
+            self.jobs.push(job.run(self.discovery.clone(), id, check));
         }
     }
 }

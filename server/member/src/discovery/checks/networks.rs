@@ -4,7 +4,7 @@
 //! Invariants:
 //! - The check connects to the very address that was compared, after the DNS lookup.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -25,16 +25,11 @@ impl CheckNetworks {
         Self(networks)
     }
 
-    pub fn allow(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        self.0.0.iter().any(|network| network.contains(&address))
-    }
-
     /// The allowed addresses of a host. The error says why there are none.
     pub async fn allowed(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
         let found = lookup_host((host, port)).await;
         let found: Vec<SocketAddr> = found.map_err(|error| format!("{host} cannot be looked up: {error}"))?.collect();
-        let allowed: Vec<SocketAddr> = found.iter().copied().filter(|address| self.allow(address.ip())).collect();
+        let allowed: Vec<SocketAddr> = found.iter().copied().filter(|address| self.0.allow(address.ip())).collect();
         if allowed.is_empty() {
             let refused = found.first().map_or_else(|| host.to_owned(), |address| address.ip().to_string());
             return Err(format!("{refused} is not within check-networks: it is not checked"));
@@ -76,10 +71,10 @@ mod tests {
     fn only_what_is_listed_is_allowed_however_it_is_written() {
         let networks = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap(), "fc00::/7".parse().unwrap()]));
         for allowed in ["10.1.2.3", "::ffff:10.1.2.3", "fd12::1"] {
-            assert!(networks.allow(allowed.parse().unwrap()), "{allowed}");
+            assert!(networks.0.allow(allowed.parse().unwrap()), "{allowed}");
         }
         for refused in ["127.0.0.1", "::ffff:127.0.0.1", "::1", "169.254.169.254", "fe80::1", "8.8.8.8", "11.0.0.1"] {
-            assert!(!networks.allow(refused.parse().unwrap()), "{refused}");
+            assert!(!networks.0.allow(refused.parse().unwrap()), "{refused}");
         }
     }
 

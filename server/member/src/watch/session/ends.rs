@@ -11,7 +11,7 @@ use futures::stream::{SelectAll, Stream, StreamExt as _, once, select_all};
 use quorate_state::outcome::AccessError;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Hub, OnContactLoss, Session, WatchOver};
+use super::{Hub, OnContactLoss, WatchOver, WatchSession};
 
 /// Yields an item when the contact with the leader or the accounts have changed.
 pub(super) fn member_changes(hub: &Hub) -> SelectAll<Pin<Box<dyn Stream<Item = ()> + Send + Sync>>> {
@@ -19,7 +19,7 @@ pub(super) fn member_changes(hub: &Hub) -> SelectAll<Pin<Box<dyn Stream<Item = (
     select_all([contact, Box::pin(hub.accounts().into_changes().map(drop))])
 }
 
-impl Session {
+impl WatchSession {
     /// All watches end at this time, because the credentials of the client do.
     #[must_use]
     pub fn until(mut self, end: Option<Instant>) -> Self {

@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use quorate_member::locks::LockError;
-use quorate_member::member::unexpected;
+use quorate_member::unexpected;
 use quorate_proto::MemberId;
 
 use super::*;
-use crate::answers::errors::unexpected_outcome;
 
 const UNKNOWN: Happened = Happened::Unknown;
 
@@ -71,7 +70,7 @@ fn an_unknown_outcome_is_a_time_out_that_no_client_answers_with_a_second_write()
     told.extend(errors(Happened::No).into_iter().map(ConsensusError::with_unknown_outcome).map(lost));
     told.push(("a request id that is too old".into(), Rejection::RequestExpired.into()));
     told.push(("a request id of another request".into(), Rejection::RequestIdReused.into()));
-    told.push(("an odd outcome".into(), unexpected_outcome(&quorate_state::outcome::Done::Compact).into()));
+    told.push(("an odd outcome".into(), unexpected(&quorate_state::outcome::Done::Compact).into()));
     told.push(("an odd outcome".into(), unexpected(&quorate_state::outcome::Done::Compact).into()));
     let LockError::Request(stopping) = LockError::stopping() else { panic!("it is a error") };
     told.push(("a stop while a lock is acquired".into(), stopping.into()));

@@ -4,8 +4,9 @@
 //! - Each refusal is `INVALID_ARGUMENT`, says that nothing happened, and names the error.
 
 use prost::Message as _;
+use quorate_base::config::Limits;
 use quorate_proto::v1;
-use quorate_proto::v1::error_detail::{Happened, Kind};
+use quorate_proto::v1::error_detail::Happened;
 use tonic::Code;
 
 use super::*;
@@ -22,21 +23,15 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Refusal>, says: &str) {
 }
 
 fn put_refused(request: v1::PutRequest, says: &str) {
-    refused(put(request, &Limits::default()), says);
+    refused(put(request), says);
 }
 
 #[test]
 fn keys_and_values() {
     put_refused(put_of(""), "empty");
     put_refused(put_of(&"k".repeat(4097)), "4097 bytes");
-    assert!(put(put_of(&"k".repeat(4096)), &Limits::default()).is_ok());
-    assert!(put(put_of("/a//b/"), &Limits::default()).is_ok(), "any bytes are a key");
-    let value = vec![0; Limits::default().value_bytes_max + 1];
-    let too_large = put(v1::PutRequest { value: value.clone().into(), ..put_of("/a") }, &Limits::default());
-    assert_eq!(too_large.as_ref().unwrap_err().detail.kind(), Kind::TooLarge);
-    refused(too_large, "1572865 bytes");
-    let fits = v1::PutRequest { value: value[1..].to_vec().into(), ..put_of("/a") };
-    assert!(put(fits, &Limits::default()).is_ok());
+    assert!(put(put_of(&"k".repeat(4096))).is_ok());
+    assert!(put(put_of("/a//b/")).is_ok(), "any bytes are a key");
 }
 
 #[test]
@@ -75,7 +70,7 @@ fn owners_and_expectations() {
     ] {
         put_refused(v1::PutRequest { owner: Some(owner), ..put_of("/a") }, says);
     }
-    let own = put(v1::PutRequest { owner: Some(Wire::TtlMs(500)), ..put_of("/a") }, &Limits::default()).unwrap();
+    let own = put(v1::PutRequest { owner: Some(Wire::TtlMs(500)), ..put_of("/a") }).unwrap();
     assert!(matches!(own.owner, Owner::Ttl { lease, ttl_ms: 500 } if lease.get() > 0));
     for (what, says) in [
         (What::Absent(false), "true or left out"),

@@ -5,11 +5,9 @@
 
 use std::sync::Arc;
 
-use quorate_member::member::Member;
-use quorate_member::watch::tests::puts;
-use quorate_member::watch::{Published, Session, WatchNotice, Wire};
+use quorate_member::Watches;
+use quorate_member::watch::{Published, WatchNotice, Wire};
 use quorate_proto::v1;
-use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, ChangeKind, KeyValue, Meta};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -32,13 +30,13 @@ impl WatchApi for Native {
     const WIRE: Wire = Wire::Native;
     const EVENTS_FIELD: u8 = field_of_messages(6);
 
-    fn open(_: &Arc<Member>, _: &Principal, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
+    fn open(_: &quorate_member::Call, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
         unreachable!("only packing is tested")
     }
 
-    fn request(&mut self, _: v1::WatchRequest, _: &mut Session, _: &mut Frames) {}
+    fn request(&mut self, _: v1::WatchRequest, _: &mut Watches, _: &mut Frames) {}
 
-    fn notice(&mut self, _: WatchNotice, _: &Session, _: &mut Frames) -> Result<(), Status> {
+    fn notice(&mut self, _: WatchNotice, _: &Watches, _: &mut Frames) -> Result<(), Status> {
         Ok(())
     }
 
@@ -55,6 +53,25 @@ impl WatchApi for Native {
     fn event(change: &Change, revision: Revision, previous: Option<KeyValue>) -> v1::Event {
         convert::event(change, revision, previous)
     }
+}
+
+/// Many puts in one transaction: `/k/0`, `/k/1`, …
+fn puts(revision: i64, count: u32, value: &str) -> quorate_state::outcome::RevisionChanges {
+    let revision = Revision(revision);
+    let meta = Meta {
+        create_revision: revision,
+        mod_revision: revision,
+        version: 1,
+        lease: None,
+        created_ms: 0,
+        modified_ms: 0,
+    };
+    let put = |at| Change {
+        key: quorate_proto::Key::new(format!("/k/{at}")).unwrap(),
+        kind: ChangeKind::Put { meta, value: value.to_owned().into() },
+        previous: Revision::ZERO,
+    };
+    quorate_state::outcome::RevisionChanges { revision, changes: (0..count).map(put).collect() }
 }
 
 /// A revision with puts of 100 bytes.

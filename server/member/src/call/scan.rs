@@ -9,7 +9,7 @@ use quorate_state::command::{RangeQuery, Span};
 use quorate_state::outcome::KeyValue;
 use quorate_state::view::ReadError;
 
-use super::StoreView;
+use crate::StoreView;
 
 /// Keys and bytes of one step.
 const STEP_KEYS: usize = 1_024;

@@ -11,15 +11,15 @@ use quorate_proto::LeaseId;
 use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
 
-use super::{Call, current};
+use super::Meter;
 use crate::access::audit::Event;
 use crate::access::limits::Resource;
 
-/// A write of the current call, until its outcome is known.
+/// A write of a call, until its outcome is known.
 pub struct PendingWrite(Option<Box<Pending>>);
 
 struct Pending {
-    call: Arc<Call>,
+    call: Arc<Meter>,
     who: Principal,
     /// For the audit log.
     command: Option<Command>,
@@ -30,18 +30,23 @@ struct Pending {
 
 impl PendingWrite {
     /// Call it before the command is sent. It is refused if it would grant more leases than allowed.
-    pub fn begin(who: &Principal, command: &Command) -> Result<Self, LimitReached> {
-        let Some(call) = current() else { return Ok(Self(None)) };
+    pub fn begin(call: Option<&Arc<Meter>>, who: &Principal, command: &Command) -> Result<Self, LimitReached> {
+        let Some(call) = call else { return Ok(Self(None)) };
         let is_limited = call.sender.is_limited(Resource::Leases);
         let granted = if is_limited { granted_by(command) } else { Vec::new() };
         let logged = call.is_audited().then(|| command.clone());
         if granted.is_empty() && logged.is_none() {
             return Ok(Self(None));
         }
-        let mut pending =
-            Box::new(Pending { call, who: who.clone(), command: logged, leases: Vec::new(), replayed: false });
+        let mut pending = Box::new(Pending {
+            call: Arc::clone(call),
+            who: who.clone(),
+            command: logged,
+            leases: Vec::new(),
+            replayed: false,
+        });
         for lease in granted {
-            match pending.call.client.calls.leases.begin(lease, &pending.call.sender) {
+            match pending.call.client.meters.leases.begin(lease, &pending.call.sender) {
                 Ok(true) => pending.leases.push(lease),
                 Ok(false) => {}
                 Err(reached) => {
@@ -92,7 +97,7 @@ enum Granted {
 
 impl Pending {
     fn end(&self, granted: &dyn Fn(LeaseId) -> Granted, event: impl FnOnce(&Command) -> Event) {
-        let counts = &self.call.client.calls.leases;
+        let counts = &self.call.client.meters.leases;
         for lease in &self.leases {
             match granted(*lease) {
                 Granted::Yes => {}

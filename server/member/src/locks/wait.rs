@@ -6,12 +6,10 @@ use quorate_base::runtime::due;
 use quorate_proto::Revision;
 use tokio::time::Instant;
 
-use crate::member::Member;
-use crate::port::connection::Connection;
+use crate::Member;
 
 #[derive(Debug, Clone)]
-pub struct Call {
-    pub connection: Connection,
+pub struct LockWait {
     /// The caller stops waiting for an answer at this time. `None`: never.
     pub deadline: Option<Instant>,
     /// The contender must be written by this time. `None`: writing it may take as long as the wait.
@@ -33,11 +31,11 @@ pub enum Interrupted {
     Waited,
 }
 
-impl Call {
+impl LockWait {
     /// Create it as soon as the call arrives: see `as_of`.
-    pub fn new(member: &Member, connection: Connection, deadline: Option<Instant>) -> Self {
+    pub fn new(member: &Member, deadline: Option<Instant>) -> Self {
         let as_of = member.hub.revision();
-        Self { connection, deadline, placed_by: None, wait_until: None, needs_leader: true, as_of }
+        Self { deadline, placed_by: None, wait_until: None, needs_leader: true, as_of }
     }
 
     /// The revision of this member when the call arrived. Newer contenders may belong to a later attempt of the same

@@ -13,8 +13,8 @@ use super::*;
 
 struct Test {
     dir: tempfile::TempDir,
-    calls: Arc<Calls>,
-    client: Arc<Client>,
+    calls: Arc<Meters>,
+    client: Arc<ClientLink>,
 }
 
 impl Test {
@@ -22,8 +22,8 @@ impl Test {
         let dir = tempfile::tempdir().unwrap();
         let audit_log = AuditTarget::File(Self::file(&dir));
         let config = Config { connection_limits: limits, audit_log, audit_reads, ..Config::default() };
-        let calls = Calls::open(&config, Arc::default()).unwrap();
-        let client = calls.client(&Connection::default(), Some("[::ffff:10.0.0.8]:5000".parse().unwrap()));
+        let calls = Meters::open(&config, Arc::default()).unwrap();
+        let client = calls.link(Some("[::ffff:10.0.0.8]:5000".parse().unwrap()), None);
         Self { dir, calls, client }
     }
 
@@ -31,8 +31,12 @@ impl Test {
         dir.path().join("audit.log")
     }
 
-    fn call(&self, path: &'static str) -> Arc<Call> {
-        self.client.call(Some(PathAndQuery::from_static(path)))
+    fn call(&self, path: &'static str) -> Arc<Meter> {
+        self.call_of(Method::new(path))
+    }
+
+    fn call_of(&self, method: Method) -> Arc<Meter> {
+        self.client.meter(Some(&KnownMethod::new(method, &self.calls.requests)))
     }
 
     /// The lines of the audit log so far.
@@ -60,44 +64,38 @@ fn done(id: i64) -> Done {
     Done::Put(PutDone { key: key(), lease: Some(lease(id)), previous: None })
 }
 
-fn begin(command: &Command) -> Result<PendingWrite, LimitReached> {
-    PendingWrite::begin(&Principal::Nobody, command)
-}
-
 #[tokio::test]
-async fn a_call_goes_with_its_futures_and_not_with_others() {
+async fn a_refusal_is_recorded_even_if_the_door_reports_no_result() {
     let test = Test::new(UsageLimits::default(), false);
-    let call = test.call("/a");
-    let is_current = || current().is_some_and(|current| Arc::ptr_eq(&current, &call));
-    assert!(!is_current());
-    let spawned = within(Some(Arc::clone(&call)), async {
-        assert!(is_current());
-        (tokio::spawn(carry(async { current().is_some() })), tokio::spawn(async { current().is_some() }))
-    });
-    let (carried, other) = spawned.await;
-    assert_eq!((carried.await.unwrap(), other.await.unwrap()), (true, false));
+    let denied = RequestError::from(Rejection::Access(AccessError::Denied("bob may not".to_owned())));
+    test.call("/forgetful").met(&denied);
+    let answered = test.call("/answered-otherwise");
+    answered.met(&denied);
+    answered.succeeded();
+    drop(answered);
+    let lines = test.lines();
+    assert!(lines.len() == 1 && lines[0]["call"] == "/forgetful" && lines[0]["result"] == "refused", "{lines:?}");
 }
 
 #[tokio::test]
 async fn the_leases_of_a_connection_are_counted_while_they_exist() {
     let test = Test::new(UsageLimits { leases: Some(2), ..UsageLimits::default() }, false);
-    within(Some(test.call("/put")), async {
-        begin(&put(1)).unwrap().end(Ok((7, &done(1))));
-        // The client has gone before the answer.
-        drop(begin(&put(2)).unwrap());
-        let reached = begin(&put(3)).map(|_| ()).unwrap_err();
-        assert!(reached.to_string().contains("connection-limits: leases"), "{reached}");
-        test.calls.leases().applied(&[LeaseChange::Ended { lease: lease(1) }]);
-        // Nothing was granted, so the next one has room.
-        for error in [Rejection::KeyNotFound { key: key() }, Rejection::Access(AccessError::NoUser)] {
-            begin(&put(3)).unwrap().end(Err(&error.into()));
-        }
-        let late = ConsensusError::Deadline { waiting_for: "it", happened: Happened::Unknown };
-        begin(&put(3)).unwrap().end(Err(&late.into()));
-        begin(&put(4)).map(|_| ()).unwrap_err();
-    })
-    .await;
-    begin(&put(5)).unwrap().end(Ok((8, &done(5))));
+    let call = test.call("/put");
+    let begin = |command: &Command| PendingWrite::begin(Some(&call), &Principal::Nobody, command);
+    begin(&put(1)).unwrap().end(Ok((7, &done(1))));
+    // The client has gone before the answer.
+    drop(begin(&put(2)).unwrap());
+    let reached = begin(&put(3)).map(|_| ()).unwrap_err();
+    assert!(reached.to_string().contains("connection-limits: leases"), "{reached}");
+    test.calls.leases().applied(&[LeaseChange::Ended { lease: lease(1) }]);
+    // Nothing was granted, so the next one has room.
+    for error in [Rejection::KeyNotFound { key: key() }, Rejection::Access(AccessError::NoUser)] {
+        begin(&put(3)).unwrap().end(Err(&error.into()));
+    }
+    let late = ConsensusError::Deadline { waiting_for: "it", happened: Happened::Unknown };
+    begin(&put(3)).unwrap().end(Err(&late.into()));
+    begin(&put(4)).map(|_| ()).unwrap_err();
+    PendingWrite::begin(None, &Principal::Cluster, &put(5)).unwrap().end(Ok((8, &done(5))));
     let results: Vec<_> = test.lines().iter().map(|line| line["result"].as_str().unwrap().to_owned()).collect();
     assert_eq!(results, ["ok", "unknown", "refused", "refused", "refused", "unknown", "refused"]);
 }
@@ -125,19 +123,18 @@ async fn a_refused_call_has_one_line_and_a_read_only_on_request() {
         let who = Principal::User { name: "bob".to_owned(), auth_revision: 1 };
         let get = test.call("/quorate.v1.Kv/Get");
         get.identify(&who).unwrap();
-        within(Some(Arc::clone(&get)), async { reads(&Span::Key(key())) }).await;
+        get.reads(|names| names.add(&Span::Key(key())));
         get.succeeded();
 
         let put_call = test.call("/quorate.v1.Kv/Put");
         put_call.identify(&who).unwrap();
         let denied = RequestError::from(Rejection::Access(AccessError::Denied("bob may not".to_owned())));
-        let write = async { PendingWrite::begin(&who, &put(1)).unwrap().end(Err(&denied)) };
-        within(Some(Arc::clone(&put_call)), write).await;
+        PendingWrite::begin(Some(&put_call), &who, &put(1)).unwrap().end(Err(&denied));
         put_call.failed(Code::PermissionDenied, "bob may not");
         put_call.failed(Code::InvalidArgument, "this text may quote a value");
-        test.call("/quorate.v1.Cluster/MemberRemove").succeeded();
+        test.call_of(Method { always_audited: true, ..Method::new("/quorate.v1.Cluster/MemberRemove") }).succeeded();
         test.call("/quorate.v1.Cluster/MemberList").failed(Code::Unauthenticated, "log in");
-        within(Some(test.call("/login")), async { refused_login(None) }).await;
+        test.call("/login").refused_login(None);
 
         let mut lines = test.lines();
         if audit_reads {
@@ -162,16 +159,14 @@ async fn renewals_pass_at_any_rate() {
     let test = Test::new(UsageLimits { requests: Some(1), ..UsageLimits::default() }, false);
     test.call("/quorate.v1.Kv/Get").begin().unwrap();
     test.call("/quorate.v1.Kv/Get").begin().unwrap_err();
-    for path in RENEWALS {
-        test.call(path).begin().unwrap();
-    }
+    test.call_of(Method { renews: true, ..Method::new("/renew") }).begin().unwrap();
 }
 
 #[tokio::test]
 async fn the_watches_of_a_stream_end_with_it() {
     let test = Test::new(UsageLimits { watches: Some(2), ..UsageLimits::default() }, false);
-    let open = || within(Some(test.call("/watch")), async { OpenWatches::of_current_call() });
-    let (mut one, mut two) = (open().await, open().await);
+    let open = || OpenWatches::new(Some(test.call("/watch")));
+    let (mut one, mut two) = (open(), open());
     let add = |watches: &mut OpenWatches| watches.add(|| vec![Span::Key(key())]);
     add(&mut one).unwrap();
     add(&mut one).unwrap();

@@ -1,12 +1,9 @@
-//! The call that the current task works for: where it came from, who made it, and what it uses. Limits and the audit log
-//! need this in places that know only the principal, such as [`Member::write`](crate::member::Member::write).
-//!
-//! The client port sets the call of each request. A task that is spawned for a call, or a request within a stream,
-//! needs [`carry`] or [`within`].
+//! Counts one request for the limits, and records its result in the audit log and in the metrics.
 //!
 //! Invariants:
-//! - Work that no client asked for has no call. It has no limits, and no lines in the audit log.
-//! - A refused request has one line, however many parts of the member refuse it.
+//! - Work that no client asked for has no meter. It has no limits, and no lines in the audit log.
+//! - A refused request has one line, however many parts of the member refuse it. It has this line even if its door
+//!   reports no result.
 
 mod claim;
 mod step;
@@ -17,60 +14,55 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use quorate_base::config::{Config, UsageLimits};
-use quorate_base::error::LimitReached;
+use quorate_base::error::{LimitReached, RequestError};
 use quorate_base::telemetry::metrics::Metrics;
 use quorate_base::telemetry::requests::{Measurement, Requests};
-use quorate_base::tls::certificates::Facts;
+use quorate_base::tls::certificates::{Facts, user_name};
 use quorate_proto::MemberId;
-use quorate_state::command::{Principal, Span, Txn};
-use tokio::task::futures::TaskLocalFuture;
+use quorate_state::command::{Principal, Span};
+use quorate_state::outcome::{AccessError, Rejection};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
 
 use super::audit::{AuditLog, Event, KeyNames, Origin};
 use super::lease_counts::LeaseCounts;
 use super::limits::{Resource, Sender, Usage, Users};
-use crate::port::connection::Connection;
-pub use step::step;
-pub use write::PendingWrite;
-
-tokio::task_local! {
-    static CURRENT: Option<Arc<Call>>;
-}
-
-/// Calls that keep leases alive. They are never refused for their rate, because that would cost the leases.
-const RENEWALS: [&str; 3] =
-    ["/quorate.v1.Lease/KeepAlive", "/quorate.v1.Discovery/Register", "/etcdserverpb.Lease/LeaseKeepAlive"];
+use crate::{KnownMethod, Method};
+pub(crate) use step::OpenStep;
+pub(crate) use write::PendingWrite;
 
 /// What the calls of one member share. The default has no limits and no audit log.
 #[derive(Default)]
-pub struct Calls {
+pub struct Meters {
     connection_limits: UsageLimits,
     users: Users,
     leases: Arc<LeaseCounts>,
     audit: Option<AuditLog>,
     audit_reads: bool,
-    pub requests: Requests,
+    pub(crate) requests: Requests,
 }
 
 /// A connection of a client.
-pub struct Client {
-    calls: Arc<Calls>,
-    connection: Connection,
+pub(crate) struct ClientLink {
+    meters: Arc<Meters>,
     address: Option<SocketAddr>,
-    /// Read from the certificate when it is first needed.
-    certificate: OnceLock<Option<String>>,
+    /// It has been checked.
+    certificate: Option<CertificateDer<'static>>,
+    /// These two are read from the certificate when they are first needed.
+    subject: OnceLock<Option<String>>,
+    user_name: OnceLock<Option<String>>,
+    is_broken: AtomicBool,
     usage: Arc<Usage>,
     /// The buffers that its streams keep. They have the same limit of bytes, but do not hold up other requests.
     buffers: Arc<Usage>,
 }
 
 /// One call of a client, or one request of a stream that carries many.
-pub struct Call {
-    client: Arc<Client>,
-    path: Option<PathAndQuery>,
+pub struct Meter {
+    client: Arc<ClientLink>,
+    method: Option<KnownMethod>,
     who: OnceLock<Arc<Principal>>,
     sender: Sender,
     /// Bytes of the request that are counted.
@@ -86,9 +78,12 @@ pub struct Call {
     /// The audit log says already that the call was refused.
     is_refused: AtomicBool,
     measurement: OnceLock<Measurement>,
+    /// The first refusal that the call met. It is the result if the door reports none.
+    refusal: OnceLock<(Code, String)>,
+    has_result: AtomicBool,
 }
 
-impl Calls {
+impl Meters {
     /// Opens the audit log.
     pub fn open(config: &Config, metrics: Arc<Metrics>) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
@@ -106,8 +101,12 @@ impl Calls {
         Arc::clone(&self.leases)
     }
 
+    pub fn requests(&self) -> &Requests {
+        &self.requests
+    }
+
     /// The bytes of requests that one connection may have in progress.
-    pub fn connection_bytes_max(&self) -> Option<u64> {
+    pub(crate) fn connection_bytes_max(&self) -> Option<u64> {
         self.connection_limits.bytes
     }
 
@@ -119,37 +118,53 @@ impl Calls {
     }
 
     /// A new connection of a client.
-    pub fn client(self: &Arc<Self>, connection: &Connection, address: Option<SocketAddr>) -> Arc<Client> {
+    pub(crate) fn link(
+        self: &Arc<Self>,
+        address: Option<SocketAddr>,
+        certificate: Option<CertificateDer<'static>>,
+    ) -> Arc<ClientLink> {
         let [usage, buffers] = [(); 2].map(|()| Arc::new(Usage::of_connection(self.connection_limits)));
         let address = address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-        let (calls, connection) = (Arc::clone(self), connection.clone());
-        Arc::new(Client { calls, connection, address, certificate: OnceLock::new(), usage, buffers })
+        let (meters, (subject, user_name, is_broken)) = (Arc::clone(self), Default::default());
+        Arc::new(ClientLink { meters, address, certificate, subject, user_name, is_broken, usage, buffers })
     }
 }
 
-impl Client {
-    /// A new call of the method at this path.
-    pub fn call(self: &Arc<Self>, path: Option<PathAndQuery>) -> Arc<Call> {
-        Call::new(self, path, Sender::new(&self.usage), OnceLock::new())
+impl ClientLink {
+    /// A new call. Without a method, it only counts bytes.
+    pub fn meter(self: &Arc<Self>, method: Option<&KnownMethod>) -> Arc<Meter> {
+        Meter::new(self, method.cloned(), Sender::new(&self.usage), OnceLock::new())
+    }
+
+    /// The user that the certificate names. There may be no such user.
+    pub fn user_name(&self) -> Option<&str> {
+        self.user_name.get_or_init(|| user_name(self.certificate.as_ref()?)).as_deref()
+    }
+
+    pub fn is_broken(&self) -> bool {
+        self.is_broken.load(Ordering::Acquire)
+    }
+
+    pub fn set_broken(&self) {
+        self.is_broken.store(true, Ordering::Release);
     }
 
     /// The subject of the certificate.
     fn certificate(&self) -> Option<&str> {
-        let subject = || Facts::of(self.connection.certificate()?).map(|facts| facts.subject);
-        self.certificate.get_or_init(subject).as_deref()
+        self.subject.get_or_init(|| Facts::of(self.certificate.as_ref()?).map(|facts| facts.subject)).as_deref()
     }
 }
 
-impl Call {
+impl Meter {
     fn new(
-        client: &Arc<Client>,
-        path: Option<PathAndQuery>,
+        client: &Arc<ClientLink>,
+        method: Option<KnownMethod>,
         sender: Sender,
         who: OnceLock<Arc<Principal>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: Arc::clone(client),
-            path,
+            method,
             who,
             sender,
             bytes: AtomicU64::default(),
@@ -159,12 +174,19 @@ impl Call {
             has_written: AtomicBool::default(),
             is_refused: AtomicBool::default(),
             measurement: OnceLock::new(),
+            refusal: OnceLock::new(),
+            has_result: AtomicBool::default(),
         })
+    }
+
+    /// Counts bytes without a member, for tests of a door's decoder.
+    pub fn unlimited() -> Arc<Self> {
+        Arc::new(Meters::default()).link(None, None).meter(None)
     }
 
     /// A request of the stream that this call has opened.
     pub fn request(&self) -> Arc<Self> {
-        Self::new(&self.client, self.path.clone(), self.sender.clone(), self.who.clone())
+        Self::new(&self.client, self.method.clone(), self.sender.clone(), self.who.clone())
     }
 
     /// Counts the buffer of this stream. The gRPC library keeps it as large as the largest message so far.
@@ -178,10 +200,10 @@ impl Call {
         self.received(bytes.saturating_sub(counted))
     }
 
-    /// Begins to measure this call, as a request of the method at this path.
-    pub fn measure(&self, path: &str, traceparent: Option<&[u8]>) {
-        if let Some(measurement) = self.client.calls.requests.begin(path, traceparent, self.client.address) {
-            self.measurement.get_or_init(|| measurement);
+    /// Begins to measure this call, as a request of this method.
+    pub(crate) fn measure(&self, method: &KnownMethod, traceparent: Option<&[u8]>) {
+        if let Some(series) = method.series() {
+            self.measurement.get_or_init(|| series.begin(traceparent, self.client.address));
         }
     }
 
@@ -198,7 +220,15 @@ impl Call {
     }
 
     pub fn path(&self) -> &str {
-        self.path.as_ref().map_or("", PathAndQuery::path)
+        self.method().map_or("", |method| &method.path)
+    }
+
+    pub(crate) fn method(&self) -> Option<&Method> {
+        self.method.as_ref().map(KnownMethod::method)
+    }
+
+    pub(crate) fn link(&self) -> &Arc<ClientLink> {
+        &self.client
     }
 
     /// Where the call came from. `None`: the connection had ended already.
@@ -207,22 +237,22 @@ impl Call {
     }
 
     /// Counts the call for its connection.
-    pub fn begin(&self) -> Result<(), LimitReached> {
+    pub(crate) fn begin(&self) -> Result<(), LimitReached> {
         if self.is_renewal() { Ok(()) } else { self.sender.request_of_connection() }
     }
 
     /// Sets the sender, and counts the call for it.
-    pub fn identify(&self, who: &Principal) -> Result<(), LimitReached> {
+    pub(crate) fn identify(&self, who: &Principal) -> Result<(), LimitReached> {
         // A call has one sender.
         let _ = self.who.set(Arc::new(who.clone()));
-        if let Some(user) = self.client.calls.users.usage(who) {
+        if let Some(user) = self.client.meters.users.usage(who) {
             self.sender.identify(user);
         }
         if self.is_renewal() { Ok(()) } else { self.sender.request_of_user() }
     }
 
     /// Counts this request of a stream, and its bytes until it is dropped.
-    pub fn begin_request(&self, bytes: usize) -> Result<(), LimitReached> {
+    pub(crate) fn begin_request(&self, bytes: usize) -> Result<(), LimitReached> {
         self.sender.request_of_connection()?;
         self.sender.request_of_user()?;
         self.received(bytes)
@@ -246,17 +276,18 @@ impl Call {
     }
 
     fn is_renewal(&self) -> bool {
-        RENEWALS.contains(&self.path())
+        self.method().is_some_and(|method| method.renews)
     }
 
     /// The call has failed. Only a refusal by access control or by a limit is noted. Other texts may quote values.
     pub fn failed(&self, code: Code, message: &str) {
+        self.has_result.store(true, Ordering::Relaxed);
         if matches!(code, Code::Unauthenticated | Code::PermissionDenied | Code::ResourceExhausted) {
             self.refused(message);
         }
     }
 
-    /// The call was refused. `reason` must have no value.
+    /// The call was refused. `reason` must not quote a key's value.
     pub fn refused(&self, reason: &str) {
         if self.is_audited() && !self.is_refused.swap(true, Ordering::Relaxed) {
             self.tell(&Event::refusal(std::mem::take(&mut *self.reads.lock()), reason));
@@ -265,22 +296,54 @@ impl Call {
 
     /// The call has succeeded.
     pub fn succeeded(&self) {
-        let is_wanted = self.client.calls.audit_reads || self.is_grave();
+        self.has_result.store(true, Ordering::Relaxed);
+        let is_wanted = self.client.meters.audit_reads || self.method().is_some_and(|method| method.always_audited);
         if self.is_audited() && is_wanted && !self.has_written.load(Ordering::Relaxed) {
             self.tell(&Event::call(std::mem::take(&mut *self.reads.lock())).with_detail(self.detail.get().cloned()));
         }
     }
 
-    /// Changes of members and settings have no command of the state machine, and a snapshot has everything.
-    fn is_grave(&self) -> bool {
-        let path = self.path();
-        let changes_members = path.contains(".Cluster/") && !path.ends_with("/MemberList");
-        changes_members || ["/MoveLeader", "/Reload", "/Snapshot"].iter().any(|method| path.ends_with(method))
+    /// A limit has refused the call. This is its result.
+    pub fn limited(&self, reached: &LimitReached) {
+        self.refused(&reached.to_string());
+        self.ended(Code::ResourceExhausted);
+    }
+
+    /// Access control has refused a step of the call. The door may still answer otherwise.
+    pub(crate) fn met(&self, error: &RequestError) {
+        if let RequestError::Rejected(Rejection::Access(refused)) = error {
+            let code = if refused.asks_for_login() { Code::Unauthenticated } else { Code::PermissionDenied };
+            self.refusal.get_or_init(|| (code, refused.to_string()));
+        }
+    }
+
+    /// Notes keys that the call reads.
+    pub(crate) fn reads(&self, note: impl FnOnce(&mut KeyNames)) {
+        if self.is_audited() {
+            note(&mut self.reads.lock());
+        }
+    }
+
+    /// Notes which member the call removes. Afterwards, nothing else tells the name of its id.
+    pub(crate) fn removes_member(&self, id: MemberId, name: &str) {
+        self.detail.get_or_init(|| format!("remove the member {name} with the id {id}"));
+    }
+
+    pub(crate) fn logged_in(&self, user: &str) {
+        self.has_written.store(true, Ordering::Relaxed);
+        self.tell(&Event::login(user));
+    }
+
+    /// Notes a login that was refused. `None`: no user has the name.
+    pub(crate) fn refused_login(&self, user: Option<&str>) {
+        if !self.is_refused.swap(true, Ordering::Relaxed) {
+            self.tell(&Event::refused_login(user));
+        }
     }
 
     /// Whether there is an audit log.
     pub fn is_audited(&self) -> bool {
-        self.client.calls.audit.is_some()
+        self.client.meters.audit.is_some()
     }
 
     fn tell(&self, event: &Event) {
@@ -288,83 +351,34 @@ impl Call {
     }
 
     fn tell_for(&self, who: Option<&Principal>, event: &Event) {
-        if let Some(audit) = &self.client.calls.audit {
+        if let Some(audit) = &self.client.meters.audit {
             let (address, certificate) = (self.client.address, self.client.certificate());
             audit.write(Origin { who, address, certificate, call: self.path() }, event);
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for Meter {
     fn drop(&mut self) {
         self.answered();
-    }
-}
-
-/// The call that the current task works for.
-pub fn current() -> Option<Arc<Call>> {
-    CURRENT.try_with(Clone::clone).ok().flatten()
-}
-
-/// Makes a future a part of a call.
-pub fn within<F: Future>(call: Option<Arc<Call>>, future: F) -> TaskLocalFuture<Option<Arc<Call>>, F> {
-    CURRENT.scope(call, future)
-}
-
-/// Makes a future a part of the current call, wherever it runs.
-pub fn carry<F: Future>(future: F) -> TaskLocalFuture<Option<Arc<Call>>, F> {
-    within(current(), future)
-}
-
-/// Notes keys that the current call reads.
-pub fn reads(span: &Span) {
-    if let Some(call) = current().filter(|call| call.is_audited()) {
-        call.reads.lock().add(span);
-    }
-}
-
-/// Notes the keys that a transaction of the current call reads.
-pub fn reads_by(txn: &Txn) {
-    if let Some(call) = current().filter(|call| call.is_audited()) {
-        call.reads.lock().add_read(txn);
-    }
-}
-
-/// Notes which member the current call removes. Afterwards, nothing else tells the name of its id.
-pub fn removes_member(id: MemberId, name: &str) {
-    if let Some(call) = current() {
-        call.detail.get_or_init(|| format!("remove the member {name} with the id {id}"));
-    }
-}
-
-/// Notes a login that has succeeded.
-pub fn logged_in(user: &str) {
-    if let Some(call) = current() {
-        call.has_written.store(true, Ordering::Relaxed);
-        call.tell(&Event::login(user));
-    }
-}
-
-/// Notes a login that was refused. `None`: no user has the name.
-pub fn refused_login(user: Option<&str>) {
-    if let Some(call) = current()
-        && !call.is_refused.swap(true, Ordering::Relaxed)
-    {
-        call.tell(&Event::refused_login(user));
+        if let Some((code, reason)) = self.refusal.get().filter(|_| !self.has_result.load(Ordering::Relaxed)) {
+            self.failed(*code, reason);
+            self.ended(*code);
+        }
     }
 }
 
 /// The open watches of one stream.
 #[derive(Default)]
-pub struct OpenWatches {
-    call: Option<Arc<Call>>,
+pub(crate) struct OpenWatches {
+    call: Option<Arc<Meter>>,
     count: u64,
 }
 
 impl OpenWatches {
-    /// The watches of the stream that the current call opens.
-    pub fn of_current_call() -> Self {
-        Self { call: current(), count: 0 }
+    /// The watches of the stream that this call opens.
+    pub fn new(call: Option<Arc<Meter>>) -> Self {
+        Self { call, count: 0 }
     }
 
     /// Counts a new watch, and notes in the audit log what it watches.
@@ -397,9 +411,11 @@ impl OpenWatches {
     }
 
     /// Notes that a watch was refused, or has ended, because a right is missing.
-    pub fn refused(&self, reason: &str) {
+    pub fn refused(&self, error: &AccessError) {
         if let Some(call) = &self.call {
-            call.request().refused(reason);
+            call.request().refused(&error.to_string());
+            // Such a refusal ends the stream too, which needs no second line.
+            call.is_refused.fetch_or(error.asks_for_login(), Ordering::Relaxed);
         }
     }
 }

@@ -4,10 +4,10 @@ use quorate_base::tls::certificates::Facts;
 use quorate_base::tls::socket::Remote;
 use quorate_consensus::cluster::admission::ClaimLog;
 
-use super::Calls;
+use super::Meters;
 use crate::access::audit::{Event, Origin};
 
-impl ClaimLog for Calls {
+impl ClaimLog for Meters {
     fn claimed(&self, remote: &Remote, detail: String, refusal: Option<&str>) {
         let Some(audit) = &self.audit else { return };
         let subject = remote.certificate.as_ref().and_then(|certificate| Facts::of(certificate)).map(|it| it.subject);

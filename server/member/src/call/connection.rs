@@ -1,0 +1,125 @@
+//! The connection of a client, on which its calls begin.
+//!
+//! Invariants:
+//! - A call is counted before its credentials are checked, so the limits also hold for wrong ones.
+//! - While access control is disabled, credentials refuse and delay no call. Valid ones still name the sender, so that
+//!   its open calls go on when access control is enabled.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_base::error::RequestError;
+use quorate_state::command::Principal;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+
+use crate::access::Meter;
+use crate::access::authenticator::Credentials;
+use crate::access::meter::ClientLink;
+use crate::{Call, KnownMethod, Login, Member, Method};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Connection {
+    member: Arc<Member>,
+    pub(crate) link: Arc<ClientLink>,
+}
+
+/// A call that has not begun, because of a limit or of its credentials.
+pub struct RefusedCall {
+    pub error: RequestError,
+    /// It records the refusal when it is dropped. Before that, the door may give it the words of its API.
+    pub meter: Arc<Meter>,
+}
+
+impl Member {
+    /// A connection that no [`Port`] has accepted, such as a datagram. `certificate` must have been checked.
+    pub fn connect(
+        self: &Arc<Self>,
+        from: Option<SocketAddr>,
+        certificate: Option<CertificateDer<'static>>,
+    ) -> Connection {
+        Connection { member: Arc::clone(self), link: self.meters.link(from, certificate) }
+    }
+}
+
+impl Connection {
+    pub fn member(&self) -> &Arc<Member> {
+        &self.member
+    }
+
+    /// Begins a call. A `token` counts before the certificate of the connection. `traceparent` is the header of that name.
+    pub async fn call(
+        &self,
+        method: &KnownMethod,
+        token: Option<&str>,
+        traceparent: Option<&[u8]>,
+    ) -> Result<Call, RefusedCall> {
+        let meter = self.link.meter(Some(method));
+        meter.measure(method, traceparent);
+        let admitted = async {
+            meter.begin()?;
+            let who = self.sender(&meter, method.method().login, token).await?;
+            if who != Principal::Nobody {
+                meter.identify(&who)?;
+            }
+            Ok(who)
+        };
+        match admitted.await {
+            Ok(who) => Ok(Call::new(&self.member, who, Some(meter))),
+            Err(error) => {
+                match &error {
+                    RequestError::Limited(reached) => meter.limited(reached),
+                    error => meter.met(error),
+                }
+                Err(RefusedCall { error, meter })
+            }
+        }
+    }
+
+    async fn sender(&self, meter: &Meter, login: Login, token: Option<&str>) -> Result<Principal, RequestError> {
+        if matches!(login, Login::Ignored | Login::Role(_)) {
+            return Ok(Principal::Nobody);
+        }
+        let authenticator = &self.member.authenticator;
+        let credentials = token.map(Credentials::Token).or_else(|| self.link.user_name().map(Credentials::Certificate));
+        if !authenticator.is_enabled() {
+            return Ok(authenticator.sender_while_disabled(meter, credentials).unwrap_or_default());
+        }
+        let Some(credentials) = credentials else { return Ok(Principal::Nobody) };
+        match authenticator.recognise(credentials) {
+            Ok(Some(who)) => Ok(who),
+            _ if login == Login::Optional => Ok(Principal::Nobody),
+            // Boxed, so that the futures of all other calls do not grow.
+            _ => Box::pin(authenticator.authenticate(credentials)).await,
+        }
+    }
+
+    /// Refuses a request without valid credentials before its large body is read. The request is not counted yet.
+    pub async fn refuse_stranger(&self, path: &str, token: Option<&str>) -> Result<(), RequestError> {
+        let checked = async {
+            let who = self.sender(&self.meter(), Login::Needed, token).await?;
+            Call::new(&self.member, who, None).refuse_stranger().await
+        };
+        checked.await.inspect_err(|error| self.refused(path, &error.to_string()))
+    }
+
+    /// Records a request that the door has refused before its call began.
+    pub fn refused(&self, path: &str, reason: &str) {
+        self.link.meter(Some(&self.member.register(Method::new(path)))).refused(reason);
+    }
+
+    /// Counts bytes that belong to no call yet.
+    pub fn meter(&self) -> Arc<Meter> {
+        self.link.meter(None)
+    }
+
+    /// Whether a user has this name. A door needs this to find the end of a name in a login, and must not tell it.
+    pub fn knows_user(&self, name: &str) -> bool {
+        self.member.authenticator.has_user(name)
+    }
+
+    /// The connection has ended. Call it before the calls on it are dropped. A [`MeteredSocket`] does so by itself.
+    pub fn set_broken(&self) {
+        self.link.set_broken();
+    }
+}

@@ -1,0 +1,49 @@
+//! Logins and passwords.
+
+use quorate_base::error::RequestError;
+use quorate_proto::Revision;
+use quorate_proto::v1::RefusedCaller;
+use quorate_state::accounts::SecretHash;
+
+use crate::access::LoginError;
+use crate::{Call, Freshness, Weight};
+
+impl Call {
+    /// Checks a name and a password. Gives the token of a session.
+    pub async fn log_in(&self, name: &str, password: &str) -> Result<String, LoginError> {
+        self.member.authenticator.log_in(self, name, password).await
+    }
+
+    /// Like [`Self::log_in`], but each use prolongs the session.
+    pub async fn log_in_prolonged(&self, name: &str, password: &str) -> Result<String, LoginError> {
+        self.member.authenticator.log_in_prolonged(self, name, password).await
+    }
+
+    /// A session that will be valid once access control is enabled. `None`: the password is wrong, or was not checked.
+    pub async fn log_in_while_disabled(&self, name: &str, password: &str) -> Option<String> {
+        self.member.authenticator.log_in_while_disabled(self, name, password).await
+    }
+
+    /// Hashes a new password. It takes 100 ms of a processor, so check first that the caller may set it.
+    pub async fn hash_password(&self, password: String) -> Result<SecretHash, LoginError> {
+        self.member.authenticator.hash_password(self, password).await
+    }
+
+    /// Whether a user certainly has this password now. Check first that the caller may set it.
+    pub async fn has_password(&self, name: &str, password: &str) -> bool {
+        self.barrier().await.is_ok()
+            && matches!(self.member.authenticator.has_password(self, name, password).await, Ok(Some(_)))
+    }
+
+    /// The recent callers that access control would refuse, and the revision of this read. None once it is enabled.
+    pub async fn would_refuse(&self) -> Result<(Vec<RefusedCaller>, Revision), RequestError> {
+        let read = self.read_if(
+            Freshness::LINEARIZABLE,
+            |view, who| view.may_change_accounts(who),
+            Weight::Light,
+            |view, _| Ok((view.auth().enabled, view.revision())),
+        );
+        let (is_enabled, revision) = read.await?;
+        Ok((if is_enabled { Vec::new() } else { self.member.authenticator.would_refuse() }, revision))
+    }
+}

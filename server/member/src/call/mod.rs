@@ -1,0 +1,149 @@
+//! One request of a client: who sent it, and until when it waits. Only a [`Call`] reads or writes.
+//!
+//! | file | what a call does there |
+//! |---|---|
+//! | `method`, `connection` | begins: it is counted, and its sender is recognised |
+//! | `write`, `read`, `watches` | uses keys |
+//! | `rights`, `login` | checks rights, renews leases, and logs users in |
+//! | `operator` | changes members, saves snapshots, and reloads settings |
+//!
+//! Locks and services are built on these, in [`crate::locks`] and [`crate::discovery`].
+//!
+//! Invariants:
+//! - A door gets a call only from a [`Connection`], or from another call. So each call of a door has a meter.
+
+pub(crate) mod connection;
+mod login;
+pub(crate) mod method;
+pub(crate) mod operator;
+pub(crate) mod read;
+pub(crate) mod request_ids;
+pub(crate) mod rights;
+pub(crate) mod scan;
+pub(crate) mod watches;
+pub(crate) mod write;
+
+use std::sync::Arc;
+
+use quorate_base::error::{LimitReached, RequestError};
+use quorate_base::runtime::due;
+use quorate_proto::Revision;
+use quorate_proto::v1::Header;
+use quorate_state::command::Principal;
+use tokio::time::Instant;
+use tonic::Code;
+
+use crate::access::meter::OpenStep;
+use crate::access::{KeyNames, Meter};
+use crate::{KnownMethod, Login, Member};
+
+/// Clones belong to the same request. It is measured until the last of them is dropped.
+#[derive(Clone)]
+pub struct Call {
+    pub(crate) member: Arc<Member>,
+    who: Principal,
+    deadline: Instant,
+    /// `None`: the member itself makes the call.
+    meter: Option<Arc<Meter>>,
+    /// Its writes may wait briefly for another write, so that both share one log entry.
+    may_wait: bool,
+}
+
+impl Member {
+    /// A call for the member's own jobs. It has all rights and no limits.
+    pub(crate) fn own_call(self: &Arc<Self>) -> Call {
+        Call::new(self, Principal::Cluster, None)
+    }
+}
+
+impl Call {
+    pub(crate) fn new(member: &Arc<Member>, who: Principal, meter: Option<Arc<Meter>>) -> Self {
+        Self { member: Arc::clone(member), who, deadline: due::default(), meter, may_wait: false }
+    }
+
+    pub fn member(&self) -> &Arc<Member> {
+        &self.member
+    }
+
+    pub fn who(&self) -> &Principal {
+        &self.who
+    }
+
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Counts the bytes of the call, and takes its result in steps. Most doors need only [`Self::end`].
+    pub fn meter(&self) -> Option<&Arc<Meter>> {
+        self.meter.as_ref()
+    }
+
+    /// The header of a response that reflects `revision`.
+    pub fn header(&self, revision: Revision) -> Header {
+        self.member.header(revision)
+    }
+
+    /// The same call with another deadline. A new call has ten seconds.
+    #[must_use]
+    pub fn until(self, deadline: Instant) -> Self {
+        Self { deadline, ..self }
+    }
+
+    /// The same call without its credentials.
+    #[must_use]
+    pub fn anonymous(self) -> Self {
+        Self { who: Principal::Nobody, ..self }
+    }
+
+    /// One request inside a stream or a session. It is counted with its `bytes`, and measured as a call of `method`.
+    pub fn request(&self, method: Option<&KnownMethod>, bytes: usize) -> Result<Self, LimitReached> {
+        let meter = self.meter.as_ref().map(|stream| stream.request());
+        if let Some(meter) = &meter {
+            method.inspect(|method| meter.measure(method, None));
+            meter.begin_request(bytes).inspect_err(|reached| meter.limited(reached))?;
+        }
+        Ok(Self::new(&self.member, self.who.clone(), meter))
+    }
+
+    /// Records the result for the audit log and the metrics. A call that ends without one counts as cancelled.
+    pub fn end(&self, code: Code, message: &str) {
+        let Some(meter) = &self.meter else { return };
+        meter.ended(code);
+        if code == Code::Ok { meter.succeeded() } else { meter.failed(code, message) }
+    }
+
+    /// The same call with the rights of the member. The audit log still names the client's connection.
+    pub(crate) fn of_cluster(self) -> Self {
+        Self { who: Principal::Cluster, ..self }
+    }
+
+    pub(crate) fn unhurried(self, may_wait: bool) -> Self {
+        Self { may_wait, ..self }
+    }
+
+    /// Whether the connection of the client has ended. Otherwise a call that is dropped was cancelled.
+    pub(crate) fn has_lost_connection(&self) -> bool {
+        self.meter.as_ref().is_some_and(|meter| meter.link().is_broken())
+    }
+
+    /// The role whose rights the call has, if its door has no credentials.
+    pub(crate) fn role(&self) -> Option<&'static str> {
+        match self.meter.as_ref()?.method()?.login {
+            Login::Role(role) => Some(role),
+            _ => None,
+        }
+    }
+
+    /// Notes keys that the call reads, for the audit log.
+    pub(crate) fn reads(&self, note: impl FnOnce(&mut KeyNames)) {
+        self.meter().inspect(|meter| meter.reads(note));
+    }
+
+    fn step(&self, name: &'static str) -> OpenStep<'_> {
+        OpenStep::begin(name, self.meter.as_deref())
+    }
+
+    fn met(&self, error: &RequestError) {
+        self.meter().inspect(|meter| meter.met(error));
+    }
+}

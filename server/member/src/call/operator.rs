@@ -1,0 +1,126 @@
+//! What operators ask for: changes of members, snapshots, and care for one member.
+//!
+//! Invariants:
+//! - The calls that repair a member need no quorum, so their right is checked without a read barrier.
+//! - A snapshot is packed as fast as its client reads, with a few chunks ahead.
+//! - The store is checked before its first byte is sent. Empty chunks tell the client meanwhile that the member works.
+
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::error::{ConsensusError, Happened, RequestError};
+use quorate_base::runtime::tasks::Work;
+use quorate_consensus::archive::ArchiveError;
+use quorate_proto::{MemberId, v1};
+use quorate_state::accounts::Right;
+use tokio::sync::mpsc;
+
+use crate::{Call, Freshness, Member, MemberRecord, Reloaded};
+
+/// Chunks packed ahead of the client.
+const CHUNKS_AHEAD: usize = 4;
+
+type PackedChunk = Result<v1::SnapshotChunk, SnapshotError>;
+
+/// A call whose sender may change the cluster. Each change returns the new list of members.
+pub struct Operator<'a>(&'a Call);
+
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    /// Another attempt would fail too.
+    #[error("{0}")]
+    DamagedStore(String),
+    #[error("the snapshot was not made: {0}; try again, or another member")]
+    Failed(String),
+}
+
+impl Call {
+    pub async fn operator(&self) -> Result<Operator<'_>, RequestError> {
+        self.barrier().await?;
+        self.check(vec![Right::Cluster]).await?;
+        Ok(Operator(self))
+    }
+
+    /// The median time to write and sync one page.
+    pub async fn measure_disk(&self) -> Result<io::Result<Duration>, RequestError> {
+        self.repair(Member::measure_disk).await
+    }
+
+    /// Reads the settings again. After the inner error, nothing has changed.
+    pub async fn reload(&self) -> Result<Result<Reloaded, String>, RequestError> {
+        self.repair(|member| member.operations.reload()).await
+    }
+
+    async fn repair<T: Send + 'static>(&self, work: fn(&Member) -> T) -> Result<T, RequestError> {
+        self.check(vec![Right::Cluster]).await?;
+        let member = Arc::clone(&self.member);
+        let done = self.member.tasks.blocking(Work::Look, move || work(&member)).await;
+        Ok(done.map_err(|_| ConsensusError::ShuttingDown { happened: Happened::No })?)
+    }
+
+    /// Takes a checkpoint of the store, and starts to pack it.
+    pub async fn snapshot(&self, fresh: Freshness) -> Result<mpsc::Receiver<PackedChunk>, RequestError> {
+        self.wait_until_fresh(fresh).await?;
+        self.check(vec![Right::Snapshot]).await?;
+        let ((sender, chunks), member) = (mpsc::channel(CHUNKS_AHEAD), Arc::clone(&self.member));
+        tokio::task::spawn_blocking(move || {
+            let Err(error) = pack(&member, &sender) else { return };
+            let failure = if matches!(error.downcast_ref(), Some(ArchiveError::DamagedStore { .. })) {
+                tracing::error!(%error, "a snapshot has failed");
+                SnapshotError::DamagedStore(error.to_string())
+            } else {
+                SnapshotError::Failed(error.to_string())
+            };
+            // An error means that the client has gone.
+            let _ = sender.blocking_send(Err(failure));
+        });
+        Ok(chunks)
+    }
+}
+
+impl Operator<'_> {
+    /// Adds a member without a vote, or changes the addresses of a member.
+    pub async fn add(&self, record: MemberRecord, state_version_max: u32) -> Result<Vec<MemberRecord>, ConsensusError> {
+        self.0.member.consensus.add_learner(record, state_version_max, self.0.deadline).await
+    }
+
+    /// Lists the peer address of a member that has not started yet. Also returns the id of this entry.
+    pub async fn announce(&self, peer_address: String) -> Result<(MemberId, Vec<MemberRecord>), ConsensusError> {
+        self.0.member.consensus.announce(peer_address, self.0.deadline).await
+    }
+
+    pub async fn promote(&self, id: MemberId) -> Result<Vec<MemberRecord>, ConsensusError> {
+        self.0.member.consensus.promote(id, self.0.deadline).await
+    }
+
+    pub async fn remove(&self, id: MemberId) -> Result<Vec<MemberRecord>, ConsensusError> {
+        let consensus = &self.0.member.consensus;
+        let known = consensus.status().members.into_iter().find(|known| known.id == id);
+        self.0.meter().inspect(|meter| meter.removes_member(id, known.as_ref().map_or("", |known| &known.name)));
+        consensus.remove(id, self.0.deadline).await
+    }
+
+    /// Hands leadership to this member, or to the best one. Returns the new leader.
+    pub async fn transfer_leader(&self, to: Option<MemberId>) -> Result<MemberId, ConsensusError> {
+        self.0.member.consensus.transfer_leader(to, self.0.deadline).await
+    }
+}
+
+fn pack(member: &Member, sender: &mpsc::Sender<PackedChunk>) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut export = member.consensus.export(member.identity.cluster_id)?;
+    let (mut total_bytes, revision) = (export.packer.total_bytes()?, export.revision.get());
+    let mut send = |data| {
+        let chunk = v1::SnapshotChunk { data, total_bytes: std::mem::take(&mut total_bytes), revision };
+        sender.blocking_send(Ok(chunk)).is_ok()
+    };
+    export.packer.check_store(|| send(Bytes::new()))?;
+    while let Some(data) = export.packer.next_chunk()? {
+        if !send(data) {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,227 @@
+//! Reads of this member's store, as fresh as the caller asks.
+//!
+//! Invariants:
+//! - A linearizable read takes its view of the store after the read barrier, a serializable one at once. Both wait for
+//!   `min_revision`.
+//! - A read and the check of its right use the same view. So a read never shows what was written after the right ended.
+//! - Reads that may take long run on blocking threads.
+
+use std::sync::atomic::Ordering;
+
+use quorate_base::error::{ConsensusError, Happened, RequestError};
+use quorate_base::runtime::due;
+use quorate_base::runtime::tasks::{Tasks, Work};
+use quorate_consensus::store::rocks::RocksStore;
+use quorate_consensus::store::state_dir::CachedStore;
+use quorate_proto::Revision;
+use quorate_proto::v1::ReadOptions;
+use quorate_state::accounts::Verdict;
+use quorate_state::command::{Command, Principal, Span, Txn};
+use quorate_state::outcome::TxnDone;
+use quorate_state::store::Pinned;
+use quorate_state::view::{ReadError, View};
+use tokio::time::Instant;
+
+use crate::Call;
+use crate::call::rights::reading;
+
+/// A view of this member's store.
+pub type StoreView<'a> = View<Pinned<'a, RocksStore>>;
+
+/// How long a read may occupy its thread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Weight {
+    /// The read touches a few keys and runs on the client runtime.
+    Light,
+    /// The read touches a page or more and runs on a blocking thread.
+    Heavy,
+}
+
+/// How fresh a read must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Freshness {
+    /// The read sees every write that was acknowledged before the call.
+    pub is_linearizable: bool,
+    /// 0: any.
+    pub min_revision: i64,
+}
+
+impl Freshness {
+    pub const LINEARIZABLE: Self = Self::linearizable_if(true);
+    /// As far as this member has applied the log. It needs no quorum.
+    pub const LOCAL: Self = Self::linearizable_if(false);
+
+    pub const fn linearizable_if(is_linearizable: bool) -> Self {
+        Self { is_linearizable, min_revision: 0 }
+    }
+}
+
+impl From<Option<ReadOptions>> for Freshness {
+    fn from(options: Option<ReadOptions>) -> Self {
+        let options = options.unwrap_or_default();
+        Self { is_linearizable: !options.serializable, min_revision: options.min_revision }
+    }
+}
+
+impl Call {
+    /// Reads keys. The caller needs the right to read the whole span.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        fresh: Freshness,
+        span: Span,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.wait_until_fresh(fresh).await?;
+        self.reads(|names| names.add(&span));
+        if self.who != Principal::Nobody {
+            self.member.authenticator.rehearse(self, &[reading(span.clone())], None);
+        }
+        let role = self.role();
+        let may = move |view: &StoreView<'_>, who: &Principal| match role {
+            Some(role) => view.role_may_read(role, &span),
+            None => view.may_read(who, &span),
+        };
+        self.read_checked(may, weight, move |view, _| read(view)).await
+    }
+
+    /// Runs a transaction that only reads, without a log entry. Also returns the revision of the store.
+    pub async fn read_txn(
+        &self,
+        fresh: Freshness,
+        txn: Txn,
+        weight: Weight,
+    ) -> Result<(TxnDone, Revision), RequestError> {
+        self.wait_until_fresh(fresh).await?;
+        self.reads(|names| names.add_read(&txn));
+        let command = Command::Txn(txn.clone());
+        let read = self.read_checked(
+            move |view, who| view.may_run(who, &command),
+            weight,
+            move |view, _| Ok((view.txn(&txn)?, view.revision())),
+        );
+        let (done, revision) = read.await?;
+        Ok((done?, revision))
+    }
+
+    /// Reads something else than keys, if `may` allows it to the sender. Both functions get the sender.
+    pub async fn read_if<T: Send + 'static>(
+        &self,
+        fresh: Freshness,
+        may: impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>, &Principal) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.wait_until_fresh(fresh).await?;
+        self.read_checked(may, weight, read).await
+    }
+
+    /// Waits until the local store is as fresh as asked.
+    pub async fn wait_until_fresh(&self, fresh: Freshness) -> Result<(), RequestError> {
+        if fresh.min_revision < 0 {
+            return Err(RequestError::Invalid("min_revision is negative; 0 means none"));
+        }
+        if fresh.is_linearizable {
+            self.barrier().await?;
+        }
+        if fresh.min_revision > 0 {
+            let _step = self.step("waiting for min_revision");
+            let reached = self.member.consensus.wait_revision(Revision(fresh.min_revision), self.deadline).await;
+            reached.map_err(|error| self.member.explain(error))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the local store has everything that was acknowledged before the call.
+    pub async fn barrier(&self) -> Result<(), ConsensusError> {
+        self.barrier_until(self.deadline).await
+    }
+
+    pub(crate) async fn barrier_until(&self, deadline: Instant) -> Result<(), ConsensusError> {
+        let _step = self.step("read barrier");
+        self.member.consensus.read_barrier(deadline).await.map_err(|error| self.member.explain(error))
+    }
+
+    /// Waits until the local store has every revision that this member has sent to clients. It does not wait while
+    /// contact with the leader is lost.
+    pub async fn catch_up(&self) {
+        let answered = Revision(self.member.newest_answered.load(Ordering::Acquire));
+        if answered > self.member.revision() {
+            let mut contact_lost = self.member.contact_lost();
+            tokio::select! {
+                biased;
+                _ = self.member.consensus.wait_revision(answered, due::default()) => {}
+                _ = contact_lost.wait_for(|lost| *lost) => {}
+            }
+        }
+    }
+
+    pub(crate) async fn read_checked<T: Send + 'static>(
+        &self,
+        may: impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>, &Principal) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let who = self.who.clone();
+        let checked = self.read_unchecked(weight, move |view| match may(view, &who)? {
+            Ok(()) => Ok(Ok(read(view, &who)?)),
+            Err(refused) => Ok(Err(refused)),
+        });
+        checked.await?.map_err(RequestError::from).inspect_err(|error| self.met(error))
+    }
+
+    /// Reads from a fresh view, from the read cache if it has everything. `read` runs again if the cache misses
+    /// something.
+    pub(crate) async fn read_unchecked<T: Send + 'static>(
+        &self,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let opened = self.member.consensus.cached_store();
+        if let Some(done) = from_read_cache(&opened, &self.member.tasks, &read) {
+            return Ok(done?);
+        }
+        let now_ms = self.member.tasks.wall_ms();
+        let read = move || {
+            let view = View::new(Pinned::now(&*opened.store, &opened.counts))?;
+            read_and_cache(&opened, view.at_time(now_ms), &read)
+        };
+        let _step = self.step("read from the store");
+        let done = match weight {
+            Weight::Light => read(),
+            Weight::Heavy => match self.member.tasks.blocking(Work::Read, read).await {
+                Ok(done) => done,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_) => return Err(ConsensusError::ShuttingDown { happened: Happened::No }.into()),
+            },
+        };
+        Ok(done?)
+    }
+}
+
+/// The result of a read from the cache alone. `None` if the cache misses something.
+fn from_read_cache<T>(
+    opened: &CachedStore,
+    tasks: &Tasks,
+    read: &impl Fn(&StoreView<'_>) -> Result<T, ReadError>,
+) -> Option<Result<T, ReadError>> {
+    let read_cache = opened.read_cache.current()?;
+    let store = Pinned::late(&*opened.store, read_cache.applied());
+    let view = View::of_read_cache(read_cache, store);
+    // Only rights depend on the time.
+    let view = if view.auth().enabled { view.at_time(tasks.wall_ms()) } else { view };
+    let done = read_and_cache(opened, view, read);
+    if done.as_ref().is_err_and(ReadError::is_not_cached) { None } else { Some(done) }
+}
+
+/// Reads, and offers the records that the cache missed to it.
+fn read_and_cache<T>(
+    opened: &CachedStore,
+    view: StoreView<'_>,
+    read: &impl Fn(&StoreView<'_>) -> Result<T, ReadError>,
+) -> Result<T, ReadError> {
+    let view = view.remembering();
+    let done = read(&view);
+    opened.read_cache.learn(view.found());
+    done
+}

@@ -1,0 +1,173 @@
+//! Rights of clients, for everything that is no command: reads, lease renewals, changes of members, and calls that wait.
+//! Apply checks the commands. They are checked here too, so that a client without a right cannot fill the log.
+//!
+//! Invariants:
+//! - Everything that takes effect is checked behind a read barrier, because this member may lag behind a change of
+//!   rights.
+
+use std::time::Duration;
+
+use quorate_base::error::{ConsensusError, RequestError};
+use quorate_proto::LeaseId;
+use quorate_state::accounts::{Access, Right, Verdict};
+use quorate_state::command::{Command, Envelope, Fingerprint, Principal, Span};
+use quorate_state::outcome::{AccessError, Rejection};
+use quorate_state::store::Store as _;
+use quorate_state::versions;
+use quorate_state::view::View;
+use tokio::time::Instant;
+
+use super::write::Attempt;
+use crate::{Call, StoreView, Weight, Written};
+
+/// The right to read all keys of a span.
+pub fn reading(span: Span) -> Right {
+    Right::Keys { span, access: Access::Read }
+}
+
+/// The result of a write, if an earlier attempt had this unknown outcome. [`Call::refuse_stranger`] knows only the
+/// last attempt, so its refusal does not say that nothing has happened.
+pub(super) fn last_attempt(
+    done: Result<Written, RequestError>,
+    unknown: Option<ConsensusError>,
+) -> Result<Written, RequestError> {
+    match (done, unknown) {
+        (Err(RequestError::Rejected(Rejection::Access(AccessError::NoUser))), Some(unknown)) => Err(unknown.into()),
+        (done, _) => done,
+    }
+}
+
+/// The check of a read that needs no right, because its result says nothing about keys or accounts.
+pub fn anyone(_: &StoreView<'_>, _: &Principal) -> Verdict {
+    Ok(Ok(()))
+}
+
+impl Call {
+    /// Whether a client has all these rights now, as far as this member has applied the log. Without any, the client only
+    /// needs credentials.
+    pub async fn check(&self, rights: Vec<Right>) -> Result<(), RequestError> {
+        // No view is needed for this, because the hub learns of a change before a barrier passes it.
+        if !self.member.hub.accounts().borrow().enabled {
+            self.member.authenticator.rehearse(self, &rights, None);
+            return Ok(());
+        }
+        let may = move |view: &StoreView<'_>, who: &Principal| -> Verdict {
+            let mut checked = view.may_ask(who)?;
+            for right in &rights {
+                checked = checked.and(view.may(who, right)?);
+            }
+            Ok(checked)
+        };
+        self.read_checked(may, Weight::Light, |_, _| Ok(())).await
+    }
+
+    /// Refuses a client without a user, before its request takes memory or room in the log.
+    pub async fn refuse_stranger(&self) -> Result<(), RequestError> {
+        if self.who != Principal::Nobody || !self.member.has_access_control() {
+            return Ok(());
+        }
+        let checked = async {
+            // Access control may have been disabled, and this member does not know it yet.
+            self.barrier().await?;
+            self.check(Vec::new()).await
+        };
+        // Boxed, so that the futures of all other writes do not grow.
+        Box::pin(checked).await
+    }
+
+    /// Refuses a write of a client without the right before it takes room in the log of all members.
+    pub(super) async fn refuse_without_right(&self, envelope: &Envelope, attempt: Attempt) -> Result<(), RequestError> {
+        if !self.member.has_access_control() || self.may_send(envelope).await?.is_ok() {
+            return Ok(());
+        }
+        // The right may have been granted, and this member does not know it yet.
+        self.barrier().await?;
+        let Err(refused) = self.may_send(envelope).await? else { return Ok(()) };
+        if attempt == Attempt::First {
+            return Err(refused.into());
+        }
+        // An earlier attempt may have had the right. Only apply knows that, and it needs only the fingerprint.
+        if self.member.consensus.applied_now().state_version < versions::ORIGINS {
+            return Ok(());
+        }
+        let command = Command::Refused(Fingerprint::of(&envelope.command));
+        let stand_in = Envelope { request: envelope.request, principal: envelope.principal.clone(), command };
+        match self.send_to_leader(stand_in).await {
+            Ok(_) => Ok(()),
+            Err(RequestError::Rejected(Rejection::Access(AccessError::Denied(_)))) => Err(refused.into()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn may_send(&self, envelope: &Envelope) -> Result<Result<(), Rejection>, RequestError> {
+        let Envelope { principal, command, .. } = envelope.clone();
+        self.read_unchecked(Weight::Light, move |view| Ok(view.may_send(&principal, &command)?)).await
+    }
+
+    /// Completes when a client has lost one of these rights, with the refusal.
+    pub(crate) async fn until_refused(&self, rights: Vec<Right>) -> RequestError {
+        let mut accounts = self.member.hub.accounts();
+        loop {
+            match self.check(rights.clone()).await {
+                Err(refused @ RequestError::Rejected(_)) => return refused,
+                // The store could not be read. The next change of accounts needs another check.
+                Err(error) => tracing::debug!(%error, "the rights of a waiting call were not checked"),
+                Ok(()) => {}
+            }
+            if accounts.changed().await.is_err() {
+                // The hub has ended, and this member with it.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// The time at which the credentials of a client end by themselves. Only API tokens expire while a stream is open.
+    pub(super) fn end_of_credentials(&self) -> Option<Instant> {
+        let Principal::ApiToken(id) = &self.who else { return None };
+        let store = self.member.consensus.store();
+        let view = View::new(store.snapshot()).ok()?;
+        let expires_ms = view.api_token(*id).ok()??.expires_ms?;
+        let left_ms = u64::try_from(expires_ms.saturating_sub(self.member.tasks.wall_ms())).unwrap_or(0);
+        Instant::now().checked_add(Duration::from_millis(left_ms))
+    }
+
+    /// The call of an open stream, for its next command: see [`View::current`].
+    pub async fn with_current_rights(self) -> Result<Self, RequestError> {
+        if !matches!(self.who, Principal::User { .. }) || !self.member.has_access_control() {
+            return Ok(self);
+        }
+        let who = self.who.clone();
+        let who = self.read_unchecked(Weight::Light, move |view| Ok(view.current(&who)?)).await??;
+        Ok(Self { who, ..self })
+    }
+
+    /// Renews a lease. The caller needs the right to write all its keys. Returns the time to live in ms, or 0 if there is
+    /// no such lease.
+    pub async fn renew(&self, lease: LeaseId) -> Result<u64, RequestError> {
+        let member = &self.member;
+        if self.who != Principal::Cluster {
+            // Without access control, a renewal needs only its own quorum round. The leader says whether that is so.
+            if !member.has_access_control() {
+                let renewed = member.consensus.keep_alive_unchecked(lease, self.deadline).await;
+                if let Some(ttl_ms) = renewed.map_err(|error| member.explain(error))? {
+                    return Ok(ttl_ms);
+                }
+            }
+            self.barrier().await?;
+            self.read_checked(move |view, who| view.may_renew(who, lease), Weight::Light, |_, _| Ok(())).await?;
+        }
+        Ok(member.consensus.keep_alive(lease, self.deadline).await.map_err(|error| member.explain(error))?)
+    }
+
+    /// The granted and the remaining time of a lease in ms. Both are 0 if there is no such lease.
+    pub async fn time_to_live(&self, lease: Option<LeaseId>) -> Result<(u64, u64), RequestError> {
+        self.check(Vec::new()).await?;
+        let Some(lease) = lease else { return Ok((0, 0)) };
+        Ok(self
+            .member
+            .consensus
+            .time_to_live(lease, self.deadline)
+            .await
+            .map_err(|error| self.member.explain(error))?)
+    }
+}

@@ -1,0 +1,78 @@
+//! The watches of one stream, counted for the limits of their client and recorded in the audit log.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use quorate_base::error::LimitReached;
+
+use crate::access::meter::OpenWatches;
+use crate::watch::{ConsensusHistory, OnContactLoss, WatchNotice, WatchOver, WatchSession, WatchSpec};
+use crate::{Call, Member};
+
+/// A door names each watch by a tag of its choice.
+pub struct Watches {
+    session: WatchSession,
+    counted: OpenWatches,
+}
+
+impl Call {
+    /// Call it on the runtime that serves the stream.
+    pub fn watches(&self, on_contact_loss: OnContactLoss) -> Watches {
+        Watches { session: self.session(on_contact_loss), counted: OpenWatches::new(self.meter.clone()) }
+    }
+
+    /// Watches that are not counted.
+    pub(crate) fn session(&self, on_contact_loss: OnContactLoss) -> WatchSession {
+        let Member { consensus, hub, tasks, wake_batchers, .. } = &*self.member;
+        let history = Arc::new(ConsensusHistory { consensus: Arc::clone(consensus), who: self.who.clone() });
+        let session = WatchSession::new(Arc::clone(hub), history, on_contact_loss, tasks.clone());
+        session.until(self.end_of_credentials()).woken_by(wake_batchers.here(tasks))
+    }
+}
+
+impl Watches {
+    /// Opens a watch. If its client lacks the right, a notice ends it.
+    pub fn create(&mut self, tag: u64, spec: WatchSpec) -> Result<(), LimitReached> {
+        self.counted.add(|| spec.interest.scope.spans())?;
+        self.session.create(tag, spec);
+        Ok(())
+    }
+
+    /// False: there is no such watch.
+    pub fn cancel(&mut self, tag: u64) -> bool {
+        self.session.cancel(tag)
+    }
+
+    /// Asks for a mark of progress for each watch.
+    pub fn ask_marks(&mut self) {
+        self.session.ask_marks();
+    }
+
+    /// Asks for one mark that holds for all watches.
+    pub fn ask_session_mark(&mut self) {
+        self.session.ask_session_mark();
+    }
+
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<WatchNotice> {
+        let notice = ready!(self.session.poll_next(cx));
+        if let WatchNotice::Ended { over, .. } = &notice {
+            self.counted.remove();
+            if let WatchOver::Refused(error) = over {
+                self.counted.refused(error);
+            }
+        }
+        Poll::Ready(notice)
+    }
+
+    pub fn contains(&self, tag: u64) -> bool {
+        self.session.contains(tag)
+    }
+
+    pub fn len(&self) -> usize {
+        self.session.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.session.is_empty()
+    }
+}

@@ -1,0 +1,232 @@
+//! Writes: commands that go through the log.
+//!
+//! Invariants:
+//! - Each write has a request id, so that this member can repeat it at the next leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::config::Limits;
+use quorate_base::error::{ConsensusError, Happened, RequestError};
+use quorate_base::runtime::{chance, due};
+use quorate_consensus::leader_call::EncodedCommand;
+use quorate_proto::LeaseId;
+use quorate_proto::v1::Header;
+use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
+use quorate_state::outcome::{AccessError, Done, Rejection};
+use tokio::time::Instant;
+
+use super::rights::last_attempt;
+use crate::Call;
+use crate::access::meter::PendingWrite;
+
+/// A write with an unknown outcome is retried after this pause.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The result of a write that the state machine accepted.
+#[derive(Debug)]
+pub struct Written {
+    pub header: Header,
+    pub done: Done,
+    /// The result is remembered from an earlier attempt.
+    pub replayed: bool,
+    pub log_index: u64,
+}
+
+/// Whether an earlier attempt of a write may have reached a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    First,
+    MayBeRepeated,
+}
+
+impl Call {
+    /// Submits a command and waits for its result. A write without an id gets one here.
+    pub async fn write(&self, id: Option<RequestId>, command: Command) -> Result<Written, RequestError> {
+        check_sizes(&command, &self.member.limits)?;
+        self.write_unbounded(id, command).await
+    }
+
+    /// The same for documents of locks and services, which have limits of their own.
+    pub(crate) async fn write_unbounded(
+        &self,
+        id: Option<RequestId>,
+        command: Command,
+    ) -> Result<Written, RequestError> {
+        let minted = id.is_none().then(|| self.member.request_ids.mint(self.member.seen_index()));
+        let request = id.or_else(|| minted.as_ref().map(|minted| minted.id));
+        let pending = PendingWrite::begin(self.meter(), &self.who, &command)?;
+        let again = matches!(self.who, Principal::User { .. }).then(|| command.clone());
+        let attempt = if id.is_some() { Attempt::MayBeRepeated } else { Attempt::First };
+        let mut written = self.submit(request, command, attempt).await;
+        if let Some(command) = again.filter(|_| is_of_old_user(&written)) {
+            // Boxed, so that the futures of all other writes do not grow.
+            written = Box::pin(self.write_renewed(request, command, attempt)).await;
+        }
+        let pending = pending.replayed(written.as_ref().is_ok_and(|written| written.replayed));
+        pending.end(written.as_ref().map(|written| (written.header.revision, &written.done)));
+        written.inspect_err(|error| self.met(error))
+    }
+
+    /// Repeats a write that was rejected because the roles of its user have changed since this member recognised it. It
+    /// stays rejected if the user has got another password.
+    async fn write_renewed(
+        &self,
+        request: Option<RequestId>,
+        command: Command,
+        attempt: Attempt,
+    ) -> Result<Written, RequestError> {
+        loop {
+            self.barrier().await?;
+            let written = self.clone().with_current_rights().await?.submit(request, command.clone(), attempt).await;
+            if !is_of_old_user(&written) {
+                return written;
+            }
+        }
+    }
+
+    async fn submit(
+        &self,
+        request: Option<RequestId>,
+        command: Command,
+        attempt: Attempt,
+    ) -> Result<Written, RequestError> {
+        self.refuse_stranger().await?;
+        self.member.authenticator.rehearse(self, &[], Some(&command));
+        let envelope = Envelope { request, principal: self.who.clone(), command };
+        if matches!(self.who, Principal::User { .. } | Principal::ApiToken(_)) {
+            // Boxed, so that the futures of all other writes do not grow.
+            Box::pin(self.refuse_without_right(&envelope, attempt)).await?;
+        }
+        self.send_to_leader(envelope).await
+    }
+
+    pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {
+        let member = &self.member;
+        let (step, _pending) = (self.step("waiting for the leader"), member.tasks.metrics.pending_write());
+        let command = EncodedCommand { may_wait: self.may_wait, ..EncodedCommand::new(&envelope) };
+        drop(envelope);
+        let submitted =
+            member.consensus.submit_encoded(command, self.deadline).await.map_err(|error| member.explain(error));
+        let submitted = submitted.inspect_err(|_| member.tasks.metrics.writes_failed.inc())?;
+        step.written(submitted.stages);
+        let header = member.header_in_term(submitted.outcome.revision, submitted.term);
+        let done = submitted.outcome.result?;
+        Ok(Written { header, done, replayed: submitted.outcome.replayed, log_index: submitted.log_index })
+    }
+
+    /// Submits a transaction. `None` means that its compares did not hold.
+    pub(crate) async fn write_if(&self, txn: Txn) -> Result<Option<Written>, RequestError> {
+        let written = self.write_unbounded(None, Command::Txn(txn)).await?;
+        match &written.done {
+            Done::Txn(done) => Ok(done.succeeded.then_some(written)),
+            done => Err(unexpected(done)),
+        }
+    }
+
+    /// Submits a command until its outcome is known, at most for `patience`. All attempts have the same request id, so
+    /// the command takes effect at most once.
+    pub(crate) async fn write_until_known(
+        &self,
+        command: Command,
+        patience: Duration,
+    ) -> Result<Written, RequestError> {
+        let minted = self.member.request_ids.mint(self.member.seen_index());
+        let end = Instant::now() + patience;
+        let mut unknown = None;
+        loop {
+            let attempt = self.clone().until(end.min(due::default()));
+            let error = match attempt.write_unbounded(Some(minted.id), command.clone()).await {
+                Err(RequestError::Consensus(error)) => error,
+                done => return last_attempt(done, unknown),
+            };
+            if error.happened() == Happened::Unknown {
+                unknown = Some(error.clone());
+            }
+            let over = Instant::now() >= end || self.member.is_closing();
+            match &unknown {
+                None => return Err(error.into()),
+                Some(unknown) if over => return Err(unknown.clone().into()),
+                Some(_) => tokio::time::sleep_until(end.min(Instant::now() + RETRY_PAUSE)).await,
+            }
+        }
+    }
+}
+
+/// Applies the settings `value-bytes-max` and `txn-ops-max`. An API may count more strictly, in its own words.
+fn check_sizes(command: &Command, limits: &Limits) -> Result<(), RequestError> {
+    match command {
+        Command::Put(put) => check_value(put, limits),
+        Command::Txn(txn) => check_txn(txn, limits),
+        _ => Ok(()),
+    }
+}
+
+fn check_txn(txn: &Txn, limits: &Limits) -> Result<(), RequestError> {
+    let ops_max = limits.txn_ops_max;
+    if txn.compares.len().max(txn.then.len()).max(txn.otherwise.len()) > ops_max {
+        return Err(RequestError::TooLarge(format!(
+            "the transaction has more than {ops_max} operations or compares; split it"
+        )));
+    }
+    txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match op {
+        TxnOp::Put(put) => check_value(put, limits),
+        TxnOp::Txn(txn) => check_txn(txn, limits),
+        TxnOp::Range(_) | TxnOp::Delete(_) => Ok(()),
+    })
+}
+
+fn check_value(put: &Put, limits: &Limits) -> Result<(), RequestError> {
+    let (key, bytes, bytes_max) = (&put.key, put.value.as_ref().map_or(0, Bytes::len), limits.value_bytes_max);
+    if bytes > bytes_max {
+        return Err(RequestError::TooLarge(format!(
+            "the value of {key} has {bytes} bytes, at most {bytes_max} are allowed; split it, or raise value-bytes-max"
+        )));
+    }
+    Ok(())
+}
+
+/// Whether a write was rejected because its user has changed. It had no effect, and its id is still free.
+fn is_of_old_user(written: &Result<Written, RequestError>) -> bool {
+    matches!(written, Err(RequestError::Rejected(Rejection::Access(AccessError::OldRevision))))
+}
+
+/// The error for an outcome of another command. What the command did is then unknown.
+pub fn unexpected(done: &Done) -> RequestError {
+    tracing::error!(?done, "{UNEXPECTED}");
+    ConsensusError::MemberFailed { reason: UNEXPECTED.to_owned(), happened: Happened::Unknown }.into()
+}
+
+/// Says that an outcome does not belong to its command.
+pub const UNEXPECTED: &str = "the outcome does not belong to the command; this is a bug in Quorate";
+
+/// The id of a new lease. It is positive, as in the etcd API.
+pub fn new_lease_id() -> LeaseId {
+    chance::id(|number| LeaseId::new(number.cast_signed() & i64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::Key;
+    use quorate_state::command::Owner;
+
+    use super::*;
+
+    #[test]
+    fn values_and_operations_are_bounded_at_each_level() {
+        let limits = Limits::default();
+        let put = |bytes| Put::new(Key::new("/a").unwrap(), vec![0; bytes].into(), Owner::None);
+        let nested = |otherwise| {
+            Command::Txn(Txn { then: vec![TxnOp::Txn(Txn { otherwise, ..Txn::default() })], ..Txn::default() })
+        };
+        let refusal = |command| match check_sizes(&command, &limits) {
+            Err(RequestError::TooLarge(reason)) => reason,
+            other => panic!("{other:?}"),
+        };
+        check_sizes(&Command::Put(put(limits.value_bytes_max)), &limits).unwrap();
+        check_sizes(&nested(vec![TxnOp::Put(put(1)); limits.txn_ops_max]), &limits).unwrap();
+        assert!(refusal(Command::Put(put(limits.value_bytes_max + 1))).contains("1572865 bytes"));
+        assert!(refusal(nested(vec![TxnOp::Put(put(limits.value_bytes_max + 1))])).contains("value-bytes-max"));
+        assert!(refusal(nested(vec![TxnOp::Put(put(1)); limits.txn_ops_max + 1])).contains("operations"));
+    }
+}

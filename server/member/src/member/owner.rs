@@ -1,0 +1,116 @@
+//! The handle of the program that runs a member. It starts, configures and ends the member. No door gets it.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::time::Duration;
+
+use quorate_base::config::{Backups, Limits, Networks};
+use quorate_base::runtime::latest;
+use quorate_base::runtime::tasks::{Task, Tasks};
+use quorate_base::tls::MemberTls;
+use quorate_consensus::Consensus;
+use quorate_proto::Revision;
+use quorate_state::command::Principal;
+use tokio::runtime::Handle;
+
+use super::backups;
+use super::operations::Operations;
+use crate::access::Meters;
+use crate::access::authenticator::Authenticator;
+use crate::access::sessions::SessionKey;
+use crate::call::request_ids::RequestIds;
+use crate::discovery::Discovery;
+use crate::locks::FollowedQueues;
+use crate::watch::Hub;
+use crate::watch::wake_batcher::WakeBatchers;
+use crate::{Call, Connection, Identity, Member, Reloaded};
+
+/// The running parts that a member is made of.
+pub struct MemberParts {
+    pub consensus: Arc<Consensus>,
+    pub hub: Arc<Hub>,
+    pub identity: Identity,
+    pub limits: Limits,
+    pub election_timeout: Duration,
+    pub tls: MemberTls,
+    pub tasks: Tasks,
+    pub meters: Arc<Meters>,
+    /// Health checks connect only to these.
+    pub check_networks: Networks,
+}
+
+#[derive(Clone)]
+pub struct MemberOwner(Arc<Member>);
+
+impl MemberOwner {
+    pub fn new(parts: MemberParts) -> Self {
+        let MemberParts { consensus, hub, identity, limits, election_timeout, tls, tasks, meters, check_networks } =
+            parts;
+        Self(Arc::new(Member {
+            authenticator: Arc::new(Authenticator::new(Arc::clone(&consensus), tasks.clone())),
+            consensus,
+            hub,
+            identity,
+            limits,
+            election_timeout,
+            tls,
+            meters,
+            tasks,
+            operations: Operations::default(),
+            lock_queues: Arc::default(),
+            discovery: Discovery::new(check_networks),
+            request_ids: RequestIds::default(),
+            newest_answered: AtomicI64::new(Revision::ZERO.get()),
+            wake_batchers: WakeBatchers::default(),
+            closing: latest::Sender::new(false),
+        }))
+    }
+
+    /// The handle for doors.
+    pub fn member(&self) -> &Arc<Member> {
+        &self.0
+    }
+
+    /// Signs sessions with this key. They end after `session_ttl`. Call it before the first login.
+    pub fn use_key(&self, key: SessionKey, session_ttl: Duration) {
+        self.0.authenticator.use_key(key, session_ttl);
+    }
+
+    /// Starts to store the public key of sessions, and to save backups whenever `backups` has a schedule.
+    pub fn start_jobs(&self, name: String, backups: latest::Receiver<Option<Backups>>, on: &Handle) {
+        let tasks = &self.0.tasks;
+        tasks.spawn_until_stopped(Task::SessionKey, on, Arc::clone(&self.0.authenticator).announce_key());
+        tasks.spawn_until_stopped(Task::Backups, on, backups::run(Arc::clone(&self.0), name, backups));
+    }
+
+    /// Starts health checks and the other background work of discovery, on a thread of its own. Returns its runtime.
+    pub fn start_discovery(&self) -> io::Result<Handle> {
+        self.0.own_call().services().start()
+    }
+
+    /// Says how to read the settings again. Only the first call has an effect.
+    pub fn on_reload(&self, reload: impl Fn() -> Result<Reloaded, String> + Send + Sync + 'static) {
+        self.0.operations.on_reload(Box::new(reload));
+    }
+
+    /// Reads the settings again. After an error, nothing has changed.
+    pub fn reload(&self) -> Result<Reloaded, String> {
+        self.0.operations.reload()
+    }
+
+    /// A call of any principal, without credentials. The simulation has no logins.
+    pub fn call_as(&self, who: Principal, connection: &Connection) -> Call {
+        Call::new(&self.0, who, Some(connection.meter()))
+    }
+
+    /// The queues of locks and elections that this member follows.
+    pub fn lock_queues(&self) -> &FollowedQueues {
+        &self.0.lock_queues
+    }
+
+    /// Asks all streams to end, so that their connections can close.
+    pub fn close(&self) {
+        self.0.close();
+    }
+}

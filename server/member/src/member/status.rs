@@ -1,0 +1,143 @@
+//! The state of a member and its problems, as one value for all doors.
+//!
+//! Invariants:
+//! - A status needs no quorum and no credentials, and names no key.
+
+use std::fmt;
+
+use quorate_consensus::store::state_dir::free_bytes_at;
+use quorate_proto::{MemberId, Revision};
+
+use crate::{Identity, Member, MemberRecord};
+
+const OPEN_PEER_PORT: &str = "the peer port accepts connections without a member's certificate, so programs that reach it \
+    can bypass access control; start the member with tls-dir, and without tls = optional";
+
+#[derive(Debug, Clone)]
+pub struct MemberStatus {
+    pub identity: Identity,
+    pub term: u64,
+    /// The leader, if this member has recently heard from one.
+    pub leader: Option<MemberId>,
+    pub members: Vec<MemberRecord>,
+    pub revision: Revision,
+    pub applied_index: u64,
+    pub committed_index: u64,
+    pub last_log_index: u64,
+    pub last_log_term: u64,
+    /// Writes that wait for a batch here.
+    pub queued_writes: u64,
+    pub log_bytes: u64,
+    pub store_bytes: u64,
+    pub quota_bytes: Option<u64>,
+    /// 0 if it is unknown.
+    pub disk_free_bytes: u64,
+    pub disk_reserve_bytes: u64,
+    pub watches: u64,
+    /// Watches that read stored history.
+    pub slow_watches: u64,
+    pub alarms: Vec<Alarm>,
+}
+
+/// A problem that needs an operator. It is shown as one sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Alarm {
+    NoLeader,
+    /// The digests of the members differ at this log index, and none has a majority.
+    Diverged(u64),
+    ShortOfSpace {
+        is_over_quota: bool,
+    },
+    /// A part has failed that the member cannot do without.
+    Failed(String),
+    /// The member serves as usual.
+    Warning(String),
+}
+
+impl Member {
+    pub fn status(&self) -> MemberStatus {
+        let (raft, disk, store) = (self.consensus.status(), self.consensus.disk(), self.consensus.store());
+        MemberStatus {
+            identity: self.identity,
+            term: raft.term,
+            leader: raft.leader,
+            members: raft.members,
+            revision: self.revision(),
+            applied_index: raft.applied_index,
+            committed_index: raft.committed_index,
+            last_log_index: raft.last_log_index,
+            last_log_term: self.consensus.last_log_id().map_or(0, |id| id.leader_id.term),
+            queued_writes: self.consensus.queued_writes(),
+            log_bytes: raft.log_bytes,
+            store_bytes: store.bytes(),
+            quota_bytes: disk.quota_bytes(),
+            disk_free_bytes: free_bytes_at(store.path()).unwrap_or(0),
+            disk_reserve_bytes: disk.reserve_bytes(),
+            watches: self.hub.watches() as u64,
+            slow_watches: self.hub.slow_watches() as u64,
+            alarms: self.alarms(),
+        }
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        let disk = self.consensus.disk();
+        let mut alarms = Vec::from_iter((*self.contact_lost().borrow()).then_some(Alarm::NoLeader));
+        alarms.extend(self.consensus.diverged().map(Alarm::Diverged));
+        alarms.extend(disk.is_short().then(|| Alarm::ShortOfSpace { is_over_quota: disk.is_over_quota() }));
+        let mut warnings = Vec::from_iter(self.operations.backup_failure.lock().clone());
+        warnings.extend(self.consensus.distance_alarms());
+        warnings.extend(self.tls.alarms());
+        if !self.has_access_control() {
+            warnings.extend(self.tls.without_users());
+        } else if !self.tls.peers.is_required() {
+            warnings.push(OPEN_PEER_PORT.to_owned());
+        }
+        alarms.extend(warnings.into_iter().map(Alarm::Warning));
+        alarms.extend(self.tasks.failed().borrow().clone().map(Alarm::Failed));
+        alarms
+    }
+}
+
+impl MemberStatus {
+    /// The entry of this member in the list of members.
+    pub fn own(&self) -> Option<&MemberRecord> {
+        self.members.iter().find(|record| record.id == self.identity.member_id)
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.own().is_some_and(|own| !own.learner)
+    }
+
+    pub fn voters(&self) -> u64 {
+        self.members.iter().filter(|record| !record.learner).count() as u64
+    }
+
+    /// The size that the store can reach: its quota, or what the disk allows.
+    pub fn store_bytes_max(&self) -> u64 {
+        self.quota_bytes.unwrap_or(self.store_bytes.saturating_add(self.disk_free_bytes))
+    }
+
+    pub fn is_diverged(&self) -> bool {
+        self.alarms.iter().any(|alarm| matches!(alarm, Alarm::Diverged(_)))
+    }
+
+    pub fn is_short_of_space(&self) -> bool {
+        self.alarms.iter().any(|alarm| matches!(alarm, Alarm::ShortOfSpace { .. }))
+    }
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoLeader => f.write_str("no leader was heard of lately"),
+            Self::Diverged(log_index) => {
+                write!(f, "digests differ at log index {log_index} without a majority; writes are refused")
+            }
+            Self::ShortOfSpace { is_over_quota } => {
+                let cause = if *is_over_quota { "the store is larger than quota-bytes" } else { "disk space is short" };
+                write!(f, "{cause}; writes that grow the store are refused")
+            }
+            Self::Failed(text) | Self::Warning(text) => f.write_str(text),
+        }
+    }
+}
