@@ -62,7 +62,7 @@ fn the_page_of_settings_has_the_table_of_the_code() {
     }
     assert!(
         found == expected,
-        "docs/settings.md differs from server/src/config/table.rs; write its table again with\n    \
+        "docs/settings.md differs from server/base/src/config/table.rs; write its table again with\n    \
          {WRITE}=1 cargo test --workspace --test system the_page_of_settings"
     );
 }

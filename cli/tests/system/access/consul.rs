@@ -7,7 +7,7 @@
 //! | CVE-2020-7955 | calls without any check | `every_rpc_wants_its_right_and_no_other` |
 //! | CVE-2020-12797, CVE-2020-13170 | members with old rights | the simulation, which changes rights |
 //! | CVE-2021-37219 | clients at the port for members | `each_port_accepts_the_certificates_that_it_should` |
-//! | CVE-2022-29153 | health checks that follow redirects | `server/src/discovery/checks/probe.rs` |
+//! | CVE-2022-29153 | health checks that follow redirects | `server/member/src/discovery/checks/probe.rs` |
 
 use tonic::Code;
 

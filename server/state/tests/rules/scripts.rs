@@ -1,4 +1,4 @@
-//! Runs the scripts in `state/scripts`. Each shows one rule of the machine by commands and their output.
+//! Runs the scripts in `server/state/scripts`. Each shows one rule of the machine by commands and their output.
 //!
 //! A script has comments (`#`), coverage marks that it must hit (`mark: name`), and commands (`> command`) with the
 //! expected output below. `> wrote <command>` shows every key that the command wrote. `parse.rs` lists the commands.

@@ -34,7 +34,7 @@ fn stays_the_same<T: PartialEq + std::fmt::Debug>(
 
 #[test]
 fn commands() {
-    let corpus = include_str!("../../../tests/corpus/commands.txt");
+    let corpus = include_str!("../../../../tests/corpus/commands.txt");
     fuzz_decoder("commands", corpus, |input| stays_the_same(input, decode_envelope, encode_envelope));
 }
 
@@ -43,19 +43,19 @@ fn batches() {
     let encode = |batch: &crate::command::Batch| {
         encode_batch(batch.stamp_ms, &batch.commands.iter().map(encode_envelope).collect::<Vec<_>>())
     };
-    let corpus = include_str!("../../../tests/corpus/batches.txt");
+    let corpus = include_str!("../../../../tests/corpus/batches.txt");
     fuzz_decoder("batches", corpus, |input| stays_the_same(input, decode_batch, encode));
 }
 
 #[test]
 fn outcomes() {
-    let corpus = include_str!("../../../tests/corpus/outcomes.txt");
+    let corpus = include_str!("../../../../tests/corpus/outcomes.txt");
     fuzz_decoder("outcomes", corpus, |input| stays_the_same(input, decode_outcome, encode_outcome));
 }
 
 #[test]
 fn stored_keys_and_values() {
-    let corpus = include_str!("../../../tests/corpus/stored.txt");
+    let corpus = include_str!("../../../../tests/corpus/stored.txt");
     fuzz_decoder("stored keys and values", corpus, |input| {
         let Some((length, rest)) = input.split_first() else { return false };
         let (key, value) = rest.split_at(usize::from(*length).min(rest.len()));
@@ -97,7 +97,7 @@ fn stored_keys_and_values() {
 
 #[test]
 fn keys_and_paths() {
-    let corpus = include_str!("../../../tests/corpus/paths.txt");
+    let corpus = include_str!("../../../../tests/corpus/paths.txt");
     fuzz("keys and paths", corpus, |input| {
         let Ok(key) = Key::new(input.to_vec()) else { return false };
         let Some(path) = Path::of(&key) else { return false };

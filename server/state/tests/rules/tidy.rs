@@ -7,8 +7,7 @@ use std::path::{Component, Path, PathBuf};
 const LINES_MAX: usize = 500;
 
 /// The folders with code.
-const CODE: [&str; 10] =
-    ["proto", "state", "server", "client", "checkers", "chaos", "cli", "tests", "bench", "examples"];
+const CODE: [&str; 9] = ["proto", "server", "client", "checkers", "chaos", "cli", "tests", "bench", "examples"];
 
 /// Phrases that replace a noun. Write the noun instead: the key, the member, the lock holder, the caller.
 const PHRASES: [&str; 9] = [
@@ -26,7 +25,7 @@ const PHRASES: [&str; 9] = [
 fn root() -> PathBuf {
     // Read at run time, because several checkouts may share a target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
-    Path::new(&package).parent().unwrap().to_path_buf()
+    Path::new(&package).ancestors().nth(2).unwrap().to_path_buf()
 }
 
 fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
@@ -142,6 +141,8 @@ fn declared(path: &Path, text: &str) -> Vec<PathBuf> {
 /// Whether cargo compiles a file as the root of a crate: lib, main, build script, tests, benches, examples, binaries.
 fn is_crate_root(path: &Path) -> bool {
     let shown = shown(path);
+    // The crate of the state machine has tests of its own.
+    let shown = shown.strip_prefix("server/").filter(|rest| rest.starts_with("state/tests/")).unwrap_or(&shown);
     let parts: Vec<_> = shown.split('/').collect();
     match parts.as_slice() {
         [krate @ .., "src", "lib.rs" | "main.rs"] => root().join(krate.join("/")).join("Cargo.toml").exists(),
@@ -259,17 +260,17 @@ fn the_tests_that_guard_against_old_bugs_exist() {
 
 #[test]
 fn paths_in_documents_are_recognised() {
-    let text = "see `state/src/apply.rs`, `docs/`, `docs/x.md`, `a/b`, `GET /v1`\n```\n`state/none`\n```\n`tests/*.rs`";
-    assert_eq!(paths_named(text), ["state/src/apply.rs", "docs", "docs/x.md"]);
+    let text = "see `server/state/src/apply.rs`, `docs/`, `docs/x.md`, `a/b`, `GET /v1`\n```\n`server/none`\n```\n`tests/*.rs`";
+    assert_eq!(paths_named(text), ["server/state/src/apply.rs", "docs", "docs/x.md"]);
 }
 
 #[test]
 fn declared_modules_are_recognised() {
     let text = "mod a;\npub(crate) mod b;\n#[path = \"x/y.rs\"]\nmod c;\n// mod d;\nmod e {\n";
-    let at = root().join("state/src/lib.rs");
+    let at = root().join("proto/src/lib.rs");
     let found: Vec<_> = declared(&at, text).iter().map(|path| shown(path)).collect();
     assert_eq!(
         found,
-        ["state/src/a.rs", "state/src/a/mod.rs", "state/src/b.rs", "state/src/b/mod.rs", "state/src/x/y.rs"]
+        ["proto/src/a.rs", "proto/src/a/mod.rs", "proto/src/b.rs", "proto/src/b/mod.rs", "proto/src/x/y.rs"]
     );
 }

@@ -1,4 +1,4 @@
-//! Roles as ranges, and accounts in digests, scrubs and restored stores. The scripts `state/scripts/access_*.txt`
+//! Roles as ranges, and accounts in digests, scrubs and restored stores. The scripts `server/state/scripts/access_*.txt`
 //! describe the rules for commands.
 
 use super::rights::{KnownRole, Rights};
