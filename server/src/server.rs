@@ -27,7 +27,7 @@ use quorate_consensus::start::assemble::{Assembled, Assembly};
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::store::state_dir::with_advice;
-use quorate_consensus::{Consensus, StartError as ConsensusStartError};
+use quorate_consensus::{Consensus, ConsensusStartError};
 use quorate_member::access::Meters;
 use quorate_member::access::sessions::SessionKey;
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};

@@ -14,11 +14,16 @@ use tokio::sync::oneshot;
 
 use crate::Committed;
 
-type Answer = oneshot::Sender<Result<Committed, ConsensusError>>;
+type FlawedAnswer = oneshot::Sender<Result<Committed, ConsensusError>>;
 
 /// Answers a batch of plain puts before it is committed. Gives back the answers that are left, which is all of them
 /// when the batch has another command.
-pub fn answer_before_commit(envelopes: &[Bytes], answers: Vec<Answer>, term: u64, revision: i64) -> Vec<Answer> {
+pub fn answer_before_commit(
+    envelopes: &[Bytes],
+    answers: Vec<FlawedAnswer>,
+    term: u64,
+    revision: i64,
+) -> Vec<FlawedAnswer> {
     let puts: Vec<Option<Put>> = envelopes.iter().map(plain_put).collect();
     if puts.iter().any(Option::is_none) {
         return answers;

@@ -134,7 +134,7 @@ impl Consensus {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            may_have_happened |= error.happened() == Happened::Unknown && !Flaw::UnknownIsNo.is_put_in();
+            may_have_happened |= error.happened() == Happened::Unknown && !Flaw::UnknownIsNo.is_planted();
             let is_harmless = call.is_repeatable() || !may_have_happened;
             if !is_passing(&error) || !is_harmless || self.parts.tasks.is_stopping() {
                 return Err(if may_have_happened { as_unknown(error) } else { error });
@@ -176,7 +176,7 @@ impl Consensus {
 
     /// When this returns, the local store has every write that any member acknowledged before the call.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), ConsensusError> {
-        if Flaw::NoBarrier.is_put_in() {
+        if Flaw::NoBarrier.is_planted() {
             return Ok(());
         }
         let read_index = match self.ask_leader(LeaderCall::ReadBarrier, deadline).await? {

@@ -1,5 +1,5 @@
 //! Puts the commands of all members in one order, and applies them at every member. Only this crate knows openraft,
-//! RocksDB and the files of a member. It may use `quorate-base` and `quorate-state`, and knows no client.
+//! `RocksDB` and the files of a member. It may use `quorate-base` and `quorate-state`, and knows no client.
 //!
 //! Begin with `handle.rs`. `docs/architecture.md` follows one Put through the folders.
 //!
@@ -26,7 +26,7 @@ pub mod store;
 pub mod types;
 
 pub use handle::Consensus;
-pub use start::{Params, StartError};
+pub use start::{ConsensusStartError, Params};
 
 use futures::future::BoxFuture;
 use quorate_base::error::ConsensusError;

@@ -3,7 +3,13 @@
 //!
 //! Invariants:
 //! - Only allocations of the target's own thread are counted, because other tests run beside it.
-#![allow(clippy::unwrap_used, clippy::panic, clippy::missing_panics_doc, reason = "a panic fails the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::missing_panics_doc,
+    clippy::new_without_default,
+    reason = "for tests"
+)]
 
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};

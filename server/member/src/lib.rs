@@ -5,7 +5,7 @@
 //! itself only tells its [`MemberStatus`]. The program that runs the member keeps the [`MemberOwner`].
 //!
 //! This crate may use `quorate-consensus`, `quorate-base` and `quorate-state`. It knows no API, and it passes neither
-//! openraft nor RocksDB on.
+//! openraft nor `RocksDB` on.
 #![deny(clippy::disallowed_macros)]
 
 pub mod access;
@@ -22,7 +22,7 @@ pub use call::connection::{Connection, RefusedCall};
 pub use call::method::{KnownMethod, Login, Method};
 pub use call::operator::{Operator, SnapshotError};
 pub use call::read::{Freshness, StoreView, Weight};
-pub use call::rights::anyone;
+pub use call::rights::{any_user, anyone};
 pub use call::scan::scan;
 pub use call::watches::Watches;
 pub use call::write::{UNEXPECTED, Written, new_lease_id, unexpected};

@@ -160,7 +160,7 @@ impl<S: Store> Machine<S> {
             if self.head.applied.is_none() {
                 draft.store.put(keys::FORMAT.to_vec(), records::number(u64::from(records::STORE_FORMAT)));
             }
-            let stored = if Flaw::AppliesAgain.is_put_in() {
+            let stored = if Flaw::AppliesAgain.is_planted() {
                 records::Head { applied: self.head.applied, ..head }
             } else {
                 head
@@ -312,7 +312,7 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     /// Gives the changes of one transaction a revision.
     fn publish(&mut self, changes: Vec<Change>, applied: &mut Applied) {
         let revision = self.draft.head.revision.next();
-        if !(Flaw::ReusesRevision.is_put_in() && revision.get() % 64 == 0) {
+        if !(Flaw::ReusesRevision.is_planted() && revision.get() % 64 == 0) {
             self.draft.head.revision = revision;
         }
         let entry_of = |change: &Change| records::ChangeEntry {

@@ -148,7 +148,7 @@ impl Step {
         if change.previous > Revision::ZERO {
             self.batch.delete(keys::history(change.key, change.previous));
         }
-        if change.kind != records::ChangeTag::Put || Flaw::CompactsTooMuch.is_put_in() {
+        if change.kind != records::ChangeTag::Put || Flaw::CompactsTooMuch.is_planted() {
             self.batch.delete(keys::history(change.key, revision));
         }
         self.changes += 1;

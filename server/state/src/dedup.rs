@@ -211,7 +211,7 @@ impl Window {
     /// requests are acknowledged. Those are only counted.
     pub(crate) fn rebuild<R: Read>(read: &R, head: &Head) -> Result<Self, Fault> {
         let mut window = Self::default();
-        if Flaw::ForgetsRequestIds.is_put_in() {
+        if Flaw::ForgetsRequestIds.is_planted() {
             return Ok(window);
         }
         let start = keys::record(head.window_revision, head.forgotten_index.saturating_add(1));

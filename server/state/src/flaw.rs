@@ -2,7 +2,7 @@
 //! docs/simulation.md.
 //!
 //! Invariants:
-//! - A release has no flaws: without debug assertions, [`Flaw::is_put_in`] is always false and [`Flaw::put_in`] is
+//! - A release has no flaws: without debug assertions, [`Flaw::is_planted`] is always false and [`Flaw::put_in`] is
 //!   missing.
 //! - A flaw is active only in the thread that planted it. A simulation runs in one thread, so other tests are not
 //!   affected.
@@ -115,14 +115,14 @@ thread_local! {
 impl Flaw {
     /// Whether this flaw is active in this thread.
     #[inline]
-    pub fn is_put_in(self) -> bool {
+    pub fn is_planted(self) -> bool {
         #[cfg(debug_assertions)]
         {
-            let is_put_in = PUT_IN.get() == Some(self);
-            if is_put_in {
+            let is_planted = PUT_IN.get() == Some(self);
+            if is_planted {
                 REACHED.set(REACHED.get() + 1);
             }
-            is_put_in
+            is_planted
         }
         #[cfg(not(debug_assertions))]
         {
@@ -147,7 +147,7 @@ impl Flaw {
     /// If this flaw is active: true at every `one_in`-th call.
     pub fn happens(self, one_in: u64) -> bool {
         #[cfg(debug_assertions)]
-        return self.is_put_in()
+        return self.is_planted()
             && ASKED.with(|asked| {
                 asked.set(asked.get() + 1);
                 asked.get().is_multiple_of(one_in)
@@ -171,15 +171,15 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "what another thread sees is what is tested")]
     fn one_flaw_is_active_and_only_in_its_thread() {
-        assert!(Flaw::ALL.iter().all(|flaw| !flaw.is_put_in()));
+        assert!(Flaw::ALL.iter().all(|flaw| !flaw.is_planted()));
         #[cfg(debug_assertions)]
         {
             Flaw::put_in(Some(Flaw::NoBarrier));
-            assert_eq!(Flaw::ALL.iter().filter(|flaw| flaw.is_put_in()).count(), 1);
-            let elsewhere = std::thread::spawn(|| Flaw::NoBarrier.is_put_in()).join();
+            assert_eq!(Flaw::ALL.iter().filter(|flaw| flaw.is_planted()).count(), 1);
+            let elsewhere = std::thread::spawn(|| Flaw::NoBarrier.is_planted()).join();
             assert!(!elsewhere.unwrap());
             Flaw::put_in(None);
-            assert!(!Flaw::NoBarrier.is_put_in());
+            assert!(!Flaw::NoBarrier.is_planted());
         }
     }
 }

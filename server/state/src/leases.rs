@@ -116,7 +116,7 @@ impl<S: Read> Draft<'_, S> {
                 cov_mark::hit!(revoke_passes_over_missing_lease);
                 continue;
             }
-            let keys_max = if Flaw::KeyOutlivesLease.is_put_in() { 0 } else { usize::MAX };
+            let keys_max = if Flaw::KeyOutlivesLease.is_planted() { 0 } else { usize::MAX };
             for key in keys_of(&self.store, *id, None, keys_max)? {
                 let meta = history::current(&self.store, key.as_bytes())?;
                 let meta = meta.filter(|meta| meta.lease == Some(*id));

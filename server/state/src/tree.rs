@@ -73,7 +73,7 @@ pub(crate) fn leave<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Re
     let mut as_directory = false;
     loop {
         let (parent, name) = (path.parent(), path.name());
-        let revision = if Flaw::StaleDirectory.is_put_in() { Revision::ZERO } else { revision };
+        let revision = if Flaw::StaleDirectory.is_planted() { Revision::ZERO } else { revision };
         let mut bits = child(store, parent, name)?.unwrap_or_default();
         let had = if as_directory { &mut bits.is_directory } else { &mut bits.is_key };
         if !std::mem::replace(had, false) {

@@ -119,7 +119,7 @@ fn compare_all<R: Read>(read: &R, txn: &Txn) -> Result<bool, Stop> {
     let mut holds = true;
     for compare in &txn.compares {
         check_compare(compare)?;
-        holds = holds && (self::compare(read, compare)? || Flaw::IgnoresCompares.is_put_in());
+        holds = holds && (self::compare(read, compare)? || Flaw::IgnoresCompares.is_planted());
     }
     Ok(holds)
 }

@@ -217,7 +217,7 @@ impl<R: Read> View<R> {
         match at {
             None => Ok(NEWEST),
             Some(asked) if asked > self.head.revision => Err(ReadError::Future { asked, current: self.head.revision }),
-            Some(asked) if asked < self.head.compacted && !Flaw::ServesCompacted.is_put_in() => {
+            Some(asked) if asked < self.head.compacted && !Flaw::ServesCompacted.is_planted() => {
                 Err(ReadError::Compacted { asked, compacted: self.head.compacted })
             }
             Some(asked) if asked == self.head.revision => Ok(NEWEST),
@@ -325,7 +325,7 @@ impl<R: Read> View<R> {
         bytes_max: usize,
         mut wanted: impl FnMut(&Key) -> bool,
     ) -> Result<HistoryChunk, ReadError> {
-        if from < self.head.compacted && !Flaw::ServesCompacted.is_put_in() {
+        if from < self.head.compacted && !Flaw::ServesCompacted.is_planted() {
             return Err(ReadError::Compacted { asked: from, compacted: self.head.compacted });
         }
         let mut chunk = HistoryChunk { revisions: Vec::new(), next: from };

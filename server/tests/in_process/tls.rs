@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_base::tls::Tls;
-use quorate_base::tls::folder::Port;
+use quorate_base::tls::folder::PortKind;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
@@ -76,7 +76,7 @@ impl Places {
 
     /// A connection to a member. With TLS, it presents a certificate.
     fn channel(&self, i: usize, mode: Mode) -> Channel {
-        let tls = Tls::open(Port::Clients, self.tls(mode).as_ref()).unwrap();
+        let tls = Tls::open(PortKind::Clients, self.tls(mode).as_ref()).unwrap();
         let endpoint = Endpoint::new(format!("http://{}", self.addresses[i].0)).unwrap();
         tls.channel(endpoint, Duration::from_secs(5))
     }

@@ -182,7 +182,7 @@ fn scenarios_break_no_guarantee() {
 #[test]
 #[ignore = "slow: simulates many runs"]
 fn scenarios_pass_with_further_seeds() {
-    assert_scenarios_pass(None, &Vec::from_iter(2..=SCENARIO_SEEDS), Keep::Tail);
+    assert_scenarios_pass(None, &(2..=SCENARIO_SEEDS).collect::<Vec<_>>(), Keep::Tail);
 }
 
 fn assert_scenarios_pass(only: Option<Scenario>, seeds: &[u64], keep: Keep) {

@@ -211,22 +211,25 @@ impl Machine {
             &tasks,
             &Handle::current(),
         );
-        let identity = Identity { cluster_id: 0xc1, member_id: member_id(self.id) };
-        let owner = MemberOwner::new(MemberParts {
-            consensus: Arc::clone(&consensus),
+        let owner = self.owner(&consensus, hub, &timing, &tasks);
+        consensus.run();
+        environment.trace.note(format!("{} started, process {}", self.id, process_id.number));
+        Self::open_api(process_id, &consensus, &owner, environment);
+        Process { id: process_id, consensus, tasks, owner }
+    }
+
+    fn owner(&self, consensus: &Arc<Consensus>, hub: Arc<Hub>, timing: &Timing, tasks: &Tasks) -> MemberOwner {
+        MemberOwner::new(MemberParts {
+            consensus: Arc::clone(consensus),
             hub,
-            identity,
+            identity: Identity { cluster_id: 0xc1, member_id: member_id(self.id) },
             limits: Limits::default(),
             election_timeout: timing.election_max,
             tls: MemberTls::default(),
             tasks: tasks.clone(),
             meters: Arc::default(),
             check_networks: Networks::default(),
-        });
-        consensus.run();
-        environment.trace.note(format!("{} started, process {}", self.id, process_id.number));
-        Self::open_api(process_id, &consensus, &owner, environment);
-        Process { id: process_id, consensus, tasks, owner }
+        })
     }
 
     /// Opens the API once all committed entries are applied again, as a real start does.

@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use quorate_base::tls::Tls;
-use quorate_base::tls::folder::Port;
+use quorate_base::tls::folder::PortKind;
 use quorate_server::config::PortTls;
 
 use super::*;
@@ -28,7 +28,7 @@ fn a_member_accepts_its_certificate_and_clients_have_no_hosts() {
     cert(&path, &["ca"]).unwrap();
     cert(&path, &["member", "n1", "--host", "10.0.0.7", "--host", "n1.example"]).unwrap();
     cert(&path, &["client", "alice"]).unwrap();
-    for port in [Port::Clients, Port::Peers] {
+    for port in [PortKind::Clients, PortKind::Peers] {
         let settings = PortTls { dir: path.join("n1"), optional: false, must_authenticate: true };
         Tls::open(port, Some(&settings)).map(|_| ()).unwrap();
     }

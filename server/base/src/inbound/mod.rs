@@ -61,7 +61,7 @@ pub trait Rules {
 }
 
 /// The requests of a method.
-struct Method {
+struct RequestShape {
     /// `None`: they have no lists.
     input: Option<MessageDescriptor>,
     is_stream: bool,
@@ -69,24 +69,24 @@ struct Method {
 }
 
 /// By path, such as `/quorate.v1.Kv/Put`.
-static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
+static METHODS: LazyLock<HashMap<String, RequestShape>> = LazyLock::new(|| {
     let methods = descriptors::pool().services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let known = methods.map(|method| {
         let items_max = if method.parent_service().name() == "Batch" { BATCH_ITEMS_MAX } else { ITEMS_MAX };
-        let requests = Method { input: Some(method.input()), is_stream: method.is_client_streaming(), items_max };
+        let requests = RequestShape { input: Some(method.input()), is_stream: method.is_client_streaming(), items_max };
         (descriptors::path(&method), requests)
     });
     known.collect()
 });
-static REFLECTION: Method = Method { input: None, is_stream: true, items_max: 0 };
+static REFLECTION: RequestShape = RequestShape { input: None, is_stream: true, items_max: 0 };
 /// Health, and paths that no service has.
-static OTHER: Method = Method { input: None, is_stream: false, items_max: 0 };
+static OTHER: RequestShape = RequestShape { input: None, is_stream: false, items_max: 0 };
 
 /// The body of a gRPC request.
 pub struct GuardedBody<B, R> {
     body: B,
     rules: R,
-    method: &'static Method,
+    method: &'static RequestShape,
     /// These bytes are passed on once all of them are checked.
     chunk: Bytes,
     checked: usize,
@@ -154,7 +154,7 @@ impl<B, R: Rules> GuardedBody<B, R> {
         let [_, length @ ..] = self.header;
         self.missing = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         self.admission = self.rules.begin(self.missing, self.method.is_stream)?;
-        let Method { input, items_max, .. } = self.method;
+        let RequestShape { input, items_max, .. } = self.method;
         // An item has at least two bytes, unless it is a small number.
         if let Some(input) = input.as_ref().filter(|_| self.missing > 2 * items_max) {
             self.scan = Some(Box::new(Scan::new(input.clone(), self.missing, *items_max)));

@@ -24,7 +24,7 @@ static STDERR: Mutex<Option<Arc<LogQueue>>> = Mutex::new(None);
 
 /// Lines on their way to one file.
 pub struct LogQueue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     changed: Condvar,
     bytes_max: usize,
     /// Makes the line that says how many lines were lost.
@@ -32,7 +32,7 @@ pub struct LogQueue {
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     text: Vec<u8>,
     /// Lines that were dropped since the last successful write.
     lost_lines: usize,
@@ -69,7 +69,7 @@ impl LogQueue {
         Ok(queue)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,7 +91,7 @@ impl LogQueue {
 
     /// Waits until all lines are written, but at most `patience`.
     pub fn flush_within(&self, patience: Duration) {
-        let is_busy = |state: &mut State| state.is_writing || !state.text.is_empty();
+        let is_busy = |state: &mut QueueState| state.is_writing || !state.text.is_empty();
         drop(self.changed.wait_timeout_while(self.state(), patience, is_busy));
     }
 
@@ -104,7 +104,7 @@ impl LogQueue {
     fn write_to(&self, mut file: impl Write) {
         let mut is_within_line = false;
         loop {
-            let has_nothing_to_do = |state: &mut State| state.text.is_empty() && !state.is_closed;
+            let has_nothing_to_do = |state: &mut QueueState| state.text.is_empty() && !state.is_closed;
             let state = self.changed.wait_while(self.state(), has_nothing_to_do);
             let mut state = state.unwrap_or_else(PoisonError::into_inner);
             if state.text.is_empty() {

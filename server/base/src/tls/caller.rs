@@ -11,7 +11,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, SignatureScheme};
 
 use super::{Loaded, MemberTls, SecurePort};
-use crate::tls::folder::Port;
+use crate::tls::folder::PortKind;
 
 #[derive(Debug)]
 struct Presented(Option<Arc<CertifiedKey>>);
@@ -31,7 +31,7 @@ impl SecurePort {
     /// this member that its own client port would accept, or none.
     pub(super) fn caller_config(&self) -> Arc<ClientConfig> {
         let loaded = self.loaded.read().clone();
-        if self.port == Port::Peers {
+        if self.port == PortKind::Peers {
             return Arc::clone(&loaded.client);
         }
         let of_peers = self.peer_port.get().map(|peers| Arc::clone(&peers.loaded.read().certificates.own));

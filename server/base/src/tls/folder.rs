@@ -24,12 +24,12 @@ use super::trust::{Trust, provider};
 
 /// The port for which certificates are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Port {
+pub enum PortKind {
     Clients,
     Peers,
 }
 
-impl fmt::Display for Port {
+impl fmt::Display for PortKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Clients => "client",
@@ -81,7 +81,7 @@ impl Folder {
         hash.digest()
     }
 
-    pub fn check(&self, port: Port, now: UnixTime) -> Result<Certificates, Unusable> {
+    pub fn check(&self, port: PortKind, now: UnixTime) -> Result<Certificates, Unusable> {
         let mut chain = self.certificate.certificates()?;
         let mut facts = read_facts(&self.certificate, &chain)?;
         let key = provider().key_provider.load_private_key(self.key.private_key()?);
@@ -99,12 +99,12 @@ impl Folder {
         self.check_facts(&facts[0], now)?;
 
         let trusted = match port {
-            Port::Clients if self.authorities.is_missing() => Vec::new(),
+            PortKind::Clients if self.authorities.is_missing() => Vec::new(),
             _ => self.authorities.certificates()?,
         };
         let trusted_facts = read_facts(&self.authorities, &trusted)?;
         let mut authorities = Trust::new(&trusted);
-        if port == Port::Peers {
+        if port == PortKind::Peers {
             let verified = authorities.verify_member(&chain, now);
             verified.map_err(|error| self.certificate.unusable(self.refusal(&error, &facts, &trusted_facts)))?;
         }

@@ -45,7 +45,7 @@ use crate::config::{Config, PortTls};
 use crate::net::goodbye::say_goodbye;
 use certificates::{explained, fault, seconds, tls_error};
 use dial::{connect, dial, late};
-use folder::{Certificates, Folder, Port};
+use folder::{Certificates, Folder, PortKind};
 use pem::Unusable;
 use plain::{PlainConnections, exposure, is_reachable};
 use revocation::{NewestRevoked, RevocationCheck};
@@ -81,7 +81,7 @@ pub struct MemberTls {
 }
 
 struct SecurePort {
-    port: Port,
+    port: PortKind,
     settings: PortTls,
     members: AllowedMembers,
     loaded: RwLock<Arc<Loaded>>,
@@ -112,9 +112,9 @@ struct Newest {
 impl MemberTls {
     pub fn open(config: &Config) -> Result<Self, Unusable> {
         Ok(Self {
-            clients: Tls::open(Port::Clients, config.client_tls.as_ref())?,
+            clients: Tls::open(PortKind::Clients, config.client_tls.as_ref())?,
             peers: Tls::open_for(
-                Port::Peers,
+                PortKind::Peers,
                 config.peer_tls.as_ref(),
                 AllowedMembers(config.allowed_members.clone()),
             )?,
@@ -194,12 +194,12 @@ impl MemberTls {
 }
 
 impl Tls {
-    pub fn open(port: Port, settings: Option<&PortTls>) -> Result<Self, Unusable> {
+    pub fn open(port: PortKind, settings: Option<&PortTls>) -> Result<Self, Unusable> {
         Self::open_for(port, settings, AllowedMembers::default())
     }
 
     /// `members` matter only for the peer port.
-    fn open_for(port: Port, settings: Option<&PortTls>, members: AllowedMembers) -> Result<Self, Unusable> {
+    fn open_for(port: PortKind, settings: Option<&PortTls>, members: AllowedMembers) -> Result<Self, Unusable> {
         let Some(settings) = settings else { return Ok(Self::default()) };
         let loaded = Loaded::new(&Folder::read(&settings.dir), port, settings, &members)?;
         tracing::info!(%port, folder = %settings.dir.display(), optional = settings.optional, "TLS is on");
@@ -225,7 +225,7 @@ impl Tls {
         // Without the port, so that the log recognises repeated lines.
         let from = stream.peer_addr().ok().map(|from| tracing::field::display(from.ip()));
         let silent = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "it did not complete the TLS handshake in time"));
-        let patience = if port.port == Port::Peers { MEMBER_HANDSHAKE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+        let patience = if port.port == PortKind::Peers { MEMBER_HANDSHAKE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
         match timeout(patience, port.accept(stream)).await.unwrap_or_else(silent) {
             Ok(socket) => Some(socket),
             // Load balancers and members connect only to learn whether the port is open.
@@ -250,7 +250,7 @@ impl Tls {
 }
 
 impl Loaded {
-    fn new(folder: &Folder, port: Port, settings: &PortTls, members: &AllowedMembers) -> Result<Self, Unusable> {
+    fn new(folder: &Folder, port: PortKind, settings: &PortTls, members: &AllowedMembers) -> Result<Self, Unusable> {
         let certificates = folder.check(port, UnixTime::now())?;
         if settings.must_authenticate && certificates.authorities.is_empty() {
             let reason = "has no ca.crt, but client-auth = required needs the CA of the clients".to_owned();
@@ -261,7 +261,7 @@ impl Loaded {
         chain.first().map_or(Ok(()), |own| members.check(own)).map_err(|reason| file.unusable(reason))?;
         let is_revoked = certificates.authorities.revoked.has_any(chain);
         let own_revocation = is_revoked.then(|| file.unusable(fault(&CertificateError::Revoked)).to_string());
-        let members = (port == Port::Peers).then(|| members.clone());
+        let members = (port == PortKind::Peers).then(|| members.clone());
         let configured = configure(&certificates, members, settings.must_authenticate);
         let (server, client) = configured.map_err(|error| unusable(&settings.dir, &error))?;
         let fingerprint = folder.fingerprint();
@@ -412,7 +412,7 @@ impl SecurePort {
         let mut stream = TlsConnector::from(config).connect(name, stream).await?;
         // With TLS 1.3, the other member checks this one's certificate only now. Its first bytes prove that it accepts
         // the certificate. A client port sends nothing before the client does.
-        if self.port == Port::Peers && stream.fill_buf().await?.is_empty() {
+        if self.port == PortKind::Peers && stream.fill_buf().await?.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(Socket::tls(stream, RevocationCheck::new(&self.revoked)))

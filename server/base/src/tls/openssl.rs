@@ -55,7 +55,7 @@ impl OpenSsl {
 
     #[track_caller]
     fn judge_at(&self, now: UnixTime, what: &str) {
-        let judged = Folder::read(self.0.path()).check(Port::Peers, now).map(|_| "accepted".to_owned());
+        let judged = Folder::read(self.0.path()).check(PortKind::Peers, now).map(|_| "accepted".to_owned());
         let judged = judged.unwrap_or_else(|error| error.to_string());
         assert!(judged.contains(what), "{what}: {judged}");
     }
@@ -84,7 +84,7 @@ fn an_expired_certificate_and_one_for_another_host_are_noticed() {
     openssl.judge_at(UnixTime::since_unix_epoch(later), "member.crt expired on ");
 
     let settings = PortTls { dir: openssl.0.path().to_owned(), optional: false, must_authenticate: true };
-    let port = Tls::open(Port::Peers, Some(&settings)).unwrap().0.unwrap();
+    let port = Tls::open(PortKind::Peers, Some(&settings)).unwrap().0.unwrap();
     assert_eq!(port.wrong_host("n1.example:2380"), None);
     let reason = port.wrong_host("n2.example:2380").unwrap();
     assert!(reason.starts_with("is for n1.example, not for n2.example"), "{reason}");
@@ -150,7 +150,7 @@ impl OpenSsl {
         other
     }
 
-    fn open(&self, port: Port, allowed: &[&str]) -> Result<Tls, Unusable> {
+    fn open(&self, port: PortKind, allowed: &[&str]) -> Result<Tls, Unusable> {
         let settings = PortTls { dir: self.0.path().to_owned(), optional: false, must_authenticate: true };
         Tls::open_for(port, Some(&settings), AllowedMembers(allowed.iter().map(|name| (*name).to_owned()).collect()))
     }
@@ -182,7 +182,7 @@ fn a_ca_that_expires_beside_a_new_one_is_not_trusted_and_raises_the_alarm() {
     openssl.run(&format!("req -x509 {NEW_KEY} -subj /CN=new -days 3650 -keyout new.key -out new.crt"));
     openssl.write("ca.crt", &(openssl.read("ca.crt") + &openssl.read("new.crt")));
     // The first CA is valid for 30 days. The member has loaded its files before they end.
-    let port = openssl.open(Port::Clients, &[]).unwrap().0.unwrap();
+    let port = openssl.open(PortKind::Clients, &[]).unwrap().0.unwrap();
     let trust = port.loaded.read().certificates.authorities.clone();
     let now = UnixTime::now();
     let later = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + Duration::from_hours(24 * 31));
@@ -199,7 +199,7 @@ fn a_ca_that_expires_beside_a_new_one_is_not_trusted_and_raises_the_alarm() {
     openssl
         .run("x509 -req -in member.request -CA new.crt -CAkey new.key -extfile extensions -days 365 -out member.crt");
     openssl.judge_at(later, "accepted");
-    assert_eq!(openssl.open(Port::Peers, &[]).unwrap().0.unwrap().alarms(seconds(later)), [""; 0]);
+    assert_eq!(openssl.open(PortKind::Peers, &[]).unwrap().0.unwrap().alarms(seconds(later)), [""; 0]);
 }
 
 #[test]
@@ -220,20 +220,20 @@ async fn only_allowed_members_are_members_at_either_end() {
     let ca = OpenSsl::new();
     let [one, two, shop] = ["/CN=n1", "/CN=n2.members.example", "/CN=shop"].map(|subject| ca.other_member(subject));
     let allowed = ["n1", "*.members.example"];
-    let member = one.open(Port::Peers, &allowed).unwrap();
-    let (address, stranger) = (greet(&member).await, shop.open(Port::Peers, &[]).unwrap());
-    connect_to(&two.open(Port::Peers, &allowed).unwrap(), address).await.unwrap();
+    let member = one.open(PortKind::Peers, &allowed).unwrap();
+    let (address, stranger) = (greet(&member).await, shop.open(PortKind::Peers, &[]).unwrap());
+    connect_to(&two.open(PortKind::Peers, &allowed).unwrap(), address).await.unwrap();
     let text = refusal(&stranger, address).await;
     assert!(text.contains("the other side refuses") && text.contains("allowed-members"), "{text}");
     let what = "has the names [\"shop\", \"127.0.0.1\"], but allowed-members lists none of them";
     let text = refusal(&member, greet(&stranger).await).await;
     assert!(text.contains(what), "{text}");
-    assert!(shop.open(Port::Peers, &allowed).map(drop).unwrap_err().to_string().contains(what));
+    assert!(shop.open(PortKind::Peers, &allowed).map(drop).unwrap_err().to_string().contains(what));
 }
 
 #[tokio::test]
 async fn a_new_revocation_list_refuses_a_certificate_and_ends_its_connections() {
-    for port in [Port::Clients, Port::Peers] {
+    for port in [PortKind::Clients, PortKind::Peers] {
         let ca = OpenSsl::new();
         let [one, two, stolen] = ["/CN=n1", "/CN=n2", "/CN=n3"].map(|subject| ca.other_member(subject));
         let [member, honest, thief] = [&one, &two, &stolen].map(|folder| folder.open(port, &[]).unwrap());

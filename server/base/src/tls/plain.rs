@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 /// The connections without TLS to a port that accepts both kinds. An operator may turn them off once nobody needs them.
 #[derive(Default)]
-pub struct PlainConnections(Mutex<Seen>);
+pub struct PlainConnections(Mutex<SeenPlain>);
 
 #[derive(Default)]
-struct Seen {
+struct SeenPlain {
     open: usize,
     /// The sender of the newest one, and when it came or ended.
     last: Option<(IpAddr, Instant)>,

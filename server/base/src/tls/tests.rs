@@ -31,13 +31,13 @@ impl Member {
         member
     }
 
-    fn open(&self, port: Port, optional: bool, must_authenticate: bool) -> Tls {
+    fn open(&self, port: PortKind, optional: bool, must_authenticate: bool) -> Tls {
         let settings = PortTls { dir: self.dir.path().to_owned(), optional, must_authenticate };
         Tls::open(port, Some(&settings)).unwrap()
     }
 
     fn peers(&self, optional: bool) -> Tls {
-        self.open(Port::Peers, optional, true)
+        self.open(PortKind::Peers, optional, true)
     }
 }
 
@@ -109,9 +109,9 @@ async fn each_port_accepts_the_certificates_that_it_should() {
         Some(other.sign(&wanted("n2", &HOSTS))),
     ];
     for (port, must_authenticate, expected) in [
-        (Port::Clients, false, [true, true, true, true, false]),
-        (Port::Clients, true, [false, true, true, true, false]),
-        (Port::Peers, true, [false, false, false, true, false]),
+        (PortKind::Clients, false, [true, true, true, true, false]),
+        (PortKind::Clients, true, [false, true, true, true, false]),
+        (PortKind::Peers, true, [false, false, false, true, false]),
     ] {
         let address = greet(&member.open(port, false, must_authenticate)).await;
         for version in [&TLS12, &TLS13] {
@@ -128,7 +128,7 @@ async fn an_optional_port_accepts_both_kinds_of_clients() {
     let member = Member::new();
     let client = client(&member.authority, None, &TLS13);
     for (optional, answer) in [(true, "hello"), (false, "this port needs TLS")] {
-        let port = member.open(Port::Clients, optional, false);
+        let port = member.open(PortKind::Clients, optional, false);
         let address = greet(&port).await;
         greeted(address, &client).await.unwrap();
         let mut plain = TcpStream::connect(address).await.unwrap();
@@ -154,7 +154,7 @@ fn a_port_is_open_unless_clients_need_a_certificate() {
     assert!(is_open(Tls::default(), "0.0.0.0:2379"));
     assert!(!is_open(Tls::default(), "127.0.0.1:2379"));
     for (optional, must_authenticate, expected) in [(false, false, true), (true, true, true), (false, true, false)] {
-        let clients = member.open(Port::Clients, optional, must_authenticate);
+        let clients = member.open(PortKind::Clients, optional, must_authenticate);
         assert_eq!(is_open(clients, "10.0.0.7:2379"), expected, "{optional} {must_authenticate}");
     }
 }
@@ -202,7 +202,7 @@ async fn with_optional_tls_a_member_connects_in_plain_text_if_need_be() {
 async fn a_silent_client_is_disconnected() {
     let member = Member::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (port, patience) in [(Port::Clients, HANDSHAKE_TIMEOUT), (Port::Peers, MEMBER_HANDSHAKE_TIMEOUT)] {
+    for (port, patience) in [(PortKind::Clients, HANDSHAKE_TIMEOUT), (PortKind::Peers, MEMBER_HANDSHAKE_TIMEOUT)] {
         let tls = member.open(port, true, false);
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().await.unwrap();
@@ -216,7 +216,7 @@ async fn a_silent_client_is_disconnected() {
 #[tokio::test]
 async fn changed_certificates_are_used_while_connections_stay() {
     let member = Member::new();
-    let tls = member.open(Port::Clients, false, false);
+    let tls = member.open(PortKind::Clients, false, false);
     let all = MemberTls { clients: tls.clone(), peers: member.peers(false), ..MemberTls::default() };
     let reload = || all.ports().for_each(|port| port.reload());
     let (address, client) = (greet(&tls).await, client(&member.authority, None, &TLS13));
@@ -247,7 +247,7 @@ async fn changed_certificates_are_used_while_connections_stay() {
 #[test]
 fn a_client_port_goes_on_with_its_authority_while_the_file_is_missing() {
     let member = Member::new();
-    let tls = member.open(Port::Clients, false, false);
+    let tls = member.open(PortKind::Clients, false, false);
     let port = tls.0.as_ref().unwrap();
     std::fs::remove_file(member.dir.path().join("ca.crt")).unwrap();
     for _ in 0..2 {
@@ -269,7 +269,7 @@ fn certificates_that_expire_are_an_alarm() {
     let mut short = wanted("n1", &HOSTS);
     short.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs() + 6 * 86_400);
     member.authority.sign(&short).write(member.dir.path(), &member.authority.certificate());
-    let clients = member.open(Port::Clients, false, false);
+    let clients = member.open(PortKind::Clients, false, false);
     let all = MemberTls { clients, peers: member.peers(false), ..MemberTls::default() };
     let alarms = all.alarms();
     assert!(alarms.len() == 1 && alarms.first().unwrap().contains("within 7 days"), "{alarms:?}");
@@ -280,6 +280,6 @@ fn a_port_that_wants_certificates_needs_their_authority() {
     let member = Member::new();
     std::fs::remove_file(member.dir.path().join("ca.crt")).unwrap();
     let settings = PortTls { dir: member.dir.path().to_owned(), optional: false, must_authenticate: true };
-    let error = Tls::open(Port::Clients, Some(&settings)).map(|_| ()).unwrap_err();
+    let error = Tls::open(PortKind::Clients, Some(&settings)).map(|_| ()).unwrap_err();
     assert!(error.to_string().contains("has no ca.crt"), "{error}");
 }

@@ -115,7 +115,7 @@ fn scan(
     let view = View::new(store.snapshot())?;
     drop(pinned);
     let began = Instant::now();
-    let mut pace = Pace::new(pause_factor);
+    let mut pace = ScrubPace::new(pause_factor);
     let mut go_on = |bytes| {
         if !pace.is_due(bytes) {
             return true;
@@ -135,7 +135,7 @@ fn scan(
 }
 
 /// Alternates between work and pauses.
-struct Pace {
+struct ScrubPace {
     pause_factor: u32,
     since: Instant,
     unpaused_bytes: usize,
@@ -143,7 +143,7 @@ struct Pace {
     bytes: u64,
 }
 
-impl Pace {
+impl ScrubPace {
     fn new(pause_factor: u32) -> Self {
         Self { pause_factor, since: Instant::now(), unpaused_bytes: 0, entries: 0, bytes: 0 }
     }
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn work_is_followed_by_a_pause_until_the_scan_must_stop() {
-        let mut pace = Pace::new(PAUSE_FACTOR);
+        let mut pace = ScrubPace::new(PAUSE_FACTOR);
         assert!(!pace.is_due(1000));
         assert!(pace.is_due(PAUSE_EVERY_BYTES));
         let began = Instant::now();

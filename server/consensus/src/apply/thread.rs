@@ -195,7 +195,7 @@ impl ApplyThread {
             let text = format!("the snapshot has {:?}, its sender said {:?}", found.last_log_id, meta.last_log_id);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        if Flaw::HalfSnapshot.is_put_in() {
+        if Flaw::HalfSnapshot.is_planted() {
             store.write(flaw::half_of_a_store()).map_err(io::Error::other)?;
         }
         let machine = Machine::open(store.clone()).map_err(io::Error::other)?;

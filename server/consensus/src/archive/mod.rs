@@ -101,6 +101,12 @@ pub struct EtcdEnding {
     hash: Context,
 }
 
+impl Default for EtcdEnding {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl EtcdEnding {
     pub fn new() -> Self {
         Self { bytes: 0, hash: Context::new(&SHA256) }

@@ -49,7 +49,7 @@ pub const MAY_NOT_FOUND: &str = "this member is empty and cluster-state is exist
     Debian units set it in /etc/quorate/*.env)";
 
 /// A listed member that belongs to no running cluster yet.
-struct Newcomer {
+struct EmptyMember {
     node: Node,
     cluster: Option<ClusterId>,
     founds_by_majority: bool,
@@ -67,7 +67,7 @@ struct Replies {
     /// A listed member is starting, and may have data.
     is_any_starting: bool,
     /// The empty members, which wait too.
-    newcomers: BTreeMap<MemberId, Newcomer>,
+    newcomers: BTreeMap<MemberId, EmptyMember>,
     /// Why other addresses gave no reply.
     missing: Vec<String>,
 }
@@ -271,9 +271,9 @@ impl Bootstrap {
 
     /// The members that begin by the older rule. All have answered. The error names one that belongs to another cluster
     /// than their common one: an older program answers like that while it opens its databases.
-    fn all_founders(&self, newcomers: BTreeMap<MemberId, Newcomer>) -> Result<BTreeMap<MemberId, Node>, String> {
-        let own = Newcomer { node: self.own_node(), cluster: self.local().cluster(), founds_by_majority: false };
-        let members: BTreeMap<MemberId, Newcomer> = newcomers.into_iter().chain([(self.local().id, own)]).collect();
+    fn all_founders(&self, newcomers: BTreeMap<MemberId, EmptyMember>) -> Result<BTreeMap<MemberId, Node>, String> {
+        let own = EmptyMember { node: self.own_node(), cluster: self.local().cluster(), founds_by_majority: false };
+        let members: BTreeMap<MemberId, EmptyMember> = newcomers.into_iter().chain([(self.local().id, own)]).collect();
         let cluster = derive_cluster(members.keys().copied());
         for newcomer in members.values() {
             if let Some(other) = newcomer.cluster.filter(|other| *other != cluster) {
@@ -306,7 +306,7 @@ impl Bootstrap {
         if !answer.initialised {
             let node =
                 Node { name: answer.name, peer_address: address.to_owned(), client_address: answer.client_address };
-            let newcomer = Newcomer { node, cluster, founds_by_majority: answer.founds_by_majority };
+            let newcomer = EmptyMember { node, cluster, founds_by_majority: answer.founds_by_majority };
             if seen.newcomers.insert(id, newcomer).is_some() {
                 return refused(format!("{name:?} answers at two of the addresses of --cluster; correct it"));
             }

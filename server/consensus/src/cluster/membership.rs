@@ -365,7 +365,7 @@ impl Consensus {
         if id == self.id() {
             return Err(self.give_way().await);
         }
-        if Flaw::RemovedCounts.is_put_in() {
+        if Flaw::RemovedCounts.is_planted() {
             return already_done(metrics);
         }
         self.change_voters(ChangeMembers::RemoveVoters(gone), false).await

@@ -32,7 +32,7 @@ const TIMEOUT_MAX: Duration = Duration::from_mins(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The stream of one member.
-struct Session {
+struct ForwardSession {
     consensus: Consensus,
     leader_stream: Arc<LeaderStream>,
     from: MemberId,
@@ -52,7 +52,7 @@ pub fn serve(
     from: MemberId,
     requests: Streaming<ForwardRequest>,
 ) -> impl Stream<Item = Result<ForwardResponse, Status>> + Send + 'static {
-    let session = Session {
+    let session = ForwardSession {
         consensus,
         leader_stream,
         from,
@@ -82,7 +82,7 @@ async fn answer(consensus: Consensus, request: ForwardRequest) -> ForwardRespons
     encode_answer(request.tag, answer)
 }
 
-impl Session {
+impl ForwardSession {
     /// `None` when the stream is over.
     async fn next_answer(&mut self) -> Result<Option<ForwardResponse>, Status> {
         loop {

@@ -45,7 +45,7 @@ const QUEUE_JOBS_MAX: usize = 1024;
 /// The log as openraft's core writes it.
 pub struct LogStore {
     reader: LogReader,
-    queue: mpsc::Sender<Job>,
+    queue: mpsc::Sender<LogJob>,
 }
 
 /// Reads entries from memory or from disk. Cheap to clone.
@@ -57,7 +57,7 @@ pub struct LogReader {
 /// The writer thread.
 pub struct LogWriter {
     shared: Arc<Shared>,
-    queue: mpsc::Receiver<Job>,
+    queue: mpsc::Receiver<LogJob>,
     /// The index after the last entry on disk.
     written_next: u64,
 }
@@ -68,17 +68,17 @@ struct Shared {
     tail_bytes_max: u64,
     tasks: Tasks,
     /// Weak, because the writer ends when the store is dropped.
-    queue: mpsc::WeakSender<Job>,
+    queue: mpsc::WeakSender<LogJob>,
 }
 
-struct Job {
+struct LogJob {
     ops: Vec<LogOp>,
     bytes: usize,
-    waiting: Waiting,
+    waiting: WaitingAppend,
 }
 
 /// What waits for a job to be synced.
-enum Waiting {
+enum WaitingAppend {
     /// The append with this number, and openraft's callback.
     Append(u64, IOFlushed<TypeConfig>),
     /// openraft's core itself, for a vote or a truncation.
@@ -107,14 +107,14 @@ impl LogStore {
         self.reader.shared.tail.lock()
     }
 
-    async fn enqueue(&self, job: Job) -> io::Result<()> {
+    async fn enqueue(&self, job: LogJob) -> io::Result<()> {
         self.queue.send(job).await.map_err(|_| closed())
     }
 
     /// Returns when the changes are synced.
     async fn write_synced(&self, ops: Vec<LogOp>) -> io::Result<()> {
         let (sender, synced) = oneshot::channel();
-        self.enqueue(Job { ops, bytes: 0, waiting: Waiting::Core(sender) }).await?;
+        self.enqueue(LogJob { ops, bytes: 0, waiting: WaitingAppend::Core(sender) }).await?;
         synced.await.map_err(|_| closed())?
     }
 }
@@ -135,7 +135,7 @@ impl LogReader {
     pub(crate) fn note_committed(&self) {
         if let Some(queue) = self.shared.queue.upgrade().filter(|_| self.shared.tail.lock().committed_unwritten) {
             // The jobs of a full queue store it too.
-            let _ = queue.try_send(Job { ops: Vec::new(), bytes: 0, waiting: Waiting::Nothing });
+            let _ = queue.try_send(LogJob { ops: Vec::new(), bytes: 0, waiting: WaitingAppend::Nothing });
         }
     }
 
@@ -224,7 +224,7 @@ impl LogWriter {
         self.write(Vec::new(), Vec::new()).await
     }
 
-    async fn write(&mut self, mut ops: Vec<LogOp>, waiting: Vec<Waiting>) -> io::Result<()> {
+    async fn write(&mut self, mut ops: Vec<LogOp>, waiting: Vec<WaitingAppend>) -> io::Result<()> {
         for op in &ops {
             match op {
                 LogOp::Append { index, .. } => self.written_next = index + 1,
@@ -234,7 +234,7 @@ impl LogWriter {
             }
         }
         ops.extend(self.shared.tail.lock().take_committed(self.written_next).map(LogOp::Committed));
-        let sync = waiting.iter().any(|waiting| !matches!(waiting, Waiting::Nothing));
+        let sync = waiting.iter().any(|waiting| !matches!(waiting, WaitingAppend::Nothing));
         let began = tokio::time::Instant::now();
         self.shared.tasks.takes(Work::LogWrite).await;
         let result = if ops.is_empty() { Ok(()) } else { self.shared.disk.write(&ops, sync) };
@@ -245,7 +245,7 @@ impl LogWriter {
         if result.is_ok() {
             let mut tail = self.shared.tail.lock();
             for waiting in &waiting {
-                if let Waiting::Append(append, _) = waiting {
+                if let WaitingAppend::Append(append, _) = waiting {
                     tail.appends_written = *append;
                 }
             }
@@ -253,9 +253,9 @@ impl LogWriter {
         }
         for waiting in waiting {
             match waiting {
-                Waiting::Append(_, flushed) => flushed.io_completed(copy_result(&result)),
-                Waiting::Core(core) => drop(core.send(copy_result(&result))),
-                Waiting::Nothing => {}
+                WaitingAppend::Append(_, flushed) => flushed.io_completed(copy_result(&result)),
+                WaitingAppend::Core(core) => drop(core.send(copy_result(&result))),
+                WaitingAppend::Nothing => {}
             }
         }
         result
@@ -312,7 +312,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let ops = if Flaw::VoteNotSaved.is_put_in() { Vec::new() } else { vec![LogOp::Vote(*vote)] };
+        let ops = if Flaw::VoteNotSaved.is_planted() { Vec::new() } else { vec![LogOp::Vote(*vote)] };
         self.write_synced(ops).await?;
         self.tail().vote = Some(*vote);
         Ok(())
@@ -347,11 +347,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             entries.into_iter().try_for_each(|entry| tail.push(entry))?;
             tail.appends_queued
         };
-        if Flaw::AcksBeforeWrite.is_put_in() {
+        if Flaw::AcksBeforeWrite.is_planted() {
             callback.io_completed(Ok(()));
-            return self.enqueue(Job { ops, bytes, waiting: Waiting::Nothing }).await;
+            return self.enqueue(LogJob { ops, bytes, waiting: WaitingAppend::Nothing }).await;
         }
-        self.enqueue(Job { ops, bytes, waiting: Waiting::Append(append, callback) }).await
+        self.enqueue(LogJob { ops, bytes, waiting: WaitingAppend::Append(append, callback) }).await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
@@ -373,7 +373,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // In one write: otherwise, after a crash, the rest of the old log would seem to follow the purged entries.
             return self.write_synced(vec![LogOp::TruncateFrom(log_id.index + 1), LogOp::PurgeThrough(log_id)]).await;
         }
-        self.enqueue(Job { ops: vec![LogOp::PurgeThrough(log_id)], bytes: 0, waiting: Waiting::Nothing }).await
+        self.enqueue(LogJob { ops: vec![LogOp::PurgeThrough(log_id)], bytes: 0, waiting: WaitingAppend::Nothing }).await
     }
 }
 

@@ -30,7 +30,7 @@ use crate::types::TypeConfig;
 
 type Heartbeat = AppendEntriesRequest<TypeConfig>;
 type HeartbeatAnswer = StreamAppendResult<TypeConfig>;
-type Answers = BoxStream<'static, Result<HeartbeatAnswer, RPCError<TypeConfig>>>;
+type HeartbeatAnswers = BoxStream<'static, Result<HeartbeatAnswer, RPCError<TypeConfig>>>;
 
 /// The task ends when this is dropped.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ impl Heartbeats {
     }
 
     /// Stands in for `stream_append`, whose input is one heartbeat.
-    pub async fn send(&self, mut input: impl Stream<Item = Heartbeat> + Unpin) -> Answers {
+    pub async fn send(&self, mut input: impl Stream<Item = Heartbeat> + Unpin) -> HeartbeatAnswers {
         let heartbeat = input.next().await;
         let entry = heartbeat.as_ref().and_then(|heartbeat| heartbeat.prev_log_id);
         self.newest.send_replace(heartbeat);

@@ -39,12 +39,12 @@ pub struct Round {
     pub read_index: u64,
 }
 
-type Answer = oneshot::Sender<Result<Round, ConsensusError>>;
+type RoundAnswer = oneshot::Sender<Result<Round, ConsensusError>>;
 
 /// Asks for rounds. Cheap to clone.
 #[derive(Clone)]
 pub struct BarrierHandle {
-    queue: QueueSender<(Target, Answer)>,
+    queue: QueueSender<(Target, RoundAnswer)>,
 }
 
 /// The member that runs the round.
@@ -58,7 +58,7 @@ pub enum Target {
 
 /// The task that runs the rounds.
 pub struct Barrier {
-    queue: QueueReceiver<(Target, Answer)>,
+    queue: QueueReceiver<(Target, RoundAnswer)>,
     confirm: Box<dyn Confirm>,
 }
 
@@ -112,7 +112,7 @@ impl Barrier {
             waiting.extend(std::iter::from_fn(|| queue.try_recv()));
             let group: Vec<_> = waiting.extract_if(.., |(wanted, _)| *wanted == target).collect();
             let round = run_round(confirm.as_ref(), target);
-            if Flaw::JoinsRound.is_put_in() {
+            if Flaw::JoinsRound.is_planted() {
                 let done = round.await;
                 answer_all(group.into_iter().chain(std::iter::from_fn(|| queue.try_recv())), &done);
             } else {
@@ -132,7 +132,7 @@ async fn run_round(confirm: &dyn Confirm, target: Target) -> Result<Round, Conse
     }
 }
 
-fn answer_all(group: impl IntoIterator<Item = (Target, Answer)>, done: &Result<Round, ConsensusError>) {
+fn answer_all(group: impl IntoIterator<Item = (Target, RoundAnswer)>, done: &Result<Round, ConsensusError>) {
     for (_, answer) in group {
         // The caller may be gone.
         let _ = answer.send(done.clone());
@@ -157,7 +157,7 @@ impl RaftRounds {
     }
 
     async fn round_here(&self) -> Result<Round, ConsensusError> {
-        if Flaw::TrustsStaleLeader.is_put_in() && self.raft.is_leader() {
+        if Flaw::TrustsStaleLeader.is_planted() && self.raft.is_leader() {
             let metrics = self.raft.metrics().borrow().clone();
             let read_index = metrics.last_applied.map_or(0, |id| id.index);
             return Ok(Round { term: metrics.current_term, read_index });
@@ -188,7 +188,7 @@ impl RaftRounds {
 
     /// Waits until a quorum has accepted requests that this member sent at `began` or later, while it leads in `term`.
     async fn confirm_leadership_since(&self, began: Instant, term: u64) -> Result<(), ConsensusError> {
-        if Flaw::CreditsOldAnswers.is_put_in() {
+        if Flaw::CreditsOldAnswers.is_planted() {
             return Ok(());
         }
         let (own, membership) = {

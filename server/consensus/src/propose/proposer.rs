@@ -65,7 +65,7 @@ pub struct Proposer {
 }
 
 /// Where the outcome of a command goes.
-pub(crate) type Answer = oneshot::Sender<Result<Committed, ConsensusError>>;
+pub(crate) type WriteAnswer = oneshot::Sender<Result<Committed, ConsensusError>>;
 
 type WriteResult = ClientWriteResult<TypeConfig>;
 
@@ -80,7 +80,7 @@ pub(crate) struct Waiting {
     until: Option<Instant>,
     /// Set by whichever side claims the command first: the proposer, or the caller after its deadline.
     claimed: Arc<AtomicBool>,
-    answer: Answer,
+    answer: WriteAnswer,
 }
 
 /// What the proposer works with.
@@ -160,7 +160,7 @@ impl Proposer {
             return;
         }
         let data = EncodedBatch(encode_batch(tasks.wall_ms(), &envelopes));
-        let answers = if Flaw::AnswersBeforeCommit.is_put_in() {
+        let answers = if Flaw::AnswersBeforeCommit.is_planted() {
             flaws::answer_before_commit(&envelopes, answers, term, self.context.applied.borrow().revision)
         } else {
             answers
@@ -181,7 +181,7 @@ impl Proposer {
 
     /// Claims the commands that may be proposed now, and refuses the others. Also gives the term in which this member
     /// leads.
-    fn claim(&self, batch: Vec<Waiting>) -> (u64, Vec<Bytes>, Vec<Answer>) {
+    fn claim(&self, batch: Vec<Waiting>) -> (u64, Vec<Bytes>, Vec<WriteAnswer>) {
         let leadership = *self.context.leadership.borrow();
         let short_of_disk = self.member_short_of_disk();
         let mut envelopes = Vec::with_capacity(batch.len());
@@ -236,7 +236,7 @@ async fn fill_batch(first: Waiting, queue: &mut QueueReceiver<Waiting>) -> Vec<W
 }
 
 /// Sends the outcome of a log entry to the callers of its commands.
-fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<Answer>) {
+fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<WriteAnswer>) {
     let error = match result {
         Ok(Ok(_)) if answers.is_empty() => return,
         Ok(Ok(done)) if done.data.len() == answers.len() => {
@@ -253,7 +253,7 @@ fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, St
             ForwardReason::LeadershipTransfer => "leadership is being handed over",
             ForwardReason::LeaseExpired => "the leader has lost contact with the quorum",
         }),
-        Ok(Err(ClientWriteError::LogEntryDiscarded(_))) if Flaw::DiscardedIsNo.is_put_in() => {
+        Ok(Err(ClientWriteError::LogEntryDiscarded(_))) if Flaw::DiscardedIsNo.is_planted() => {
             ConsensusError::Deadline { waiting_for: "an entry that was discarded", happened: Happened::No }
         }
         // The caller may repeat the command under the same request id, and then learns what became of it.

@@ -33,7 +33,7 @@ use crate::peers::service::PeerService;
 use crate::peers::snapshot_send::Receiver;
 use crate::store::read_cache::Caches;
 use crate::store::snapshotter::SnapshotRules;
-use crate::{ApplySink, Consensus, Params, StartError};
+use crate::{ApplySink, Consensus, ConsensusStartError, Params};
 
 /// The settings and parts that a member's consensus needs.
 pub struct Assembly {
@@ -73,7 +73,7 @@ pub struct Assembled {
 
 impl Assembly {
     /// Starts all parts. Clients may be served before or after [`Bootstrap::run`] returns.
-    pub async fn start(self) -> Result<Assembled, StartError> {
+    pub async fn start(self) -> Result<Assembled, ConsensusStartError> {
         let (tasks, runtime) = (self.tasks.clone(), self.runtime.clone());
         let identity = self.data_dir.identity();
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);

@@ -36,7 +36,7 @@ use crate::peers::contact::Contacts;
 use crate::peers::network::ENTRIES_MAX;
 use crate::propose::barrier::BarrierHandle;
 use crate::propose::proposer::{ProposerContext, ProposerHandle};
-use crate::start::observer::Observer;
+use crate::start::observer::RaftObserver;
 use crate::store::purger::purge;
 use crate::store::read_cache::Caches;
 use crate::store::reclaim::Reclaimer;
@@ -73,7 +73,7 @@ pub struct Params<N> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ConsensusStartError {
     #[error("{}", with_advice(&.0.to_string()))]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -87,7 +87,7 @@ pub enum StartError {
 impl Consensus {
     /// Opens the log and the store, and starts all tasks. The member takes part in the cluster after
     /// [`Consensus::run`].
-    pub async fn start<N>(params: Params<N>) -> Result<Self, StartError>
+    pub async fn start<N>(params: Params<N>) -> Result<Self, ConsensusStartError>
     where
         N: RaftNetworkFactory<TypeConfig>,
         N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotDir>,
@@ -103,12 +103,12 @@ impl Consensus {
         tasks.spawn_thread(Task::LogWriter, &runtime, writer.run())?;
 
         let build = runtime.spawn(Raft::build(id.get(), config, params.network, log_store, state_machine));
-        let done = build.await.map_err(|error| StartError::Raft(error.to_string()))?;
-        let raft = done.map_err(|error| StartError::Raft(error.to_string()))?;
+        let done = build.await.map_err(|error| ConsensusStartError::Raft(error.to_string()))?;
+        let raft = done.map_err(|error| ConsensusStartError::Raft(error.to_string()))?;
 
         let (leadership, leadership_seen) = latest::channel(Leadership::Following { leader: None });
         let (removed, removed_seen) = latest::channel(false);
-        let observer = Observer { id, raft: raft.clone(), applied: applied.mark.subscribe(), leadership, removed };
+        let observer = RaftObserver { id, raft: raft.clone(), applied: applied.mark.subscribe(), leadership, removed };
         let (proposer, proposer_task) = ProposerHandle::new(ProposerContext {
             id,
             raft: raft.clone(),

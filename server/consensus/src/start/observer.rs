@@ -12,7 +12,7 @@ use quorate_proto::MemberId;
 use crate::Leadership;
 use crate::apply::applier::{AppliedMark, Raft};
 
-pub struct Observer {
+pub struct RaftObserver {
     pub id: MemberId,
     pub raft: Raft,
     pub applied: latest::Receiver<AppliedMark>,
@@ -22,7 +22,7 @@ pub struct Observer {
 }
 
 /// The part of the metrics that matters here.
-struct Seen {
+struct SeenMetrics {
     fatal: Option<String>,
     term: u64,
     is_leader: bool,
@@ -30,7 +30,7 @@ struct Seen {
     is_member: bool,
 }
 
-impl Observer {
+impl RaftObserver {
     /// Works until the member stops.
     pub async fn run(mut self, tasks: Tasks) -> Result<(), String> {
         let mut metrics = self.raft.metrics();
@@ -40,7 +40,7 @@ impl Observer {
                 // Borrowed only for these lines, because openraft's core waits for it.
                 let now = metrics.borrow_and_update();
                 let id = self.id.get();
-                Seen {
+                SeenMetrics {
                     fatal: now.running_state.as_ref().err().map(ToString::to_string),
                     term: now.current_term,
                     is_leader: now.state.is_leader(),

@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Works until the member stops. The steps run on blocking threads, because they read and write the store.
 pub async fn purge(store: Arc<CurrentStore>, disk: Arc<DiskSpace>, tasks: Tasks) -> Result<(), String> {
-    let mut pace = Pace::default();
+    let mut pace = PurgePace::default();
     loop {
         let opened = store.cached();
         let step = tasks.blocking(Work::Purge, move || -> Result<Option<u64>, Fault> {
@@ -49,11 +49,11 @@ pub async fn purge(store: Arc<CurrentStore>, disk: Arc<DiskSpace>, tasks: Tasks)
 
 /// The speed of deletion. It depends on the largest size of the backlog, so it does not drop towards the end.
 #[derive(Default)]
-struct Pace {
+struct PurgePace {
     revisions_max: u64,
 }
 
-impl Pace {
+impl PurgePace {
     /// The pause before the next step. `left`: revisions that are still to be deleted.
     fn pause(&mut self, left: Option<u64>, is_urgent: bool) -> Duration {
         let Some(revisions) = left else {
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     fn pause(revisions: u64, is_urgent: bool) -> Duration {
-        Pace::default().pause(Some(revisions), is_urgent)
+        PurgePace::default().pause(Some(revisions), is_urgent)
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn a_backlog_takes_a_minute_whatever_its_size() {
         for revisions in [600_000, 3_000_000, 20_000_000] {
-            let mut pace = Pace::default();
+            let mut pace = PurgePace::default();
             let left = (1..=revisions / CHANGES_PER_STEP).rev().map(|steps| Some(steps * CHANGES_PER_STEP));
             let pauses: Duration = left.map(|left| pace.pause(left, false)).sum();
             assert!(pauses.abs_diff(SPREAD) < SPREAD / 100, "{revisions}: {pauses:?}");

@@ -84,7 +84,7 @@ impl RocksStore {
     /// Makes a copy of hard links at `path`, which must be on the same file system and not exist. Flushes first. Writes
     /// go on meanwhile.
     pub fn checkpoint(&self, path: &Path) -> Result<(), StoreError> {
-        let flush_from = if Flaw::PurgesBeforeFlush.is_put_in() { u64::MAX } else { 0 };
+        let flush_from = if Flaw::PurgesBeforeFlush.is_planted() { u64::MAX } else { 0 };
         let made = |checkpoint: Checkpoint<'_>| checkpoint.create_checkpoint_with_log_size(path, flush_from);
         Checkpoint::new(&self.db).and_then(made).map_err(io)
     }

@@ -103,7 +103,7 @@ impl Snapshots {
             fs::remove_dir_all(&building)?;
         }
         store.checkpoint(&building).map_err(io::Error::other)?;
-        let meta = if Flaw::PurgesBeforeFlush.is_put_in() { meta_of(&store)? } else { self.read_meta(&building)? };
+        let meta = if Flaw::PurgesBeforeFlush.is_planted() { meta_of(&store)? } else { self.read_meta(&building)? };
         if let Some(current) = self.current().filter(|current| current.meta.last_log_id > meta.last_log_id) {
             fs::remove_dir_all(&building)?;
             return Ok(current);

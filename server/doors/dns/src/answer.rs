@@ -18,7 +18,7 @@ use quorate_member::discovery::{FoundService, is_healthy};
 use quorate_proto::v1;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use crate::question::{Only, Target, label_of};
+use crate::question::{DnsTarget, Only, label_of};
 
 /// The time to live of records that do not depend on a service.
 const TTL_S: u32 = 5;
@@ -64,14 +64,16 @@ impl Answer {
 
 impl Question<'_> {
     /// The answer, if it does not depend on instances. `None`: the name is not in our domain.
-    pub fn without_instances(self, target: &Target, serial: u32) -> Option<Answer> {
+    pub fn without_instances(self, target: &DnsTarget, serial: u32) -> Option<Answer> {
         match target {
-            Target::Elsewhere => None,
-            Target::Apex => Some(self.apex(serial)),
-            Target::Inner => Some(Answer::of(Vec::new())),
-            Target::Server => Some(self.server.map_or_else(|| Answer::of(Vec::new()), |server| self.address(server))),
-            Target::Nothing | Target::Instances(_) => Some(Answer::nothing()),
-            Target::Address(address) => Some(self.address(*address)),
+            DnsTarget::Elsewhere => None,
+            DnsTarget::Apex => Some(self.apex(serial)),
+            DnsTarget::Inner => Some(Answer::of(Vec::new())),
+            DnsTarget::Server => {
+                Some(self.server.map_or_else(|| Answer::of(Vec::new()), |server| self.address(server)))
+            }
+            DnsTarget::Nothing | DnsTarget::Instances(_) => Some(Answer::nothing()),
+            DnsTarget::Address(address) => Some(self.address(*address)),
         }
     }
 

@@ -31,7 +31,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use server::{Answers, Transport};
+use server::{NameServer, Transport};
 
 /// UDP queries that are in progress at the same time.
 const QUERIES_MAX: usize = 64;
@@ -75,7 +75,7 @@ impl Sockets {
 
     /// Answers queries for `domain` on this runtime, until the member stops. Dropping the port ends TCP.
     pub fn serve(self, member: &Arc<Member>, domain: &Name, runtime: &Handle) -> io::Result<Port> {
-        let answers = Arc::new(Answers::new(member, domain.clone()));
+        let answers = Arc::new(NameServer::new(member, domain.clone()));
         let entered = runtime.enter();
         let udp = tokio::net::UdpSocket::from_std(self.udp)?;
         drop(entered);
@@ -87,7 +87,7 @@ impl Sockets {
     }
 }
 
-struct DnsDoor(Arc<Answers>);
+struct DnsDoor(Arc<NameServer>);
 
 impl Door for DnsDoor {
     async fn serve(&self, accepted: Accepted) -> io::Result<()> {
@@ -103,7 +103,7 @@ impl Door for DnsDoor {
 async fn packets(
     socket: tokio::net::UdpSocket,
     state: UdpSocketState,
-    answers: Arc<Answers>,
+    answers: Arc<NameServer>,
     member: Arc<Member>,
 ) -> Result<(), Infallible> {
     let mut stopped = std::pin::pin!(member.tasks().stopped());
@@ -156,7 +156,7 @@ async fn send(socket: &tokio::net::UdpSocket, state: &UdpSocketState, asked: &Re
 }
 
 /// Answers the queries of a connection one after the other. The length of a message comes before it.
-async fn queries(Accepted { connection, socket: mut stream, port }: Accepted, answers: &Answers) -> io::Result<()> {
+async fn queries(Accepted { connection, socket: mut stream, port }: Accepted, answers: &NameServer) -> io::Result<()> {
     let asked = stream.local_address()?.ip().to_canonical();
     loop {
         let mut length = [0; 2];

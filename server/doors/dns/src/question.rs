@@ -24,7 +24,7 @@ use quorate_member::discovery::ServiceName;
 
 /// What a name asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Target {
+pub enum DnsTarget {
     /// The name is not in our domain.
     Elsewhere,
     Apex,
@@ -66,25 +66,25 @@ pub enum Only {
     None,
 }
 
-pub fn parse_name(name: &Name, domain: &Name) -> Target {
-    let (Some(labels), Some(domain)) = (labels(name), labels(domain)) else { return Target::Elsewhere };
-    let Some(below) = labels.strip_suffix(&domain[..]) else { return Target::Elsewhere };
-    let Some((kind, rest)) = below.split_last() else { return Target::Apex };
+pub fn parse_name(name: &Name, domain: &Name) -> DnsTarget {
+    let (Some(labels), Some(domain)) = (labels(name), labels(domain)) else { return DnsTarget::Elsewhere };
+    let Some(below) = labels.strip_suffix(&domain[..]) else { return DnsTarget::Elsewhere };
+    let Some((kind, rest)) = below.split_last() else { return DnsTarget::Apex };
     match (kind.as_str(), rest) {
-        ("service" | "instance" | "addr" | "_tcp" | "_udp", []) => Target::Inner,
-        ("ns", []) => Target::Server,
+        ("service" | "instance" | "addr" | "_tcp" | "_udp", []) => DnsTarget::Inner,
+        ("ns", []) => DnsTarget::Server,
         ("service", rest) => service(rest),
         ("instance", rest) => {
             let ids = splits(rest).map(|(id, service)| (service, Only::Id(id)));
             instances(ids.chain([(rest.join("."), Only::None)]), rest)
         }
-        ("addr", [address]) => address_of(address).map_or(Target::Nothing, Target::Address),
+        ("addr", [address]) => address_of(address).map_or(DnsTarget::Nothing, DnsTarget::Address),
         ("_tcp" | "_udp", rest) => instances(underscored(rest).map(|service| (service, Only::All)), rest),
-        _ => Target::Nothing,
+        _ => DnsTarget::Nothing,
     }
 }
 
-fn service(rest: &[String]) -> Target {
+fn service(rest: &[String]) -> DnsTarget {
     let mut above = rest;
     if let Some((last, before)) = rest.split_last()
         && let Some(tag) = last.strip_prefix('_')
@@ -110,10 +110,10 @@ fn splits(labels: &[String]) -> impl Iterator<Item = (String, String)> {
 }
 
 /// The instances for these readings of a name. `above` is the part of the name that may be above services.
-fn instances(ways: impl IntoIterator<Item = (String, Only)>, above: &[String]) -> Target {
+fn instances(ways: impl IntoIterator<Item = (String, Only)>, above: &[String]) -> DnsTarget {
     let wanted =
         ways.into_iter().filter_map(|(service, only)| Some(Wanted { service: ServiceName::new(service).ok()?, only }));
-    Target::Instances(Instances { ways: wanted.collect(), above: above.join(".") })
+    DnsTarget::Instances(Instances { ways: wanted.collect(), above: above.join(".") })
 }
 
 fn address_of(label: &str) -> Option<IpAddr> {
@@ -143,14 +143,14 @@ fn labels(name: &Name) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn asked(name: &str) -> Target {
+    fn asked(name: &str) -> DnsTarget {
         let labels = name.strip_suffix('.').unwrap().split('.').map(str::as_bytes);
         parse_name(&Name::from_labels(labels).unwrap(), &Name::from_ascii("q.example.").unwrap())
     }
 
     fn ways(name: &str) -> Vec<(String, Only)> {
         match asked(name) {
-            Target::Instances(Instances { ways, .. }) => {
+            DnsTarget::Instances(Instances { ways, .. }) => {
                 ways.into_iter().map(|wanted| (wanted.service.as_str().to_owned(), wanted.only)).collect()
             }
             other => panic!("{name}: {other:?}"),
@@ -179,12 +179,12 @@ mod tests {
 
     #[test]
     fn other_names_ask_for_nothing() {
-        assert_eq!(asked("example."), Target::Elsewhere);
-        assert_eq!(asked("xq.example."), Target::Elsewhere);
-        assert_eq!(asked("q.example."), Target::Apex);
-        assert_eq!(asked("service.q.example."), Target::Inner);
-        assert_eq!(asked("ns.q.example."), Target::Server);
-        assert_eq!(asked("web.q.example."), Target::Nothing);
+        assert_eq!(asked("example."), DnsTarget::Elsewhere);
+        assert_eq!(asked("xq.example."), DnsTarget::Elsewhere);
+        assert_eq!(asked("q.example."), DnsTarget::Apex);
+        assert_eq!(asked("service.q.example."), DnsTarget::Inner);
+        assert_eq!(asked("ns.q.example."), DnsTarget::Server);
+        assert_eq!(asked("web.q.example."), DnsTarget::Nothing);
         for nothing in ["w@b.service.q.example.", "web._tcp.q.example."] {
             assert!(ways(nothing).is_empty(), "{nothing}");
         }
@@ -200,7 +200,7 @@ mod tests {
             ("_a.b._v2.service.q.example.", "_a.b"),
             ("_tcp.service.q.example.", ""),
         ] {
-            let Target::Instances(Instances { above, .. }) = asked(name) else { panic!("{name}") };
+            let DnsTarget::Instances(Instances { above, .. }) = asked(name) else { panic!("{name}") };
             assert_eq!(above, services, "{name}");
         }
     }
@@ -209,9 +209,9 @@ mod tests {
     fn addresses_have_names() {
         for address in ["10.1.2.3", "fd00::7"] {
             let address: IpAddr = address.parse().unwrap();
-            assert_eq!(asked(&format!("{}.addr.q.example.", label_of(address))), Target::Address(address));
+            assert_eq!(asked(&format!("{}.addr.q.example.", label_of(address))), DnsTarget::Address(address));
         }
-        assert_eq!(asked("0a01020.addr.q.example."), Target::Nothing);
-        assert_eq!(asked("+a010203.addr.q.example."), Target::Nothing);
+        assert_eq!(asked("0a01020.addr.q.example."), DnsTarget::Nothing);
+        assert_eq!(asked("+a010203.addr.q.example."), DnsTarget::Nothing);
     }
 }

@@ -21,10 +21,10 @@ use super::limits::{Resource, Sender};
 const DOUBT: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
-pub struct LeaseCounts(Mutex<Counted>);
+pub struct LeaseCounts(Mutex<CountedLeases>);
 
 #[derive(Debug, Default)]
-struct Counted {
+struct CountedLeases {
     leases: HashMap<LeaseId, CountedLease>,
     /// When the outcome of a grant became unknown.
     doubtful: HashMap<LeaseId, Instant>,
@@ -79,14 +79,14 @@ impl LeaseCounts {
 
     /// Forgets all leases. An installed snapshot does not say which ones have ended.
     pub fn clear(&self) {
-        let Counted { leases, .. } = std::mem::take(&mut *self.0.lock());
+        let CountedLeases { leases, .. } = std::mem::take(&mut *self.0.lock());
         for lease in leases.into_values() {
             lease.sender.give_back(Resource::Leases, 1);
         }
     }
 }
 
-impl Counted {
+impl CountedLeases {
     fn granted(&mut self, lease: LeaseId) {
         if let Some(counted) = self.leases.get_mut(&lease) {
             counted.is_granted = true;

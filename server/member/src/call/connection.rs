@@ -32,7 +32,7 @@ pub struct RefusedCall {
 }
 
 impl Member {
-    /// A connection that no [`Port`] has accepted, such as a datagram. `certificate` must have been checked.
+    /// A connection that no port has accepted, such as a datagram. `certificate` must have been checked.
     pub fn connect(
         self: &Arc<Self>,
         from: Option<SocketAddr>,
@@ -118,7 +118,7 @@ impl Connection {
         self.member.authenticator.has_user(name)
     }
 
-    /// The connection has ended. Call it before the calls on it are dropped. A [`MeteredSocket`] does so by itself.
+    /// The connection has ended. Call it before the calls on it are dropped. The socket of a port does so by itself.
     pub fn set_broken(&self) {
         self.link.set_broken();
     }

@@ -5,6 +5,7 @@ use quorate_proto::Revision;
 use quorate_proto::v1::RefusedCaller;
 use quorate_state::accounts::SecretHash;
 
+use super::rights::administrator;
 use crate::access::LoginError;
 use crate::{Call, Freshness, Weight};
 
@@ -37,12 +38,9 @@ impl Call {
 
     /// The recent callers that access control would refuse, and the revision of this read. None once it is enabled.
     pub async fn would_refuse(&self) -> Result<(Vec<RefusedCaller>, Revision), RequestError> {
-        let read = self.read_if(
-            Freshness::LINEARIZABLE,
-            |view, who| view.may_change_accounts(who),
-            Weight::Light,
-            |view, _| Ok((view.auth().enabled, view.revision())),
-        );
+        let read = self.read_if(Freshness::LINEARIZABLE, administrator, Weight::Light, |view, _| {
+            Ok((view.auth().enabled, view.revision()))
+        });
         let (is_enabled, revision) = read.await?;
         Ok((if is_enabled { Vec::new() } else { self.member.authenticator.would_refuse() }, revision))
     }

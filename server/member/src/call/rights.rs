@@ -42,6 +42,15 @@ pub fn anyone(_: &StoreView<'_>, _: &Principal) -> Verdict {
     Ok(Ok(()))
 }
 
+/// The check of a read that needs only valid credentials.
+pub fn any_user(view: &StoreView<'_>, who: &Principal) -> Verdict {
+    view.may_ask(who)
+}
+
+pub(super) fn administrator(view: &StoreView<'_>, who: &Principal) -> Verdict {
+    view.may_change_accounts(who)
+}
+
 impl Call {
     /// Whether a client has all these rights now, as far as this member has applied the log. Without any, the client only
     /// needs credentials.

@@ -20,7 +20,7 @@ use super::{ATTEMPTS_MAX, Services, changing, get, put};
 use crate::{Weight, new_lease_id};
 
 /// An instance before a change.
-struct Found {
+struct ReportedInstance {
     /// In maintenance if a maintenance record exists, whatever the document says.
     stored: StoredInstance,
     ttl_checks: Vec<TtlCheck>,
@@ -58,7 +58,7 @@ impl Services {
         // The loop repeats a write that met another one. With compares it cannot know whether they failed instead.
         let attempts = if compares.is_empty() { ATTEMPTS_MAX } else { 1 };
         for _ in 0..attempts {
-            let Found { stored, ttl_checks, record, revision } = self.find_instance(name).await?;
+            let ReportedInstance { stored, ttl_checks, record, revision } = self.find_instance(name).await?;
             let mut document = stored.readable(name)?.clone();
             change(&mut document);
             let mut puts = Vec::new();
@@ -89,7 +89,7 @@ impl Services {
         Err(DiscoveryError::Contended { name: name.to_string() })
     }
 
-    async fn find_instance(&self, name: &InstanceName) -> Result<Found, DiscoveryError> {
+    async fn find_instance(&self, name: &InstanceName) -> Result<ReportedInstance, DiscoveryError> {
         self.call.barrier().await?;
         let reader = name.clone();
         let read = self.call.read_checked(changing(name), Weight::Light, move |view, _| {
@@ -104,7 +104,7 @@ impl Services {
                 let lease = lease.filter(|_| record.is_some_and(|record| record.ttl_ms == ttl_ms));
                 ttl_checks.push(TtlCheck { check, ttl_ms, lease });
             }
-            Ok(Some(Found { stored, ttl_checks, record, revision: view.revision() }))
+            Ok(Some(ReportedInstance { stored, ttl_checks, record, revision: view.revision() }))
         });
         read.await?.ok_or_else(|| DiscoveryError::NotFound { name: name.to_string() })
     }

@@ -24,7 +24,7 @@ use super::maintenance::{self, Records};
 use super::names::{ROOT, ServiceName};
 use super::protection::Protection;
 use super::settings::ServiceSettings;
-use crate::{Call, Freshness, StoreView, Weight, scan};
+use crate::{Call, Freshness, StoreView, Weight, any_user, scan};
 
 /// DNS has the rights of this role.
 pub const DNS_ROLE: &str = "dns";
@@ -247,11 +247,9 @@ impl Services {
     ) -> Result<ServicePage, DiscoveryError> {
         self.call.wait_until_fresh(fresh).await?;
         let (reader, cache) = (Reader::of(&self.call), Arc::clone(&self.shared().instances));
-        let read = self.call.read_checked(
-            |view, who| view.may_ask(who),
-            Weight::Heavy,
-            move |view, _| services(view, &reader, &cache, after.clone(), limit),
-        );
+        let read = self.call.read_checked(any_user, Weight::Heavy, move |view, _| {
+            services(view, &reader, &cache, after.clone(), limit)
+        });
         Ok(read.await?)
     }
 }

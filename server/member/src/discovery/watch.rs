@@ -31,7 +31,7 @@ use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchOver
 const TAG: u64 = 1;
 
 #[derive(Debug, Default, PartialEq)]
-pub struct Update {
+pub struct ServiceUpdate {
     /// The update includes all changes up to this revision.
     pub revision: Revision,
     /// `changed` has all instances.
@@ -64,7 +64,7 @@ pub struct Watching {
     protections: latest::Receiver<Arc<BTreeMap<ServiceName, Protection>>>,
     revision: Revision,
     /// The first update, until it is returned.
-    first: Option<Update>,
+    first: Option<ServiceUpdate>,
 }
 
 impl Services {
@@ -102,7 +102,7 @@ impl Services {
 
 impl Watching {
     /// Waits for the next update.
-    pub async fn next(&mut self) -> Result<Update, DiscoveryError> {
+    pub async fn next(&mut self) -> Result<ServiceUpdate, DiscoveryError> {
         if let Some(first) = self.first.take() {
             return Ok(first);
         }
@@ -154,7 +154,7 @@ impl Watching {
         self.records = std::mem::take(&mut resolved.records);
         self.watch_after(resolved.revision);
         let changed = resolved.instances.into_iter().map(|instance| (instance.id.clone(), instance)).collect();
-        let update = Update { snapshot: true, changed, ..self.update() };
+        let update = ServiceUpdate { snapshot: true, changed, ..self.update() };
         self.first = Some(update);
         Ok(())
     }
@@ -177,11 +177,11 @@ impl Watching {
         self.session.create(TAG, WatchSpec::new(scope, Some(revision.next())));
     }
 
-    fn update(&self) -> Update {
-        Update { revision: self.revision, protected: self.protection.is_some(), ..Update::default() }
+    fn update(&self) -> ServiceUpdate {
+        ServiceUpdate { revision: self.revision, protected: self.protection.is_some(), ..ServiceUpdate::default() }
     }
 
-    async fn events(&mut self, items: Vec<MatchedRevision>) -> Result<Option<Update>, DiscoveryError> {
+    async fn events(&mut self, items: Vec<MatchedRevision>) -> Result<Option<ServiceUpdate>, DiscoveryError> {
         let old_protection = self.protection.clone();
         let expired_at = items.iter().rev().find(|matched| matched.matching().any(is_expiry));
         if let Some(revision) = expired_at.map(|matched| matched.item.revision) {
@@ -225,7 +225,7 @@ impl Watching {
     }
 
     /// Applies the change of a document. Returns the id of its instance.
-    fn apply_document<'a>(&mut self, change: &'a Change, update: &mut Update) -> Option<&'a str> {
+    fn apply_document<'a>(&mut self, change: &'a Change, update: &mut ServiceUpdate) -> Option<&'a str> {
         let Some(ServiceKey::Instance(_, id)) = parse_key(&change.key) else { return None };
         let (now, mod_revision) = match &change.kind {
             ChangeKind::Put { meta, value } => {
@@ -238,7 +238,7 @@ impl Watching {
     }
 
     /// Adds the new state of an instance to the update. `None`: it is not registered.
-    fn add(&mut self, id: &str, now: Option<v1::Instance>, mod_revision: Revision, update: &mut Update) {
+    fn add(&mut self, id: &str, now: Option<v1::Instance>, mod_revision: Revision, update: &mut ServiceUpdate) {
         let now = match (now, self.records.get(id)) {
             (Some(mut instance), Some(record)) => {
                 record.show(&mut instance);
@@ -300,7 +300,7 @@ impl Watching {
     }
 
     /// The update after a change of the protection, if there is one.
-    async fn protection_changed(&mut self) -> Result<Option<Update>, DiscoveryError> {
+    async fn protection_changed(&mut self) -> Result<Option<ServiceUpdate>, DiscoveryError> {
         let now = self.protections.borrow_and_update().get(&self.filter.service).cloned();
         if now == self.protection {
             return Ok(None);
@@ -312,7 +312,7 @@ impl Watching {
     }
 
     /// Adds the instances that are newly listed as expired, and removes those that are not listed any more.
-    async fn add_protection(&mut self, update: &mut Update) -> Result<(), DiscoveryError> {
+    async fn add_protection(&mut self, update: &mut ServiceUpdate) -> Result<(), DiscoveryError> {
         self.check_reader().await?;
         let expired: Vec<String> = self.protection.iter().flat_map(|each| each.expired.keys().cloned()).collect();
         for (id, instance) in expired.into_iter().filter_map(|id| self.expired(&id).map(|instance| (id, instance))) {

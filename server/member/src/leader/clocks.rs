@@ -172,7 +172,7 @@ impl Clocks {
 
     /// Call it when a keep-alive is received. The lease does not come due until [`Clocks::end_renewal`].
     pub fn begin_renewal(&mut self, lease: LeaseId, received: Instant) -> Option<Renewal> {
-        let may_be_renewed = |clock: &&mut Clock| !clock.expiring || Flaw::RenewsEnded.is_put_in();
+        let may_be_renewed = |clock: &&mut Clock| !clock.expiring || Flaw::RenewsEnded.is_planted();
         let clock = self.leases.get_mut(&lease).filter(may_be_renewed)?;
         clock.renewing += 1;
         self.deadlines.remove(&(clock.deadline, lease));
@@ -184,13 +184,13 @@ impl Clocks {
     pub fn renew(&mut self, renewal: Renewal) -> Renewed {
         let received = self.lease_time(renewal.received);
         let Some(clock) = self.current(renewal) else { return Renewed::Gone };
-        if clock.expiring && !Flaw::RenewsEnded.is_put_in() {
+        if clock.expiring && !Flaw::RenewsEnded.is_planted() {
             return Renewed::Gone;
         }
         if clock.checkpointing {
             return Renewed::CheckpointPending;
         }
-        if clock.checkpointed && !Flaw::KeepsNote.is_put_in() {
+        if clock.checkpointed && !Flaw::KeepsNote.is_planted() {
             return Renewed::Checkpointed;
         }
         clock.deadline = clock.deadline.max(received + clock.ttl);
@@ -211,7 +211,7 @@ impl Clocks {
     pub fn end_renewal(&mut self, renewal: Renewal) -> bool {
         let Some(clock) = self.current(renewal) else { return false };
         clock.renewing -= 1;
-        if clock.renewing > 0 || clock.expiring || Flaw::Immortal.is_put_in() {
+        if clock.renewing > 0 || clock.expiring || Flaw::Immortal.is_planted() {
             return false;
         }
         let entry = (clock.deadline, renewal.lease);

@@ -35,7 +35,7 @@ enum Role {
 }
 
 #[derive(Default)]
-struct State {
+struct LessorState {
     clocks: Clocks,
     /// Changes that were applied while the leases were read from the store. They are applied to the clocks afterwards.
     changes_while_loading: Vec<LeaseChange>,
@@ -43,7 +43,7 @@ struct State {
 
 /// One per member. It runs while the member leads.
 pub struct Lessor {
-    state: Mutex<State>,
+    state: Mutex<LessorState>,
     role: latest::Sender<Role>,
     quorum: OnceLock<Weak<dyn Quorum>>,
     /// See [`CHECKPOINT_TTL_MIN`].
@@ -82,8 +82,10 @@ impl Lessor {
     /// This member leads in `term`, and has applied the first entry of that term. From now on, applied changes count.
     pub fn begin_term(&self, term: u64) {
         let mut state = self.state.lock();
-        *state =
-            State { clocks: Clocks::checkpointing_from(self.checkpoint_ttl_min), changes_while_loading: Vec::new() };
+        *state = LessorState {
+            clocks: Clocks::checkpointing_from(self.checkpoint_ttl_min),
+            changes_while_loading: Vec::new(),
+        };
         self.role.send_replace(Role::Loading(term));
     }
 
@@ -95,7 +97,7 @@ impl Lessor {
         }
         let now = Instant::now();
         for (lease, record) in stored {
-            let hasty = Flaw::HastyLeader.is_put_in().then_some(record.ttl_ms / 2);
+            let hasty = Flaw::HastyLeader.is_planted().then_some(record.ttl_ms / 2);
             state.clocks.take_over(*lease, record.ttl_ms, hasty.or(record.remaining_ms), now);
         }
         for change in std::mem::take(&mut state.changes_while_loading) {
@@ -109,7 +111,7 @@ impl Lessor {
     pub fn end_term(&self) {
         let mut state = self.state.lock();
         self.role.send_replace(Role::Following);
-        *state = State::default();
+        *state = LessorState::default();
     }
 
     /// Takes applied changes, in the order of the log.
@@ -169,7 +171,7 @@ impl Lessor {
         let quorum = self.quorum()?;
         let renewal = self.in_term(term).ok_or_else(not_leading)?.begin_renewal(lease, received);
         let guard = renewal.map(|renewal| RenewalGuard { lessor: self, term, renewal });
-        if !Flaw::DeposedKeepAlive.is_put_in() {
+        if !Flaw::DeposedKeepAlive.is_planted() {
             quorum.confirm(term, deadline).await?;
         }
         let Some(guard) = guard else { return self.unknown(term, lease) };

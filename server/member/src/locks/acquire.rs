@@ -72,7 +72,7 @@ pub struct Held {
     pub revision: Revision,
 }
 
-/// Waits until the contender holds. Dropping the future withdraws the contender: see [`PendingContender`].
+/// Waits until the contender holds. Dropping the future withdraws the contender: see `pending.rs`.
 pub async fn acquire(handle: &LockHandle, wait: LockWait, spec: &AcquireSpec) -> Result<Held, LockError> {
     let acquiring = Acquiring { handle, wait, spec, moves_on: Arc::default() };
     if let Some(owner) = &spec.reentrant
@@ -184,7 +184,7 @@ impl Acquiring<'_> {
             }
         }
         let (kv, revision) = self.handle.get(key).await?;
-        if kv.is_none() && Flaw::GrantsToDead.is_put_in() {
+        if kv.is_none() && Flaw::GrantsToDead.is_planted() {
             return Ok(Held { key: key.clone(), token: created, delay_lease: None, revision });
         }
         // With another create_revision the key was deleted, and another call has put it again.

@@ -28,7 +28,7 @@ const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 pub const ACQUIRES_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum QueueKind {
     /// The values of its contenders are documents or empty.
     Lock,
     /// The values belong to the candidates. All contenders are exclusive.
@@ -147,7 +147,7 @@ impl Name {
     }
 
     /// Parses a key below the name. `None`: it is not a contender.
-    pub fn contender(&self, kind: Kind, key: &Key, meta: &Meta, value: &[u8]) -> Option<ContenderKey> {
+    pub fn contender(&self, kind: QueueKind, key: &Key, meta: &Meta, value: &[u8]) -> Option<ContenderKey> {
         self.has_contender(key, meta).then(|| {
             let document = LockDocument::of(kind, value);
             let stands_for = document.as_ref().and_then(|document| document.stands_for.as_deref());
@@ -162,7 +162,7 @@ impl Name {
     }
 
     /// The companion's key, if this is a contender with a companion.
-    pub fn companion_of(&self, kind: Kind, kv: &KeyValue) -> Option<Key> {
+    pub fn companion_of(&self, kind: QueueKind, kv: &KeyValue) -> Option<Key> {
         self.below(&LockDocument::of(kind, &kv.value)?.companion?).ok()
     }
 }
@@ -185,8 +185,8 @@ impl LockDocument {
     }
 
     /// Parses a value. `None`: it means an exclusive contender.
-    pub fn of(kind: Kind, value: &[u8]) -> Option<Self> {
-        if kind == Kind::Election || value.first() != Some(&b'{') || value.len() > DOCUMENT_BYTES_MAX {
+    pub fn of(kind: QueueKind, value: &[u8]) -> Option<Self> {
+        if kind == QueueKind::Election || value.first() != Some(&b'{') || value.len() > DOCUMENT_BYTES_MAX {
             return None;
         }
         let document: Self = serde_json::from_slice(value).ok()?;
@@ -314,7 +314,7 @@ mod tests {
         let bytes = document.encode();
         let golden = r#"{"lock":1,"mode":"permit","permits":3,"owner":"w","metadata":{"a":"b"},"acquires":["1c"],"companion":"30-1c"}"#;
         assert_eq!(bytes, golden);
-        assert_eq!(LockDocument::of(Kind::Lock, &bytes), Some(document));
+        assert_eq!(LockDocument::of(QueueKind::Lock, &bytes), Some(document));
     }
 
     #[test]
@@ -331,13 +331,13 @@ mod tests {
         let shared = LockDocument::new(LockMode::Shared, String::new(), BTreeMap::new(), 1).encode();
         let long = [&shared[..], &b" ".repeat(DOCUMENT_BYTES_MAX)[..]].concat();
         for (kind, value, mode) in [
-            (Kind::Lock, &shared[..], LockMode::Shared),
-            (Kind::Election, &shared[..], LockMode::Exclusive),
-            (Kind::Lock, b"", LockMode::Exclusive),
-            (Kind::Lock, br#"{"lock":2,"mode":"shared"}"#, LockMode::Exclusive),
-            (Kind::Lock, br#"{"lock":1,"mode":"permit"}"#, LockMode::Exclusive),
-            (Kind::Lock, br#"{"mode":"shared"}"#, LockMode::Exclusive),
-            (Kind::Lock, &long[..], LockMode::Exclusive),
+            (QueueKind::Lock, &shared[..], LockMode::Shared),
+            (QueueKind::Election, &shared[..], LockMode::Exclusive),
+            (QueueKind::Lock, b"", LockMode::Exclusive),
+            (QueueKind::Lock, br#"{"lock":2,"mode":"shared"}"#, LockMode::Exclusive),
+            (QueueKind::Lock, br#"{"lock":1,"mode":"permit"}"#, LockMode::Exclusive),
+            (QueueKind::Lock, br#"{"mode":"shared"}"#, LockMode::Exclusive),
+            (QueueKind::Lock, &long[..], LockMode::Exclusive),
         ] {
             let contender = name.contender(kind, &key, &meta, value).unwrap();
             assert_eq!(contender.mode, mode, "{}", value[..value.len().min(60)].escape_ascii());
@@ -352,6 +352,6 @@ mod tests {
         let document = (1..ACQUIRES_MAX as u64).fold(document, |document, nth| document.with(u64::MAX - nth));
         let companion = segment(lease(-1), Some(u64::MAX));
         let document = LockDocument { companion: Some(companion.clone()), stands_for: Some(companion), ..document };
-        assert_eq!(LockDocument::of(Kind::Lock, &document.encode()), Some(document));
+        assert_eq!(LockDocument::of(QueueKind::Lock, &document.encode()), Some(document));
     }
 }

@@ -17,7 +17,7 @@ use quorate_state::outcome::ChangeKind;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::contender::Kind;
+use super::contender::QueueKind;
 use super::error::LockError;
 use super::handle::LockHandle;
 use super::leaders::Leaders;
@@ -72,7 +72,7 @@ impl Follower {
     /// Follows the queue as long as one watch lasts.
     async fn follow(&mut self) -> Result<(), Restart> {
         let mut session = self.handle.call.session(OnContactLoss::Wait);
-        if self.handle.kind == Kind::Lock {
+        if self.handle.kind == QueueKind::Lock {
             // The member's status does not count this watch as a user's. Elections are observed through theirs, so it
             // does.
             session = session.internal();
@@ -188,7 +188,7 @@ impl Follower {
 
     /// Reports the leader to those who observe the election, if the leader or its value has changed.
     async fn note_leader(&self) -> Result<(), Restart> {
-        if self.handle.kind != Kind::Election {
+        if self.handle.kind != QueueKind::Election {
             return Ok(());
         }
         let first = self.queue.first();

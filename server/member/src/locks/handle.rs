@@ -15,7 +15,7 @@ use quorate_state::command::Span;
 use quorate_state::outcome::{KeyValue, Meta};
 use quorate_state::view::ReadError;
 
-use super::contender::{Kind, LockDocument, LockMode, Name};
+use super::contender::{LockDocument, LockMode, Name, QueueKind};
 use super::error::LockError;
 use super::queue::ContenderQueue;
 use super::queues::FollowedQueues;
@@ -24,14 +24,14 @@ use crate::{Call, Freshness, StoreView, Weight, scan};
 
 impl Call {
     pub fn lock(&self, name: &[u8]) -> LockHandle {
-        self.named(Kind::Lock, name)
+        self.named(QueueKind::Lock, name)
     }
 
     pub fn election(&self, name: &[u8]) -> LockHandle {
-        self.named(Kind::Election, name)
+        self.named(QueueKind::Election, name)
     }
 
-    fn named(&self, kind: Kind, name: &[u8]) -> LockHandle {
+    fn named(&self, kind: QueueKind, name: &[u8]) -> LockHandle {
         LockHandle { call: self.clone(), queues: Arc::clone(&self.member.lock_queues), kind, name: Name::new(name) }
     }
 }
@@ -42,7 +42,7 @@ pub struct LockHandle {
     pub(super) queues: Arc<FollowedQueues>,
     /// It makes all reads and writes.
     pub(super) call: Call,
-    pub kind: Kind,
+    pub kind: QueueKind,
     pub name: Name,
 }
 

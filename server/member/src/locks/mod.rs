@@ -25,7 +25,7 @@ mod release;
 mod wait;
 
 pub use acquire::{AcquireSpec, Held, acquire};
-pub use contender::{Kind, LockDocument, LockMode, Name};
+pub use contender::{LockDocument, LockMode, Name, QueueKind};
 pub use error::LockError;
 pub use handle::LockHandle;
 pub use leaders::{Observed, Observer, created_at, proclaim};

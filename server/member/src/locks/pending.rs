@@ -168,12 +168,12 @@ async fn unless_rewritten(
 ) -> Result<(), RequestError> {
     handle.call.member.consensus.wait_revision(revision, Instant::now() + OUTCOME_PATIENCE).await?;
     let (Some(kv), _) = handle.get(key).await? else { return Ok(()) };
-    let is_rewritten = kv.meta.mod_revision != revision && !Flaw::LateCleanUp.is_put_in();
+    let is_rewritten = kv.meta.mod_revision != revision && !Flaw::LateCleanUp.is_planted();
     if is_rewritten || !handle.name.has_contender(key, &kv.meta) {
         return Ok(());
     }
     let mut txn = txn(&kv);
-    if Flaw::LateCleanUp.is_put_in() {
+    if Flaw::LateCleanUp.is_planted() {
         txn.compares.clear();
     }
     handle.call.write_until_known(Command::Txn(txn), OUTCOME_PATIENCE).await?;

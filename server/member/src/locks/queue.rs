@@ -170,7 +170,7 @@ impl ContenderQueue {
 fn holds_next(first: LockMode, holders: usize, next: LockMode) -> bool {
     match (first, next) {
         _ if holders == 0 => true,
-        (LockMode::Exclusive, LockMode::Exclusive) if Flaw::TwoHolders.is_put_in() => holders < 2,
+        (LockMode::Exclusive, LockMode::Exclusive) if Flaw::TwoHolders.is_planted() => holders < 2,
         (LockMode::Shared, LockMode::Shared) => true,
         (LockMode::Permit(permits), LockMode::Permit(others)) => {
             permits == others && u32::try_from(holders).is_ok_and(|holders| holders < permits)

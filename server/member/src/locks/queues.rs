@@ -14,7 +14,7 @@ use quorate_proto::{Key, Revision};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use super::contender::{Kind, LockMode, Name};
+use super::contender::{LockMode, Name, QueueKind};
 use super::error::LockError;
 use super::follower::Follower;
 use super::handle::LockHandle;
@@ -26,7 +26,7 @@ const WAITERS_MAX: usize = 64;
 
 #[derive(Default)]
 pub struct FollowedQueues {
-    followed: Mutex<HashMap<(Kind, Name), Weak<FollowedQueue>>>,
+    followed: Mutex<HashMap<(QueueKind, Name), Weak<FollowedQueue>>>,
     pub(super) cost: Mutex<Cost>,
     pub(super) recent_holds: RecentHolds,
 }
@@ -100,7 +100,7 @@ impl FollowedQueues {
 
     /// Whether a call waits for this lock at this member. False for elections, because their observers follow too.
     pub(super) fn has_waiters(&self, handle: &LockHandle) -> bool {
-        handle.kind == Kind::Lock && self.followed.lock().contains_key(&(handle.kind, handle.name.clone()))
+        handle.kind == QueueKind::Lock && self.followed.lock().contains_key(&(handle.kind, handle.name.clone()))
     }
 
     pub fn len(&self) -> usize {

@@ -94,7 +94,7 @@ impl History for ConsensusHistory {
     fn previous(&self, wanted: &[(Key, Revision)], changed: Revision) -> Result<Vec<Option<KeyValue>>, ReadError> {
         let store = self.consensus.store();
         let view = View::new(store.snapshot())?;
-        let of = |revision: Revision| if Flaw::WrongPrevious.is_put_in() { changed } else { revision };
+        let of = |revision: Revision| if Flaw::WrongPrevious.is_planted() { changed } else { revision };
         wanted.iter().map(|(key, revision)| view.previous(key, of(*revision), changed)).collect()
     }
 

@@ -32,7 +32,8 @@ impl Encoded {
     /// A message whose header has `tag` and `revision`. Its events begin at the first of `bounds`, and end at the
     /// others.
     ///
-    /// # Panics If bytes follow the last event.
+    /// # Panics
+    /// If bytes follow the last event.
     pub fn new(message: Bytes, tag: u64, revision: Revision, bounds: Box<[usize]>) -> Self {
         assert!(bounds.last() == Some(&message.len()), "the last event ends the message");
         Self { message, tag, revision, bounds }

@@ -31,7 +31,7 @@ pub const WINDOW_BYTES_MAX: usize = 16 << 20;
 
 /// Each member has one.
 pub struct Hub {
-    state: Mutex<State>,
+    state: Mutex<HubState>,
     /// The newest published revision, which can be read without the lock.
     newest: AtomicI64,
     next_id: AtomicU64,
@@ -41,7 +41,7 @@ pub struct Hub {
     accounts: latest::Sender<AuthStatus>,
 }
 
-struct State {
+struct HubState {
     window: Window,
     index: Index,
     /// The revision of the store when the hub began. Zero: it has not begun.
@@ -78,7 +78,7 @@ impl Hub {
         let window = Window::new(window_bytes_max, Revision::ZERO);
         let auth = AuthStatus::default();
         Self {
-            state: Mutex::new(State { window, index: Index::default(), base: Revision::ZERO, auth }),
+            state: Mutex::new(HubState { window, index: Index::default(), base: Revision::ZERO, auth }),
             newest: AtomicI64::new(Revision::ZERO.get()),
             next_id: AtomicU64::new(1),
             open: AtomicUsize::new(0),
@@ -239,14 +239,14 @@ impl Hub {
 /// Puts in the bugs of [`Flaw`], which tests must find.
 fn flawed(from: Revision, first: Revision) -> Revision {
     match from {
-        from if from.next() == first && Flaw::WindowEdge.is_put_in() => first,
-        from if Flaw::JointGap.is_put_in() => from.next(),
-        from if Flaw::JointRepeat.is_put_in() && from.get() > 1 => Revision(from.get() - 1),
+        from if from.next() == first && Flaw::WindowEdge.is_planted() => first,
+        from if Flaw::JointGap.is_planted() => from.next(),
+        from if Flaw::JointRepeat.is_planted() && from.get() > 1 => Revision(from.get() - 1),
         from => from,
     }
 }
 
-impl State {
+impl HubState {
     fn publish(&mut self, revision: RevisionChanges) {
         if self.base == Revision::ZERO {
             self.base = Revision(revision.revision.get() - 1);

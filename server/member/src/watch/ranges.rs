@@ -32,9 +32,9 @@ impl End {
     }
 }
 
-type Link = Option<Box<Node>>;
+type Link = Option<Box<RangeNode>>;
 
-struct Node {
+struct RangeNode {
     start: Bytes,
     end: End,
     reach: End,
@@ -44,7 +44,7 @@ struct Node {
     right: Link,
 }
 
-impl Node {
+impl RangeNode {
     fn range(&self) -> (&Bytes, &End) {
         (&self.start, &self.end)
     }
@@ -64,7 +64,7 @@ impl Ranges {
         }
         let (start, reach, priority) = (start.clone(), end.clone(), chance::draw());
         let group = Group::from([(watcher.id(), watcher)]);
-        insert(&mut self.root, Box::new(Node { start, end, reach, priority, group, left: None, right: None }));
+        insert(&mut self.root, Box::new(RangeNode { start, end, reach, priority, group, left: None, right: None }));
     }
 
     pub fn remove(&mut self, start: &Bytes, end: Option<&Bytes>, watcher_id: u64) {
@@ -95,7 +95,7 @@ fn holding<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a Group)) {
     }
 }
 
-fn find<'a>(link: &'a mut Link, range: (&Bytes, &End)) -> Option<&'a mut Node> {
+fn find<'a>(link: &'a mut Link, range: (&Bytes, &End)) -> Option<&'a mut RangeNode> {
     let node = link.as_mut()?;
     match range.cmp(&node.range()) {
         Ordering::Less => find(&mut node.left, range),
@@ -105,7 +105,7 @@ fn find<'a>(link: &'a mut Link, range: (&Bytes, &End)) -> Option<&'a mut Node> {
 }
 
 /// Adds a node whose range is not in the tree.
-fn insert(link: &mut Link, mut new: Box<Node>) {
+fn insert(link: &mut Link, mut new: Box<RangeNode>) {
     match link {
         Some(node) if node.priority >= new.priority => {
             let side = if new.range() < node.range() { &mut node.left } else { &mut node.right };

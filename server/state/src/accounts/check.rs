@@ -43,7 +43,7 @@ pub(crate) struct Check<'c, R> {
 impl<S: Read> Draft<'_, S> {
     /// Refuses a command if its sender lacks a right. While access control is disabled, all commands are allowed.
     pub(crate) fn authorise(&self, who: &Principal, command: &Command) -> Result<(), Stop> {
-        if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_put_in() {
+        if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_planted() {
             return Ok(());
         }
         let mut rights = self.accounts.rights(who, self.head.stamp_ms)?;

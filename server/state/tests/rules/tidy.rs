@@ -1,7 +1,7 @@
 //! Checks rules of docs/architecture.md in the whole workspace: file headers, file sizes, forgotten notes, files
 //! without a module, and paths in documents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 const LINES_MAX: usize = 500;
@@ -256,6 +256,48 @@ fn the_tests_that_guard_against_old_bugs_exist() {
     }
     assert!(count > 80, "only {count} tests were found");
     report("tests that do not exist", &wrong);
+}
+
+/// Each API has its own alias `Result`, as modules of the standard library do.
+#[test]
+fn each_type_of_a_member_has_a_name_of_its_own() {
+    let mut files = BTreeMap::<String, Vec<String>>::new();
+    let is_of_member = |path: &PathBuf| {
+        let shown = shown(path);
+        shown.starts_with("server/")
+            && !shown.starts_with("server/state/")
+            && !is_test(path)
+            && !shown.ends_with("fuzz.rs")
+    };
+    for path in rust_files().into_iter().filter(is_of_member) {
+        for line in std::fs::read_to_string(&path).unwrap().lines() {
+            let item = line.strip_prefix("pub").and_then(|rest| rest.split_once(' ')).map_or(line, |(_, item)| item);
+            if let Some(("struct" | "enum" | "trait" | "type", rest)) = item.split_once(' ') {
+                let name = rest.chars().take_while(char::is_ascii_alphanumeric).collect();
+                files.entry(name).or_default().push(shown(&path));
+            }
+        }
+    }
+    assert!(files.len() > 200, "only {} types were found", files.len());
+    let twice = files.iter().filter(|(name, files)| files.len() > 1 && *name != "Result");
+    report("types with the same name", &twice.map(|(name, files)| format!("{name}: {files:?}")).collect::<Vec<_>>());
+}
+
+/// The tiers name their programs, so another program would be in none.
+#[test]
+fn the_makefile_runs_every_test_program() {
+    let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
+    let tiers: Vec<&str> =
+        makefile.lines().filter(|line| line.contains("$(TEST)")).flat_map(str::split_whitespace).collect();
+    let programs =
+        rust_files().into_iter().filter(|path| is_test(path) && is_crate_root(path) && shown(path).contains("/tests/"));
+    let names: Vec<String> =
+        programs.map(|path| shown(&path).trim_end_matches("/main.rs").rsplit('/').next().unwrap().to_owned()).collect();
+    assert!(names.len() >= 5, "{names:?}");
+    report(
+        "programs in no tier",
+        &names.into_iter().filter(|name| !tiers.contains(&name.as_str())).collect::<Vec<_>>(),
+    );
 }
 
 #[test]

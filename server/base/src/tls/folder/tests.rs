@@ -31,20 +31,20 @@ impl Test {
         std::fs::write(&path, change(std::fs::read_to_string(&path).unwrap())).unwrap();
     }
 
-    fn check(&self, port: Port) -> Result<Certificates, Unusable> {
+    fn check(&self, port: PortKind) -> Result<Certificates, Unusable> {
         Folder::read(self.dir.path()).check(port, NOW)
     }
 
     /// The reason why the certificates are refused for both ports.
     #[track_caller]
     fn refused(&self, what: &str) {
-        for port in [Port::Clients, Port::Peers] {
+        for port in [PortKind::Clients, PortKind::Peers] {
             self.refused_for(port, what);
         }
     }
 
     #[track_caller]
-    fn refused_for(&self, port: Port, what: &str) {
+    fn refused_for(&self, port: PortKind, what: &str) {
         let error = self.check(port).map(|_| ()).unwrap_err().to_string();
         assert!(error.contains(what) && error.starts_with(&*self.dir.path().to_string_lossy()), "{error}");
     }
@@ -57,7 +57,7 @@ fn files_that_people_have_edited_are_accepted() {
     for file in ["ca.crt", "member.crt", "member.key"] {
         test.edit(file, |text| format!("made by hand\r\n{}\r\n", text.replace('\n', "\r\n")));
     }
-    assert_eq!(test.check(Port::Peers).unwrap().own.cert.len(), 1);
+    assert_eq!(test.check(PortKind::Peers).unwrap().own.cert.len(), 1);
     assert_ne!(Folder::read(test.dir.path()).fingerprint(), first, "a change is noticed");
 }
 
@@ -68,16 +68,16 @@ fn a_bundle_may_have_any_order_and_intermediate_authorities() {
     let mut signed = intermediate.sign(&wanted("n1", &["n1.example"]));
     let own = signed.certificate.clone();
     test.write(&signed, &test.authority.certificate());
-    test.refused_for(Port::Peers, "is signed by \"CN=CA two\", but ");
+    test.refused_for(PortKind::Peers, "is signed by \"CN=CA two\", but ");
     signed.certificate = [intermediate.certificate(), own.clone(), test.authority.certificate()].concat();
     test.write(&signed, &test.authority.certificate());
-    let checked = test.check(Port::Peers).unwrap();
+    let checked = test.check(PortKind::Peers).unwrap();
     assert_eq!(crate::tls::pem::encode("CERTIFICATE", &checked.own.cert[0]), own);
     assert_eq!(checked.own.cert.len(), 3);
     // While members change to a new CA, both are trusted.
     let both = [Authority::new("CA three").certificate(), test.authority.certificate()].concat();
     test.write(&signed, &both);
-    assert_eq!(test.check(Port::Peers).unwrap().authorities.len(), 2);
+    assert_eq!(test.check(PortKind::Peers).unwrap().authorities.len(), 2);
 }
 
 #[test]
@@ -100,14 +100,14 @@ fn certificates_of_another_authority_are_refused_for_members() {
     let test = Test::new();
     let (other, same_name) = (Authority::new("CA two"), Authority::new("CA one"));
     test.edit("ca.crt", |_| other.certificate());
-    test.refused_for(Port::Peers, "is signed by \"CN=CA one\", but ");
+    test.refused_for(PortKind::Peers, "is signed by \"CN=CA one\", but ");
     test.edit("ca.crt", |_| same_name.certificate());
-    test.refused_for(Port::Peers, "although both are named \"CN=CA one\"");
+    test.refused_for(PortKind::Peers, "although both are named \"CN=CA one\"");
     // On the client port, `ca.crt` has the CA of the clients. It may be another one, or missing.
-    assert!(test.check(Port::Clients).is_ok());
+    assert!(test.check(PortKind::Clients).is_ok());
     std::fs::remove_file(test.dir.path().join("ca.crt")).unwrap();
-    assert!(test.check(Port::Clients).unwrap().authorities.is_empty());
-    test.refused_for(Port::Peers, "ca.crt does not exist");
+    assert!(test.check(PortKind::Clients).unwrap().authorities.is_empty());
+    test.refused_for(PortKind::Peers, "ca.crt does not exist");
 }
 
 #[test]
@@ -134,12 +134,12 @@ fn a_member_needs_a_certificate_for_both_ends() {
     ] {
         one_end.extended_key_usages = usages;
         test.write(&test.authority.sign(&one_end), &test.authority.certificate());
-        test.refused_for(Port::Peers, what);
+        test.refused_for(PortKind::Peers, what);
     }
     let mut authority = wanted("n1", &["n1.example"]);
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     test.write(&test.authority.sign(&authority), &test.authority.certificate());
-    test.refused_for(Port::Peers, "member.crt is that of a CA");
+    test.refused_for(PortKind::Peers, "member.crt is that of a CA");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn the_end_of_each_file_is_known() {
     let mut short = wanted("n1", &["n1.example"]);
     short.not_after = date_time_ymd(2027, 1, 31);
     test.write(&test.authority.sign(&short), &test.authority.certificate());
-    let lifetimes = test.check(Port::Peers).unwrap().lifetimes;
+    let lifetimes = test.check(PortKind::Peers).unwrap().lifetimes;
     let [own, authority] = &lifetimes[..] else { panic!("{lifetimes:?}") };
     assert!(own.of.ends_with("/member.crt") && authority.of.ends_with("/ca.crt"), "{lifetimes:?}");
     assert_eq!(own.ends, 1_801_353_600);
@@ -161,7 +161,7 @@ fn the_names_of_cert_manager_are_found() {
         let file = |name: &str| test.dir.path().join(format!("{name}.{ending}"));
         std::fs::rename(file("member"), file("tls")).unwrap();
     }
-    assert!(test.check(Port::Peers).unwrap().lifetimes[0].of.ends_with("/tls.crt"));
+    assert!(test.check(PortKind::Peers).unwrap().lifetimes[0].of.ends_with("/tls.crt"));
     std::fs::remove_file(test.dir.path().join("tls.key")).unwrap();
     test.refused("tls.key does not exist");
 }

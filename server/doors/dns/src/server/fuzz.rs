@@ -28,7 +28,7 @@ fn answer(bytes: &[u8], transport: Transport, looked: &FoundService, domain: &Na
         let question =
             Question { name: query.name(), kind: query.query_type(), domain, server: Some([10, 0, 0, 1].into()) };
         let answer = match target_of(&query, domain) {
-            Target::Instances(Instances { ways, .. }) => {
+            DnsTarget::Instances(Instances { ways, .. }) => {
                 ways.iter().find_map(|wanted| question.instances(looked, &wanted.only))
             }
             target => question.without_instances(&target, 7),

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use crate::answer::{Answer, Question, has_below};
-use crate::question::{Instances, Target, parse_name};
+use crate::question::{DnsTarget, Instances, parse_name};
 
 /// The largest UDP answer for a client without EDNS.
 const UDP_BYTES_MIN: u16 = 512;
@@ -47,7 +47,7 @@ pub enum Transport {
     Tcp,
 }
 
-pub struct Answers {
+pub struct NameServer {
     method: KnownMethod,
     domain: Name,
 }
@@ -60,7 +60,7 @@ struct Lookup<'a> {
     refusal: OnceLock<String>,
 }
 
-impl Answers {
+impl NameServer {
     pub fn new(member: &Member, domain: Name) -> Self {
         let method =
             Method { kind: Some(MethodKind::Unary), login: Login::Role(DNS_ROLE), ..Method::new("/dns/Query") };
@@ -124,7 +124,7 @@ impl Lookup<'_> {
     }
 
     /// The answer, including addresses of hosts in our own domain. `None`: the query is refused.
-    async fn found(&self, question: Question<'_>, target: &Target) -> Result<Option<Answer>, DiscoveryError> {
+    async fn found(&self, question: Question<'_>, target: &DnsTarget) -> Result<Option<Answer>, DiscoveryError> {
         let Some(mut answer) = self.of_name(question, target).await? else { return Ok(None) };
         let hosts: HashSet<Name> = std::mem::take(&mut answer.hosts).into_iter().collect();
         for host in hosts.into_iter().take(HOSTS_MAX) {
@@ -167,8 +167,8 @@ impl Lookup<'_> {
     }
 
     /// The answer for one name. `None`: the name is not in our domain, or asks only for services that DNS may not show.
-    async fn of_name(&self, question: Question<'_>, target: &Target) -> Result<Option<Answer>, DiscoveryError> {
-        let Target::Instances(Instances { ways, above }) = target else {
+    async fn of_name(&self, question: Question<'_>, target: &DnsTarget) -> Result<Option<Answer>, DiscoveryError> {
+        let DnsTarget::Instances(Instances { ways, above }) = target else {
             return Ok(question.without_instances(target, self.services.serial()));
         };
         let (mut is_above, mut refused) = (above.is_empty(), 0);
@@ -253,9 +253,9 @@ fn begin(bytes: &[u8], transport: Transport) -> Result<Prepared, ResponseCode> {
 }
 
 /// What the query asks for.
-fn target_of(query: &Query, domain: &Name) -> Target {
+fn target_of(query: &Query, domain: &Name) -> DnsTarget {
     let is_ours = matches!(query.query_class(), DNSClass::IN | DNSClass::ANY);
-    if is_ours { parse_name(query.name(), domain) } else { Target::Elsewhere }
+    if is_ours { parse_name(query.name(), domain) } else { DnsTarget::Elsewhere }
 }
 
 /// Puts the answer into the response. `None`: the query is refused.

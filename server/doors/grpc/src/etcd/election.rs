@@ -90,10 +90,10 @@ fn response(member: &Member, revision: Revision, kv: KeyValue) -> LeaderResponse
     LeaderResponse { header: Some(header(member, revision)), kv: Some(answers::key_value(kv)) }
 }
 
-type Leaders = ReplyStream<LeaderResponse>;
+type EtcdLeaders = ReplyStream<LeaderResponse>;
 
 /// The current leader and each new one. The etcd API does not report that there is no leader.
-async fn observe(call: Call, request: LeaderRequest, metadata: &MetadataMap) -> Result<Leaders, Status> {
+async fn observe(call: Call, request: LeaderRequest, metadata: &MetadataMap) -> Result<EtcdLeaders, Status> {
     let call = call.until(deadline_of(metadata)?);
     let handle = call.election(checked(&request.name)?);
     let begun = Observer::begin(handle, None, wants_leader(metadata)).await;
@@ -110,7 +110,7 @@ async fn observe(call: Call, request: LeaderRequest, metadata: &MetadataMap) -> 
 
 #[tonic::async_trait]
 impl Election for EtcdElection {
-    type ObserveStream = Leaders;
+    type ObserveStream = EtcdLeaders;
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
         waiting(request, campaign).await

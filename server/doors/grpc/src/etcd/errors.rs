@@ -179,7 +179,7 @@ impl From<LimitReached> for EtcdError {
 impl From<ConsensusError> for EtcdError {
     fn from(error: ConsensusError) -> Self {
         match error {
-            ConsensusError::Deadline { .. } if Flaw::InvitesRepeats.is_put_in() => {
+            ConsensusError::Deadline { .. } if Flaw::InvitesRepeats.is_planted() => {
                 Self { code: Code::DeadlineExceeded, text: "context deadline exceeded".into() }
             }
             _ if error.happened() != Happened::No => TIMED_OUT,

@@ -39,12 +39,12 @@ impl<'a> Deleted<'a> {
 }
 
 #[derive(Default)]
-struct Changed<'a> {
+struct ChangedKeys<'a> {
     puts: HashSet<&'a Bytes>,
     deleted: Vec<Deleted<'a>>,
 }
 
-impl<'a> Changed<'a> {
+impl<'a> ChangedKeys<'a> {
     /// Adds a put. `twice` means that it conflicts with an earlier put.
     fn put(&mut self, key: &'a Bytes, twice: bool) -> Result<()> {
         if twice || self.deleted.iter().any(|deleted| deleted.holds(key)) {
@@ -61,8 +61,8 @@ pub fn check(branch: &[pb::RequestOp]) -> Result<()> {
 }
 
 /// The changes of a branch: first its own deletes, then nested transactions, then its own puts.
-fn changed(branch: &[pb::RequestOp]) -> Result<Changed<'_>> {
-    let mut all = Changed::default();
+fn changed(branch: &[pb::RequestOp]) -> Result<ChangedKeys<'_>> {
+    let mut all = ChangedKeys::default();
     for op in branch {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
             all.deleted.push(Deleted::of(delete));

@@ -45,7 +45,7 @@ pub async fn open(call: Call, request: pb::RangeRequest) -> Result<Chunks, EtcdE
         return Ok(cut(answers::range(done, header(call.member(), revision))));
     }
     let asked = query.span.clone();
-    let mut reader = Reader { call, asked, query, chunk_keys: FIRST_KEYS, revision: None, sent: 0, over: false };
+    let mut reader = ChunkReader { call, asked, query, chunk_keys: FIRST_KEYS, revision: None, sent: 0, over: false };
     // An error in the request refuses the call itself, before a stream begins.
     let first = reader.next().await?;
     let others = stream::unfold(Some(reader), |reader| async {
@@ -75,7 +75,7 @@ fn cut(mut answer: pb::RangeResponse) -> Chunks {
 }
 
 /// The part of a range that is still to be read.
-struct Reader {
+struct ChunkReader {
     call: Call,
     /// The whole range of the request. `query` has the part that is left.
     asked: Span,
@@ -86,7 +86,7 @@ struct Reader {
     over: bool,
 }
 
-impl Reader {
+impl ChunkReader {
     async fn next(&mut self) -> Result<pb::RangeStreamResponse, RequestError> {
         let limit = self.query.limit.map_or(self.chunk_keys, |limit| limit.min(self.chunk_keys));
         let chunk = RangeQuery { limit: Some(limit), count_all: false, ..self.query.clone() };

@@ -21,22 +21,22 @@ use crate::etcd::WIRE_VERSION;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
-enum Check {
+enum ProbeCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
 }
 
-const LIVE: &[(&str, Check)] = &[("serializable_read", Check::SerializableRead)];
-const READY: &[(&str, Check)] = &[
-    ("data_corruption", Check::DataCorruption),
-    ("serializable_read", Check::SerializableRead),
-    ("linearizable_read", Check::LinearizableRead),
-    ("non_learner", Check::NonLearner),
+const LIVE: &[(&str, ProbeCheck)] = &[("serializable_read", ProbeCheck::SerializableRead)];
+const READY: &[(&str, ProbeCheck)] = &[
+    ("data_corruption", ProbeCheck::DataCorruption),
+    ("serializable_read", ProbeCheck::SerializableRead),
+    ("linearizable_read", ProbeCheck::LinearizableRead),
+    ("non_learner", ProbeCheck::NonLearner),
 ];
 
-impl Check {
+impl ProbeCheck {
     async fn run(self, call: &Call) -> Result<(), String> {
         let fails_if = |fails: bool, reason: &str| if fails { Err(reason.to_owned()) } else { Ok(()) };
         let member = call.member();
@@ -92,7 +92,7 @@ pub async fn health(call: &Call, head: &Parts) -> Response<Body> {
         (Some((name, _)), _) => Some(format!("ALARM {name}")),
         (None, false) if !call.member().has_leader() => Some("RAFT NO LEADER".to_owned()),
         (None, is_local) => {
-            let check = if is_local { Check::SerializableRead } else { Check::LinearizableRead };
+            let check = if is_local { ProbeCheck::SerializableRead } else { ProbeCheck::LinearizableRead };
             check.run(call).await.err().map(|error| format!("RANGE ERROR:{error}"))
         }
     };

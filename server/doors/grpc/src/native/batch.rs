@@ -75,14 +75,14 @@ struct Pipeline {
     call: Call,
     /// `None` once the client has ended its side.
     requests: Option<Streaming<v1::BatchRequest>>,
-    waiting: Option<Waiting>,
+    waiting: Option<WaitingItems>,
     /// Ends the stream once the items in progress are answered.
     failure: Option<Status>,
     in_flight: FuturesUnordered<BoxFuture<'static, v1::BatchAnswer>>,
 }
 
 /// The items of a message that have not started yet.
-struct Waiting {
+struct WaitingItems {
     /// Each item follows its length.
     encoded: Bytes,
     /// Counts these bytes for the limits of the client.
@@ -120,7 +120,7 @@ impl Pipeline {
             if let Some(Err(reached)) = counted.as_ref().map(|call| call.received(encoded.len())) {
                 return self.fail(Refusal::from(reached).into());
             }
-            self.waiting = Some(Waiting { encoded, _counted: counted });
+            self.waiting = Some(WaitingItems { encoded, _counted: counted });
         }
         for item in items {
             self.start(item);

@@ -106,9 +106,9 @@ fn response(member: &Member, observed: Observed) -> v1::LeaderResponse {
     v1::LeaderResponse { header: Some(member.header(observed.revision)), leader: observed.leader.map(leader) }
 }
 
-type Leaders = ReplyStream<v1::LeaderResponse>;
+type LeaderResponses = ReplyStream<v1::LeaderResponse>;
 
-async fn observe(call: Call, request: v1::ObserveRequest) -> Result<Leaders> {
+async fn observe(call: Call, request: v1::ObserveRequest) -> Result<LeaderResponses> {
     contenders::name(&request.name)?;
     let min_revision = validate::at_revision(request.min_revision)?;
     let handle = call.election(&request.name);
@@ -122,7 +122,7 @@ async fn observe(call: Call, request: v1::ObserveRequest) -> Result<Leaders> {
 
 #[tonic::async_trait]
 impl Election for ElectionService {
-    type ObserveStream = Leaders;
+    type ObserveStream = LeaderResponses;
 
     async fn campaign(&self, mut request: Request<v1::CampaignRequest>) -> Reply<v1::CampaignResponse> {
         let call = call_of(&mut request)?;

@@ -5,7 +5,7 @@ use prost::Message;
 use quorate_base::config::Limits;
 use quorate_fuzzing::{SmallStore, fuzz_requests};
 use quorate_member::discovery::{Filter, InstanceName, Registration, instance_at, maintenance, reported};
-use quorate_member::locks::{Kind, LockDocument, Name};
+use quorate_member::locks::{LockDocument, Name, QueueKind};
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
@@ -88,7 +88,7 @@ fn contend(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Op
             let asked = passed(message, lock::AcquireParams::new)?;
             // Others must read the same mode from the value. Otherwise they would take the lock for exclusive.
             let value = asked.document.encode();
-            assert_eq!(LockDocument::of(Kind::Lock, &value).as_ref(), Some(&asked.document));
+            assert_eq!(LockDocument::of(QueueKind::Lock, &value).as_ref(), Some(&asked.document));
             assert_eq!(asked.document.mode(), asked.mode);
             assert!(is_contender(&asked.name, &asked.key, asked.lease, &value));
             store.apply(None, &Command::Put(Put::new(asked.key, value, asked.owner)));
@@ -119,7 +119,7 @@ fn contend(store: &SmallStore, limits: &Limits, which: u8, message: &[u8]) -> Op
 
 /// Whether a reader of the keys below the name recognises this contender.
 fn is_contender(name: &Name, key: &Key, lease: LeaseId, value: &[u8]) -> bool {
-    name.contender(Kind::Lock, key, &Meta { lease: Some(lease), ..meta() }, value).is_some()
+    name.contender(QueueKind::Lock, key, &Meta { lease: Some(lease), ..meta() }, value).is_some()
 }
 
 fn meta() -> Meta {

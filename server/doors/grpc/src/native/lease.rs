@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _};
 use quorate_base::runtime::due;
-use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
+use quorate_member::{Call, Freshness, StoreView, Weight, any_user, new_lease_id};
 use quorate_proto::v1::lease_server::Lease;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Command, LeaseEnd, Principal};
@@ -133,12 +133,9 @@ async fn list_leases(call: Call, request: v1::ListLeasesRequest) -> Result<v1::L
             Some(validate::lease(id.map_err(|_| Refusal::invalid("the page cursor names no lease"))?)?)
         }
     };
-    let read = call.read_if(
-        Freshness::LINEARIZABLE,
-        |view, who| view.may_ask(who),
-        Weight::Heavy,
-        move |view, who| Ok((visible(view, who, after, limit + 1)?, view.revision())),
-    );
+    let read = call.read_if(Freshness::LINEARIZABLE, any_user, Weight::Heavy, move |view, who| {
+        Ok((visible(view, who, after, limit + 1)?, view.revision()))
+    });
     let (mut leases, revision) = read.await?;
     let mut next_cursor = Bytes::new();
     if leases.len() > limit {

@@ -20,12 +20,12 @@ const PREFACE_BYTES: usize = 24;
 
 /// Counts the beginnings and the ends of requests in HTTP/1. So it is even between two requests.
 #[derive(Clone, Default)]
-pub struct Turn(Arc<AtomicU64>);
+pub struct ExchangeCount(Arc<AtomicU64>);
 
 /// A request in HTTP/1 and its answer. Bytes that arrive afterwards begin another head.
-pub struct Exchange(Turn);
+pub struct Exchange(ExchangeCount);
 
-impl Turn {
+impl ExchangeCount {
     /// The head of a request in HTTP/1 is complete. Keep the result until its answer has ended.
     pub fn exchange(&self) -> Exchange {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -41,7 +41,7 @@ impl Drop for Exchange {
 
 pub struct HeadSocket<S> {
     socket: S,
-    turn: Turn,
+    turn: ExchangeCount,
     /// Bytes that were read to find the version of HTTP. The reader gets them first.
     unread: Bytes,
     is_http1: bool,
@@ -52,7 +52,7 @@ pub struct HeadSocket<S> {
 }
 
 impl<S: AsyncRead + Unpin> HeadSocket<S> {
-    pub fn new(socket: S, turn: Turn) -> Self {
+    pub fn new(socket: S, turn: ExchangeCount) -> Self {
         Self { socket, turn, unread: Bytes::new(), is_http1: false, head_turn: None, head_deadline: None }
     }
 
@@ -122,7 +122,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_reader_gets_the_first_bytes_too() {
-        let (mut socket, mut read) = (HeadSocket::new(&b"ping"[..], Turn::default()), [0; 4]);
+        let (mut socket, mut read) = (HeadSocket::new(&b"ping"[..], ExchangeCount::default()), [0; 4]);
         assert!(!socket.speaks_http1().await.unwrap());
         socket.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"ping");
@@ -131,7 +131,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_head_of_a_request_has_a_deadline() {
         let (mut client, server) = tokio::io::duplex(64);
-        let turn = Turn::default();
+        let turn = ExchangeCount::default();
         let mut socket = HeadSocket::new(server, turn.clone());
         client.write_all(b"GET").await.unwrap();
         assert!(socket.speaks_http1().await.unwrap());

@@ -49,7 +49,7 @@ use crate::native;
 use crate::port::authority::LenientSocket;
 use admission::Admitted;
 use compatible_errors::CompatibleErrors;
-use heads::{Exchange, HEAD_TIMEOUT, HeadSocket, Turn};
+use heads::{Exchange, ExchangeCount, HEAD_TIMEOUT, HeadSocket};
 use methods::Methods;
 
 /// hyper buffers at most this much for a stream whose client does not read.
@@ -112,7 +112,7 @@ impl GrpcDoor {
 
 impl Door for GrpcDoor {
     async fn serve(&self, Accepted { connection, socket, port }: Accepted) -> io::Result<()> {
-        let (member, has_tls, turn) = (Arc::clone(connection.member()), socket.has_tls(), Turn::default());
+        let (member, has_tls, turn) = (Arc::clone(connection.member()), socket.has_tls(), ExchangeCount::default());
         let mut socket = HeadSocket::new(socket, turn.clone());
         let greeted = tokio::select! {
             biased;

@@ -72,7 +72,7 @@ struct Packing<'a, D> {
 impl<D: WatchApi> Packing<'_, D> {
     /// Adds the message that all streams share, if this stream would write the same one. No message may be open.
     fn add_whole(&mut self, picked: &MatchedRevision) -> bool {
-        if picked.changes.len() != picked.item.changes.len() || Flaw::TornTransaction.is_put_in() {
+        if picked.changes.len() != picked.item.changes.len() || Flaw::TornTransaction.is_planted() {
             return false;
         }
         let Some(encoded) = self.shared(picked) else { return false };
@@ -97,7 +97,7 @@ impl<D: WatchApi> Packing<'_, D> {
                 put_event::<D>(&event, &mut self.events);
             }
             self.last = item.revision;
-            if Flaw::TornTransaction.is_put_in() {
+            if Flaw::TornTransaction.is_planted() {
                 self.close(false);
             }
         }

@@ -116,7 +116,7 @@ impl InstanceChecks {
 }
 
 /// The state of the store when a member starts to check.
-struct Loaded {
+struct CheckedInstances {
     checked: Vec<(InstanceName, InstanceChecks)>,
     /// Documents that cannot be read.
     faulty: Vec<(Key, Bytes)>,
@@ -124,9 +124,9 @@ struct Loaded {
     revision: Revision,
 }
 
-fn load(view: &StoreView<'_>) -> Result<Loaded, ReadError> {
+fn load(view: &StoreView<'_>) -> Result<CheckedInstances, ReadError> {
     let (checked, faulty) = (Vec::new(), Vec::new());
-    let mut loaded = Loaded { checked, faulty, members: BTreeSet::new(), revision: view.revision() };
+    let mut loaded = CheckedInstances { checked, faulty, members: BTreeSet::new(), revision: view.revision() };
     scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
         if let Some(name) = instance_at(&kv.key) {
             let checked = InstanceChecks::read(&kv.value);
@@ -159,7 +159,7 @@ struct Checker {
 
 impl Checker {
     /// Makes checks until a watch ends.
-    async fn run(&mut self, loaded: Loaded, wanted: &latest::Sender<bool>) {
+    async fn run(&mut self, loaded: CheckedInstances, wanted: &latest::Sender<bool>) {
         let mut session = self.open(loaded.revision);
         self.members = loaded.members;
         for (name, checked) in loaded.checked {

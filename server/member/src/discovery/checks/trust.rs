@@ -19,7 +19,7 @@ use tokio_rustls::rustls::{
 };
 
 #[derive(Debug)]
-struct Trust {
+struct CheckTrust {
     chains: Arc<WebPkiServerVerifier>,
     trusted: HashSet<CertificateDer<'static>>,
 }
@@ -31,7 +31,7 @@ pub fn client_config(certificates: Vec<CertificateDer<'static>>) -> Result<Clien
     roots.add_parsable_certificates(certificates.iter().cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
     let chains = chains.map_err(|error| format!("TLS: the certificates that this machine trusts: {error}"))?;
-    let trust = Trust { chains, trusted: certificates.into_iter().collect() };
+    let trust = CheckTrust { chains, trusted: certificates.into_iter().collect() };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?.dangerous();
     Ok(builder.with_custom_certificate_verifier(Arc::new(trust)).with_no_client_auth())
@@ -43,7 +43,7 @@ fn may_sign(error: &Error) -> bool {
     other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for CheckTrust {
     fn verify_server_cert(
         &self,
         server: &CertificateDer<'_>,

@@ -27,13 +27,13 @@ fn contenders() {
             assert_eq!(lease_of(name.segment_of(&written).unwrap()), Some(lease));
         }
         let key = Key::new("l/1").unwrap();
-        let contender = name.contender(Kind::Lock, &key, &meta, input).unwrap();
-        let Some(document) = LockDocument::of(Kind::Lock, input) else {
+        let contender = name.contender(QueueKind::Lock, &key, &meta, input).unwrap();
+        let Some(document) = LockDocument::of(QueueKind::Lock, input) else {
             assert_eq!(contender.mode, LockMode::Exclusive);
             return false;
         };
         assert_eq!(contender.mode, document.mode());
-        assert_eq!(LockDocument::of(Kind::Lock, &document.encode()), Some(document));
+        assert_eq!(LockDocument::of(QueueKind::Lock, &document.encode()), Some(document));
         true
     });
 }
