@@ -57,20 +57,22 @@ check: setup
 	@scripts/announce-build
 	$(TEST) --lib --bins --test rules --test in_process --test simulation
 
-test:
+# Tests with processes mostly wait, so six run at once. Their turns (tests/src/turn.rs) keep them from overloading the
+# machine. `--no-run` also builds the examples, which some tests start.
+test: check
 	@scripts/setup tests
-	@scripts/announce-build
-	$(TEST)
+	$(TEST) --no-run
+	$(TEST) --test system --test faults -- --test-threads 6
+	$(TEST) --doc
 
 # A clone has no programs of released versions. Without them the test of upgrades is left out, and the last line says so.
 RELEASED = ../shared/released/*/quorate.xz
 UNRUNNABLE = $(if $(wildcard $(RELEASED)),,a_rolling_upgrade_fails_no_retryable_request)
 
-# `--no-run` also builds the examples, which some tests start.
 test-slow: foreign
 	@scripts/announce-build
 	$(TEST) --no-run
-	$(TEST) --tests -- --ignored $(addprefix --skip ,$(UNRUNNABLE))
+	$(TEST) --tests -- --ignored --test-threads 6 $(addprefix --skip ,$(UNRUNNABLE))
 	$(if $(UNRUNNABLE),@echo "warning: NOT RUN: $(UNRUNNABLE) needs a released program as $(RELEASED)" >&2)
 
 restart: build
