@@ -40,7 +40,7 @@ use crate::leader_call::stream::LeaderStream;
 use crate::log::codec::encode_vote;
 use crate::peers::links::{CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES};
 use crate::peers::rpc_codec as codec;
-use crate::peers::snapshot_send::{Received, Receiver, invalid};
+use crate::peers::snapshot_send::{Received, SnapshotReceiver, invalid};
 use crate::types::TypeConfig;
 
 /// This many connections complete their TLS handshake at the same time. Others wait.
@@ -51,7 +51,7 @@ pub struct PeerService {
     local: Arc<LocalMember>,
     links: Arc<Links>,
     leader_stream: Arc<LeaderStream>,
-    receiver: Arc<Receiver>,
+    receiver: Arc<SnapshotReceiver>,
     acceptor: Arc<Acceptor>,
     data_dir: Arc<DataDir>,
     tasks: Tasks,
@@ -63,7 +63,7 @@ impl PeerService {
     pub fn new(
         links: Arc<Links>,
         leader_stream: Arc<LeaderStream>,
-        receiver: Arc<Receiver>,
+        receiver: Arc<SnapshotReceiver>,
         acceptor: Arc<Acceptor>,
         data_dir: Arc<DataDir>,
         tasks: Tasks,

@@ -140,7 +140,7 @@ async fn hash_prefix(file: &mut File, bytes: u64) -> io::Result<Xxh3> {
 
 /// Receives snapshots, each into a directory below `root`.
 #[derive(Debug)]
-pub struct Receiver {
+pub struct SnapshotReceiver {
     root: PathBuf,
     busy: Arc<Mutex<()>>,
 }
@@ -157,7 +157,7 @@ pub struct Received {
     pub permit: ReceivePermit,
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     /// `root` must be on the file system of the store, because received files are moved there.
     pub fn new(root: PathBuf) -> Arc<Self> {
         Arc::new(Self { root, busy: Arc::default() })

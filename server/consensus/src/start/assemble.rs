@@ -30,7 +30,7 @@ use crate::peers::leader_end::{LeaderEndDetector, Verdicts};
 use crate::peers::links::{Links, LocalMember};
 use crate::peers::network::NetworkFactory;
 use crate::peers::service::PeerService;
-use crate::peers::snapshot_send::Receiver;
+use crate::peers::snapshot_send::SnapshotReceiver;
 use crate::store::read_cache::Caches;
 use crate::store::snapshotter::SnapshotRules;
 use crate::{ApplySink, Consensus, ConsensusStartError, Params};
@@ -85,7 +85,7 @@ impl Assembly {
         let leader_stream = Arc::new(LeaderStream::new(links.clone()));
         let ends = leader_stream.ends();
         let acceptor = Arc::new(Acceptor::open(self.data_dir.clone(), &self.start, self.may_found)?);
-        let (receiver, dir) = (Receiver::new(self.data_dir.snapshots()), self.data_dir.clone());
+        let (receiver, dir) = (SnapshotReceiver::new(self.data_dir.snapshots()), self.data_dir.clone());
         let service =
             PeerService::new(links.clone(), leader_stream.clone(), receiver, acceptor.clone(), dir, tasks.clone());
         let service = Arc::new(service);

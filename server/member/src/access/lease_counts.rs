@@ -15,7 +15,7 @@ use quorate_proto::LeaseId;
 use quorate_state::outcome::LeaseChange;
 use tokio::time::Instant;
 
-use super::limits::{Resource, Sender};
+use super::limits::{RequestSource, Resource};
 
 /// A command is in the log within this time, or never.
 const DOUBT: Duration = Duration::from_mins(1);
@@ -32,14 +32,14 @@ struct CountedLeases {
 
 #[derive(Debug)]
 struct CountedLease {
-    sender: Sender,
+    sender: RequestSource,
     /// This member has applied the grant.
     is_granted: bool,
 }
 
 impl LeaseCounts {
     /// Counts a lease that is about to be granted. False: the id is in use, so the grant will be rejected.
-    pub fn begin(&self, lease: LeaseId, sender: &Sender) -> Result<bool, LimitReached> {
+    pub fn begin(&self, lease: LeaseId, sender: &RequestSource) -> Result<bool, LimitReached> {
         let mut counted = self.0.lock();
         if counted.leases.contains_key(&lease) {
             return Ok(false);
@@ -126,7 +126,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lease_counts_until_it_ends_or_was_never_granted() {
         let limits = UsageLimits { leases: Some(2), ..UsageLimits::default() };
-        let sender = Sender::new(&Arc::new(Usage::of_connection(limits)));
+        let sender = RequestSource::new(&Arc::new(Usage::of_connection(limits)));
         let counts = LeaseCounts::default();
         let begin = |id| counts.begin(lease(id), &sender);
         assert_eq!((begin(1), begin(1), begin(2)), (Ok(true), Ok(false), Ok(true)));

@@ -189,13 +189,13 @@ impl Known {
 
 /// The connection and the user to which a request counts.
 #[derive(Debug, Clone)]
-pub struct Sender {
+pub struct RequestSource {
     connection: Arc<Usage>,
     /// Empty before authentication, and without a user.
     user: OnceLock<Arc<Usage>>,
 }
 
-impl Sender {
+impl RequestSource {
     pub fn new(connection: &Arc<Usage>) -> Self {
         Self { connection: Arc::clone(connection), user: OnceLock::new() }
     }
@@ -274,11 +274,12 @@ mod tests {
     async fn what_is_given_back_can_be_taken_again() {
         let users = Users::new(UsageLimits { watches: Some(3), ..LIMITS });
         let senders = [(); 2].map(|()| {
-            let sender = Sender::new(&Arc::new(Usage::of_connection(LIMITS)));
+            let sender = RequestSource::new(&Arc::new(Usage::of_connection(LIMITS)));
             sender.identify(users.usage(&alice()).unwrap());
             sender
         });
-        let watch = |sender: &Sender| sender.take(Resource::Watches, 0, 1).map_err(|reached| reached.to_string());
+        let watch =
+            |sender: &RequestSource| sender.take(Resource::Watches, 0, 1).map_err(|reached| reached.to_string());
         watch(&senders[0]).unwrap();
         watch(&senders[0]).unwrap();
         let refused = watch(&senders[0]).unwrap_err();
@@ -294,7 +295,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_request_passes_alone() {
-        let sender = Sender::new(&Arc::new(Usage::of_connection(LIMITS)));
+        let sender = RequestSource::new(&Arc::new(Usage::of_connection(LIMITS)));
         let take = |own, more| sender.take(Resource::Bytes, own, more);
         take(0, 90).unwrap();
         take(90, 900).unwrap();

@@ -28,7 +28,7 @@ use tonic::Code;
 
 use super::audit::{AuditLog, Event, KeyNames, Origin};
 use super::lease_counts::LeaseCounts;
-use super::limits::{Resource, Sender, Usage, Users};
+use super::limits::{RequestSource, Resource, Usage, Users};
 use crate::{KnownMethod, Method};
 pub(crate) use step::OpenStep;
 pub(crate) use write::PendingWrite;
@@ -64,7 +64,7 @@ pub struct Meter {
     client: Arc<ClientLink>,
     method: Option<KnownMethod>,
     who: OnceLock<Arc<Principal>>,
-    sender: Sender,
+    sender: RequestSource,
     /// Bytes of the request that are counted.
     bytes: AtomicU64,
     /// The answer has begun. Bytes that arrive now belong to later requests of a stream.
@@ -133,7 +133,7 @@ impl Meters {
 impl ClientLink {
     /// A new call. Without a method, it only counts bytes.
     pub fn meter(self: &Arc<Self>, method: Option<&KnownMethod>) -> Arc<Meter> {
-        Meter::new(self, method.cloned(), Sender::new(&self.usage), OnceLock::new())
+        Meter::new(self, method.cloned(), RequestSource::new(&self.usage), OnceLock::new())
     }
 
     /// The user that the certificate names. There may be no such user.
@@ -159,7 +159,7 @@ impl Meter {
     fn new(
         client: &Arc<ClientLink>,
         method: Option<KnownMethod>,
-        sender: Sender,
+        sender: RequestSource,
         who: OnceLock<Arc<Principal>>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -191,7 +191,7 @@ impl Meter {
 
     /// Counts the buffer of this stream. The gRPC library keeps it as large as the largest message so far.
     pub fn buffer(&self) -> Arc<Self> {
-        Self::new(&self.client, None, Sender::new(&self.client.buffers), OnceLock::new())
+        Self::new(&self.client, None, RequestSource::new(&self.client.buffers), OnceLock::new())
     }
 
     /// Counts more bytes, if this call has fewer.

@@ -16,17 +16,17 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const KEPT: usize = 1_024;
 
 /// A connection drops this once its socket is closed.
-pub type Closed = oneshot::Sender<()>;
+pub type SocketClosed = oneshot::Sender<()>;
 
 #[derive(Default)]
 pub struct Newcomers {
     /// Oldest first.
-    queue: VecDeque<oneshot::Sender<Closed>>,
+    queue: VecDeque<oneshot::Sender<SocketClosed>>,
     forget_at: usize,
 }
 
 /// The place of one connection in the queue. It is empty after the first request.
-pub struct Newcomer(Mutex<Option<oneshot::Receiver<Closed>>>);
+pub struct Newcomer(Mutex<Option<oneshot::Receiver<SocketClosed>>>);
 
 impl Newcomers {
     pub fn add(&mut self) -> Newcomer {
@@ -58,7 +58,7 @@ impl Newcomer {
     }
 
     /// Completes if the connection has to make room.
-    pub async fn displaced(&self) -> Closed {
+    pub async fn displaced(&self) -> SocketClosed {
         let asked = std::future::poll_fn(|cx| match &mut *self.0.lock() {
             Some(asked) => std::pin::Pin::new(asked).poll(cx),
             None => std::task::Poll::Pending,

@@ -28,9 +28,9 @@ fn snapshot() -> Sent {
     Sent { dir, snapshot }
 }
 
-fn receiver() -> (tempfile::TempDir, Arc<Receiver>) {
+fn receiver() -> (tempfile::TempDir, Arc<SnapshotReceiver>) {
     let root = tempfile::tempdir().unwrap();
-    let receiver = Receiver::new(root.path().to_owned());
+    let receiver = SnapshotReceiver::new(root.path().to_owned());
     (root, receiver)
 }
 
@@ -39,7 +39,7 @@ fn offer(sent: &Sent, term: u64) -> Bytes {
     encode_offer(&SnapshotOffer { vote: vote(term), meta: sent.snapshot.meta.clone(), files })
 }
 
-async fn have(receiver: &Receiver, sent: &Sent, term: u64) -> Vec<u64> {
+async fn have(receiver: &SnapshotReceiver, sent: &Sent, term: u64) -> Vec<u64> {
     decode_have(receiver.offer(from(), offer(sent, term)).await.unwrap()).unwrap()
 }
 
@@ -52,12 +52,12 @@ async fn frames(sent: &Sent, term: u64, have: Vec<u64>) -> Vec<Frame> {
     frames
 }
 
-async fn receive(receiver: &Receiver, frames: Vec<Frame>) -> Result<(Vote, Snapshot), Status> {
+async fn receive(receiver: &SnapshotReceiver, frames: Vec<Frame>) -> Result<(Vote, Snapshot), Status> {
     let arrived = receive_in_turn(receiver, frames).await?;
     Ok((arrived.vote, arrived.snapshot))
 }
 
-async fn receive_in_turn(receiver: &Receiver, frames: Vec<Frame>) -> Result<Received, Status> {
+async fn receive_in_turn(receiver: &SnapshotReceiver, frames: Vec<Frame>) -> Result<Received, Status> {
     receiver.receive(from(), futures::stream::iter(frames.into_iter().map(Ok))).await
 }
 
