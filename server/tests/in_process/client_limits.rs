@@ -266,8 +266,10 @@ async fn a_user_has_one_limit_on_all_its_connections_and_refusals_are_recorded()
     );
 
     let lines = until("two refusals in the audit log", || async {
-        let lines: Vec<Value> =
+        let mut lines: Vec<Value> =
             std::fs::read_to_string(&file).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        // The set-up of the accounts has no method.
+        lines.retain(|line| line["call"] != "");
         if lines.len() == 2 { Ok(lines) } else { Err(lines) }
     });
     let lines = lines.await;

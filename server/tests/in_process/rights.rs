@@ -58,6 +58,9 @@ struct Secured {
     routes: Routes,
 }
 
+/// Stands for a caller without credentials.
+const STRANGER: &str = "";
+
 /// The services, for the requests of one user.
 type Services = InterceptedService<Routes, As>;
 
@@ -72,7 +75,8 @@ struct As {
 impl Interceptor for As {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let auth_revision = self.consensus.applied_now().auth.revision;
-        let who = Principal::User { name: self.user.to_owned(), auth_revision };
+        let user = Principal::User { name: self.user.to_owned(), auth_revision };
+        let who = if self.user == STRANGER { Principal::Nobody } else { user };
         request.extensions_mut().insert(self.owner.call_as(who, &self.owner.member().connect(None, None)));
         Ok(request)
     }
@@ -239,7 +243,7 @@ async fn reads_and_writes_need_rights_on_their_keys() {
     secured.nobody("the root", async |services| KvClient::new(services).list(list("/")).await).await;
     secured.nobody("the other branch", async |services| KvClient::new(services).txn(reads("/other")).await).await;
 
-    let without_user = KvClient::new(secured.routes.clone()).get(get("/app/a")).await;
+    let without_user = KvClient::new(secured.services(STRANGER)).get(get("/app/a")).await;
     assert_eq!(without_user.unwrap_err().code(), Code::Unauthenticated);
     secured.server.stop().await;
 }
@@ -250,7 +254,7 @@ async fn a_write_without_a_user_does_not_reach_the_log() {
     let secured = Secured::start().await;
     let log_end = || secured.server.consensus.applied_now().next_index;
     let before = log_end();
-    let refused = KvClient::new(secured.routes.clone()).put(put("/app/a")).await.unwrap_err();
+    let refused = KvClient::new(secured.services(STRANGER)).put(put("/app/a")).await.unwrap_err();
     assert_eq!((refused.code(), log_end()), (Code::Unauthenticated, before));
     let refused = KvClient::new(secured.services(BOB)).put(put("/app/a")).await.unwrap_err();
     assert_eq!((refused.code(), log_end()), (Code::PermissionDenied, before), "nor does one without the right");
@@ -394,9 +398,9 @@ async fn the_cluster_has_rights_of_its_own() {
     let list =
         async |services: Services| ClusterClient::new(services).member_list(v1::MemberListRequest::default()).await;
     assert_eq!(secured.code(BOB, &list).await, Code::Ok);
-    let list = ClusterClient::new(secured.routes.clone()).member_list(v1::MemberListRequest::default()).await;
+    let list = ClusterClient::new(secured.services(STRANGER)).member_list(v1::MemberListRequest::default()).await;
     assert_eq!(list.unwrap_err().code(), Code::Unauthenticated);
-    AdminClient::new(secured.routes.clone()).status(v1::StatusRequest {}).await.unwrap();
+    AdminClient::new(secured.services(STRANGER)).status(v1::StatusRequest {}).await.unwrap();
     secured.server.stop().await;
 }
 
@@ -510,8 +514,9 @@ async fn a_watch_ends_with_its_api_token_even_if_nothing_is_written() {
     let expires_ms = Some(server.tasks.wall_ms() + 3_000);
     let (id, token, _) = quorate_member::access::api_tokens::create(ALICE.to_owned(), expires_ms, String::new());
     secured.change(AccountChange::TokenAdd { id, token }).await;
+    let call = server.call_as(Principal::ApiToken(id));
     let with_token = move |mut request: Request<()>| {
-        request.extensions_mut().insert(Principal::ApiToken(id));
+        request.extensions_mut().insert(call.clone());
         Ok::<_, Status>(request)
     };
     let create = v1::WatchCreate { watch_id: 1, key: "/app/a".into(), ..Default::default() };

@@ -1,6 +1,6 @@
 //! Converts results of the state machine to messages of the native API.
 
-use quorate_consensus::MemberRecord;
+use quorate_member::MemberRecord;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{RangeQuery, Span, Txn, TxnOp};
 use quorate_state::outcome::{Change, ChangeKind, DeleteDone, KeyValue, Meta, PutDone, RangeDone, TxnDone, TxnResult};
