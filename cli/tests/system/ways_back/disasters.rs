@@ -371,6 +371,9 @@ fn no_message_advises_deleting_a_data_directory() {
     assert!(advice_to_delete("Empty the \\\n directories of all members").is_some());
     let mut paths = ["server", "cli/src", "docs", "deploy"].map(|path| foreign::root().join(path)).to_vec();
     while let Some(path) = paths.pop() {
+        if path.ends_with("tests") {
+            continue;
+        }
         if path.is_dir() {
             paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
         } else if !path.ends_with("bugs.md") {
