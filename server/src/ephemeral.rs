@@ -19,7 +19,7 @@ pub struct Ephemeral {
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let quorate = crate::ephemeral().await?;
+/// let quorate = quorate_server::ephemeral().await?;
 /// println!("connect to {}", quorate.endpoint());
 /// # Ok(())
 /// # }
