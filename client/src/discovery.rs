@@ -79,7 +79,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn deregister(&self, service: impl Into<String>, id: impl Into<String>) -> Result<bool> {
-        let request = v1::DeregisterRequest { service: service.into(), id: id.into() };
+        let request = v1::DeregisterRequest { service: service.into(), id: id.into(), lease_id: 0 };
         Ok(self.run(request, CallOptions::default()).await?.deregistered)
     }
 

@@ -198,6 +198,7 @@ impl WatchTask {
         match end.reason() {
             // The missed changes are not readable any more, so the key itself must be read.
             v1::watch_end::Reason::Compacted
+            | v1::watch_end::Reason::OtherCluster
             | v1::watch_end::Reason::Invalid
             | v1::watch_end::Reason::PermissionDenied => entry.uncertain = true,
             v1::watch_end::Reason::Cancelled => {}

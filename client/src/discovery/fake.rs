@@ -115,6 +115,7 @@ impl Registry {
                 self.state.lock().heartbeats += 1;
                 own.clone().unwrap()
             }
+            Message::Leave(_) => panic!("released members do not know Leave"),
         };
         if self.state.lock().silent {
             return None;

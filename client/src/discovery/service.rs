@@ -226,6 +226,7 @@ impl Service {
             zone: self.only_zone.clone(),
             worst: self.worst.wire(),
             after_revision: 0,
+            cluster_id: 0,
         };
         ServiceFollower::new(self.client.clone(), request)
     }

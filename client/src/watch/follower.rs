@@ -201,6 +201,7 @@ fn ended(end: &v1::WatchEnd, address: &str) -> Error {
         if end.message.is_empty() { format!("the watch ended: {:?}", end.reason()) } else { end.message.clone() };
     match end.reason() {
         End::Compacted => Error::Compacted { compact_revision: Revision(end.compact_revision), message },
+        End::OtherCluster => Error::replaced(Revision(end.compact_revision.max(1))),
         End::Invalid => Error::refused(Reason::InvalidArgument, Happened::No, &message, address),
         End::PermissionDenied => Error::refused(Reason::PermissionDenied, Happened::No, &message, address),
         End::Unavailable | End::Cancelled | End::Unspecified => {

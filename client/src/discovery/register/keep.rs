@@ -174,6 +174,7 @@ impl RegistrationTask {
             ttl_ms: if self.permanent { 0 } else { milliseconds(self.ttl) },
             lease_id: self.lease_id,
             permanent: self.permanent,
+            explicit_leave: false,
         })
     }
 
