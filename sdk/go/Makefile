@@ -1,0 +1,65 @@
+# Builds and checks the Go library. OUT keeps the tools between runs, and Go's own caches keep the rest.
+OUT ?= $(abspath ../../target/sdk/go)
+QUORATE_BIN ?= quorate
+export QUORATE_BIN
+# Without the path of the checkout, Go's build cache serves every clone.
+PLAIN := $(shell go env GOFLAGS) -trimpath
+# The linters, the tests, the adapter and the README's program all use -race, so gRPC is compiled only once.
+export GOFLAGS := $(PLAIN) -race
+# By default, the race detector waits 1 s at each exit.
+export GORACE := atexit_sleep_ms=0
+export GOWORK := off
+
+PROTO_DIR := ../../proto
+PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common discovery election kv lease lock watch)
+MODULE := quorate.invalid/quorate
+ARCHIVE := $(OUT)/dist/quorate-go-$(shell sed -n 's/^const Version = "\(.*\)"/\1/p' doc.go).tar.gz
+STUBS := internal/quoratev1
+
+# The version is part of each path, so a new pin installs the tool again.
+GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/protoc-gen-go
+GEN_GRPC := $(OUT)/tools/google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2/protoc-gen-go-grpc
+STATICCHECK := $(OUT)/tools/honnef.co/go/tools/cmd/staticcheck@v0.7.0/staticcheck
+
+.PHONY: verify generate fresh-stubs test adapter package test-install bench
+
+verify: fresh-stubs $(STATICCHECK)
+	@diff -r $(OUT)/stubs/$(STUBS) $(STUBS) || { echo "the stubs are stale; run make -C sdk/go generate"; exit 1; }
+	@files=$$(gofmt -l .) && test -z "$$files" \
+		|| { echo "run gofmt -w on: $$files"; exit 1; }
+	go mod tidy -diff
+	go vet ./...
+	$(STATICCHECK) -checks all ./...
+
+$(OUT)/tools/%:
+	GOBIN=$(@D) GOFLAGS='$(PLAIN)' go install $(*D)
+
+# The stubs name the version of protoc, which would make them differ between machines.
+fresh-stubs: $(GEN_GO) $(GEN_GRPC)
+	rm -rf $(OUT)/stubs && mkdir -p $(OUT)/stubs
+	protoc -I $(PROTO_DIR) --plugin=$(GEN_GO) --plugin=$(GEN_GRPC) \
+		--go_out=module=$(MODULE):$(OUT)/stubs --go-grpc_out=module=$(MODULE):$(OUT)/stubs $(PROTOS)
+	rm $(OUT)/stubs/$(STUBS)/cluster_grpc.pb.go
+	perl -ni -e 'print unless m{^//[-\s]+protoc\s+v}' $(OUT)/stubs/$(STUBS)/*.go
+	printf '// Package quoratev1 has the generated stubs of the API.\npackage quoratev1\n' >$(OUT)/stubs/$(STUBS)/doc.go
+
+generate: fresh-stubs
+	rm -rf $(STUBS) && mkdir -p internal && cp -R $(OUT)/stubs/$(STUBS) $(STUBS)
+
+# The tests mostly wait, so more of them than cores can run at once. verify runs go vet.
+test:
+	go test -vet=off -count=1 -parallel 4 -timeout 5m . ./quoratetest
+
+adapter:
+	go build -o $(OUT)/adapter ./internal/adapter
+
+package:
+	rm -rf $(OUT)/package $(OUT)/dist && mkdir -p $(OUT)/package/quorate-go $(OUT)/dist
+	cp -R *.go go.mod go.sum LICENSE README.md internal quoratetest $(OUT)/package/quorate-go
+	tar -czf $(ARCHIVE) -C $(OUT)/package quorate-go
+
+test-install: package
+	./test-install.sh $(ARCHIVE)
+
+bench:
+	GOFLAGS='$(PLAIN)' go run ./internal/bench

@@ -1,0 +1,155 @@
+// Attempts and retries. A write whose outcome is unknown is repeated only under its write id, or if it is idempotent.
+
+package quorate
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+const (
+	pauseMin = 10 * time.Millisecond
+	// A cluster that has lost its leader elects another within half a second.
+	callPauseMax   = 250 * time.Millisecond
+	streamPauseMax = 500 * time.Millisecond
+	// Background work waits this long after a refusal that only an operator can lift.
+	refusalPause = time.Second
+	// No retry starts with less time than this. It would be cut off, and leave the outcome unknown.
+	lastAttemptMin = 50 * time.Millisecond
+)
+
+// effect says whether a call changes the cluster, so that its outcome can be unknown.
+type effect int
+
+const (
+	reads           effect = iota
+	writesWithID           // A refusal can settle the outcome of earlier attempts.
+	writesWithoutID        // A refusal says nothing about earlier attempts. The request must be idempotent.
+)
+
+// request is one attempt of a call, or the whole life of one stream.
+type request func(ctx context.Context, cn *conn) error
+
+func unary(method string, in, out any) request {
+	return func(ctx context.Context, cn *conn) error {
+		return cn.channel.Invoke(ctx, method, in, out, grpc.StaticMethod())
+	}
+}
+
+// attempt runs do once at the current endpoint, after the handshake and the login.
+func (c *Client) attempt(ctx context.Context, do request) (failure *Error) {
+	if c.alive.Err() != nil {
+		return closedError("client")
+	}
+	cn := c.pool.take()
+	defer func() { c.pool.give(cn, failure) }()
+	token, failure := c.prepare(ctx, cn)
+	if failure != nil {
+		failure = failure.withOutcome(HappenedNo)
+		failure.decisive = false
+		return failure
+	}
+	// The caller's metadata is meant for other servers, and may hold their credentials.
+	if token != "" {
+		ctx = metadata.NewOutgoingContext(ctx, metadata.MD{"authorization": {"Bearer " + token}})
+	} else if _, ok := metadata.FromOutgoingContext(ctx); ok {
+		ctx = metadata.NewOutgoingContext(ctx, nil)
+	}
+	err := do(ctx, cn)
+	if err == nil {
+		cn.quietTicks.Store(0)
+		return nil
+	}
+	failure = cn.explain(ctx, err)
+	if failure.Reason == ErrUnauthenticated && c.login != nil && c.login.refused(token) {
+		failure.temporary = true
+	}
+	return failure
+}
+
+func (c *Client) prepare(ctx context.Context, cn *conn) (token string, failure *Error) {
+	if !cn.connected.Load() {
+		select {
+		case <-cn.ready:
+		case <-ctx.Done():
+			return "", cn.explain(ctx, ctx.Err())
+		}
+	}
+	if cn.failure != nil || c.login == nil {
+		return "", cn.failure
+	}
+	return c.login.token(ctx, cn)
+}
+
+// call repeats do until it succeeds, fails for good, or runs out of time.
+func (c *Client) call(ctx context.Context, kind effect, do request) *Error {
+	now := time.Now()
+	deadline := now.Add(c.timeout)
+	if limit, ok := ctx.Deadline(); ok && limit.Before(deadline) {
+		deadline = limit
+	}
+	total := deadline.Sub(now)
+	perAttempt := total
+	if len(c.pool.endpoints) > 1 {
+		perAttempt = total / 5 * 2
+	}
+	var (
+		last    *Error
+		outcome = HappenedNo
+		pauses  = backoff{limit: callPauseMax}
+	)
+	for left := total; left > 0 && ctx.Err() == nil && c.alive.Err() == nil; left = time.Until(deadline) {
+		attemptCtx, cancel := context.WithTimeout(ctx, min(left, perAttempt))
+		failure := c.attempt(attemptCtx, do)
+		cancel()
+		if failure == nil {
+			return nil
+		}
+		settles := kind == writesWithID && failure.decisive
+		if kind != reads && outcome != HappenedYes && (settles || failure.Happened != HappenedNo) {
+			outcome = failure.Happened
+		}
+		left = time.Until(deadline)
+		if c.pool.isFinal(failure) || failure.retryAfter > 0 && failure.retryAfter >= left {
+			return failure.withOutcome(outcome)
+		}
+		// An attempt that the deadline has cut off says less than the failure before it.
+		if last == nil || left > 0 || failure.Reason != "" {
+			last = failure
+		}
+		pause := pauses.next(failure)
+		if pause+min(total/10, lastAttemptMin) >= left {
+			pause = left
+		}
+		c.sleep(ctx, pause)
+	}
+	if c.alive.Err() != nil {
+		return closedError("client").withOutcome(outcome)
+	}
+	return stopped(ctx, last).withOutcome(outcome)
+}
+
+func (c *Client) read(ctx context.Context, method string, in, out any) error {
+	return c.call(ctx, reads, unary(method, in, out)).orNil()
+}
+
+// backoff gives the pauses between attempts: random times below a limit that doubles.
+type backoff struct {
+	limit    time.Duration
+	failures int
+}
+
+func (b *backoff) next(failure *Error) time.Duration {
+	b.failures++
+	switch {
+	case failure.retryAfter > 0:
+		return failure.retryAfter + rand.N(failure.retryAfter/4)
+	case !failure.temporary:
+		return refusalPause
+	}
+	return rand.N(min(pauseMin<<min(b.failures-1, 10), b.limit))
+}

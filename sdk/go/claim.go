@@ -1,0 +1,113 @@
+// The wait for a lock or a leadership. A claim keeps one id at every member, and so its position in the queue.
+
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	pb "quorate.invalid/quorate/internal/quoratev1"
+)
+
+const defaultLockTTL = 10 * time.Second
+
+// claim is a request for a lock or a leadership.
+type claim struct {
+	label string
+	// ask makes one attempt. waitMs is 0 for a wait without a limit.
+	ask func(ctx context.Context, cn *conn, ttlMs, waitMs uint64) (*pb.AcquireResponse, error)
+	// withdraw leaves the queue, or releases a grant whose answer was lost.
+	withdraw request
+}
+
+// acquire makes g the guard of a granted claim. After an error, no claim stays behind.
+func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) error {
+	if o.err != nil {
+		return o.err
+	}
+	if ctx.Err() != nil {
+		return stopped(ctx, nil)
+	}
+	if err := c.addHolding(); err != nil {
+		return err
+	}
+	var (
+		ttl       = cmp.Or(o.ttl, defaultLockTTL).Truncate(time.Millisecond)
+		requested = time.Now()
+		granted   *pb.AcquireResponse
+	)
+	failure := c.awaitGrant(ctx, o.wait, func(ctx context.Context, cn *conn) (err error) {
+		var waitMs uint64
+		if o.wait != nil {
+			waitMs = milliseconds(max(*o.wait, 0) - time.Since(requested))
+		}
+		granted, err = cl.ask(ctx, cn, milliseconds(ttl), waitMs)
+		return err
+	})
+	if failure != nil {
+		if failure.Happened == HappenedNo {
+			c.holdings.Done()
+		} else {
+			c.dropHolding(ttl, func(ctx context.Context) *Error { return c.call(ctx, writesWithoutID, cl.withdraw) })
+		}
+		return failure.withOutcome(HappenedNo)
+	}
+	g.key, g.token = string(granted.Key), granted.Token
+	g.client, g.ttl, g.ownsKey = c, ttl, true
+	if err := g.begin(ctx, granted.LeaseId, requested, cl.label, ErrLockLost); err != nil {
+		return err
+	}
+	g.watchKey(granted.Header)
+	return nil
+}
+
+// awaitGrant repeats ask until the grant, a refusal or the limit. The outcome of an error says whether a claim may exist.
+func (c *Client) awaitGrant(ctx context.Context, limit *time.Duration, ask request) *Error {
+	// The attempts have no deadline, because a member removes a waiter whose deadline is near.
+	waiting, cancel := context.WithCancel(c.closing)
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+
+	var last *Error
+	outcome := HappenedNo
+	if limit != nil && *limit <= 0 {
+		failure := c.call(waiting, writesWithoutID, ask)
+		if failure == nil || waiting.Err() == nil {
+			return failure
+		}
+		outcome = failure.Happened
+	} else if limit != nil {
+		// The member ends the wait. Its answer gets the time of a call. max guards against an overflow.
+		defer time.AfterFunc(max(*limit, *limit+c.timeout), cancel).Stop()
+	}
+	for pauses := (backoff{limit: callPauseMax}); waiting.Err() == nil; {
+		began := time.Now()
+		failure := c.attempt(waiting, ask)
+		if failure == nil {
+			return nil
+		}
+		if failure.Happened != HappenedNo {
+			outcome = HappenedUnknown
+		}
+		if time.Since(began) > refusalPause {
+			// A member has served this attempt for a while. Its credentials may have been replaced since.
+			pauses.failures = 0
+			failure.temporary = failure.temporary || failure.Reason == ErrUnauthenticated && last == nil
+		}
+		if c.pool.isFinal(failure) {
+			return failure.withOutcome(outcome)
+		}
+		if waiting.Err() == nil {
+			last = failure
+		}
+		// A member keeps the position only for a moment, so the first retry does not pause.
+		if pause := pauses.next(failure); pauses.failures > 1 || failure.retryAfter > 0 {
+			c.sleep(waiting, pause)
+		}
+	}
+	if c.closing.Err() != nil {
+		return closedError("client").withOutcome(outcome)
+	}
+	return stopped(ctx, last).withOutcome(outcome)
+}

@@ -1,0 +1,274 @@
+// The operations of the protocol.
+
+package main
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"io"
+	"iter"
+	"log"
+
+	"quorate.invalid/quorate"
+	"quorate.invalid/quorate/internal/leak"
+)
+
+func (a *adapter) run(ctx context.Context, r *request) (result, error) {
+	q := a.current()
+	switch r.Op {
+	case "connect":
+		var opts []quorate.ClientOption
+		if r.Timeout != nil {
+			opts = append(opts, quorate.WithTimeout(r.Timeout.duration()))
+		}
+		client, err := quorate.Connect(ctx, opts...)
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.client = client
+		return result{}, err
+	case "disconnect":
+		err := q.Close()
+		return result{fields: object{"leftovers": append([]string{}, leak.Find()...)}}, err
+	case "cancel":
+		if cancel, ok := a.cancels.Load(r.Call); ok {
+			cancel.(context.CancelFunc)()
+		}
+		return result{}, nil
+	case "close":
+		return result{}, a.handle(r.Handle).(io.Closer).Close()
+	case "check":
+		return result{}, a.handle(r.Handle).(interface{ Check() error }).Check()
+
+	case "get":
+		kv, err := q.Get(ctx, r.Key)
+		if errors.Is(err, quorate.ErrKeyNotFound) {
+			return result{fields: object{"kv": nil}}, nil
+		}
+		return result{fields: object{"kv": kvJSON(kv)}}, err
+	case "put":
+		done, err := q.Put(ctx, r.Key, string(r.Value), optionsOf[quorate.PutOption](a, r)...)
+		return result{fields: object{"revision": decimal(done.Revision)}}, err
+	case "delete":
+		done, err := q.Delete(ctx, r.Key, optionsOf[quorate.DeleteOption](a, r)...)
+		return result{fields: object{"deleted": done.Count}}, err
+	case "range":
+		return listOf("kvs", q.Range(ctx, r.Prefix), kvJSON)
+	case "list":
+		return listOf("names", q.List(ctx, r.Path), func(child quorate.Child) any { return child.Name })
+	case "txn":
+		return txn(ctx, q, r, optionsOf[quorate.TxnOption](a, r))
+
+	case "lease":
+		lease, err := q.Lease(ctx, r.TTL.duration())
+		if err != nil {
+			return result{}, err
+		}
+		return result{object{"lease_id": decimal(lease.ID())}, lease, lossOf(lease.Context())}, nil
+	case "lock":
+		return held(q.Lock(ctx, r.Name, optionsOf[quorate.LockOption](a, r)...))
+	case "campaign":
+		return held(q.Campaign(ctx, r.Name, string(r.Value), optionsOf[quorate.CampaignOption](a, r)...))
+	case "proclaim":
+		return result{}, a.handle(r.Handle).(*quorate.Leadership).Proclaim(ctx, string(r.Value))
+	case "leader":
+		leader, err := q.Leader(ctx, r.Name)
+		return result{fields: leaderJSON(leader)}, err
+	case "observe":
+		ctx, cancel := context.WithCancel(ctx)
+		return result{handle: closer(cancel), events: eventsOf("leader", q.Observe(ctx, r.Name), leaderJSON)}, nil
+
+	case "watch":
+		watch, err := q.Watch(ctx, r.Key, optionsOf[quorate.WatchOption](a, r)...)
+		if err != nil || r.Unread {
+			return result{handle: watch}, err
+		}
+		return result{handle: watch, events: eventsOf("changes", watch.Changes(ctx), changeJSON)}, nil
+	case "cache":
+		return cache(ctx, q, r.Path)
+	case "snapshot":
+		tree, err := a.handle(r.Handle).(*quorate.Cache).WaitUntil(ctx, r.MinRevision)
+		if err != nil {
+			return result{}, err
+		}
+		kvs := []any{}
+		for kv := range tree.All() {
+			kvs = append(kvs, kvJSON(kv))
+		}
+		return result{fields: object{"revision": decimal(tree.Revision()), "kvs": kvs}}, nil
+
+	case "register":
+		registration, err := q.Register(ctx, quorate.Instance{
+			Service: r.Service, ID: r.Instance, Address: r.Address, Port: r.Port, Tags: r.Tags, Zone: r.Zone, Weight: r.Weight,
+		}, optionsOf[quorate.RegisterOption](a, r)...)
+		return result{handle: registration, events: func(emit emit) {
+			for state := range registration.States(ctx) {
+				emit("state", object{"state": state})
+			}
+		}}, err
+	case "report":
+		return result{}, a.handle(r.Handle).(*quorate.Registration).Report(ctx, r.Health, "")
+	case "service":
+		service, err := q.Service(ctx, r.Service, quorate.Tags(r.Tags...), quorate.PreferZone(r.PreferZone))
+		return result{handle: service}, err
+	case "instances":
+		service, ids := a.handle(r.Handle).(*quorate.Service), []string{}
+		for _, instance := range service.Instances() {
+			ids = append(ids, instance.ID)
+		}
+		return result{fields: object{"ids": ids, "following": service.Following()}}, nil
+	case "pick":
+		service := a.handle(r.Handle).(*quorate.Service)
+		return listOf("ids", func(yield func(quorate.Instance, error) bool) {
+			for n := 0; n < r.Count && yield(service.Pick()); n++ {
+			}
+		}, func(instance quorate.Instance) any { return instance.ID })
+	}
+	log.Panicf("the operation %q is unknown", r.Op)
+	return result{}, nil
+}
+
+// optionsOf turns the optional fields of a request into the options of a call.
+func optionsOf[O any](a *adapter, r *request) (opts []O) {
+	add := func(option any) { opts = append(opts, option.(O)) }
+	if r.TTL != nil {
+		add(quorate.TTL(r.TTL.duration()))
+	}
+	if r.Wait != nil {
+		add(quorate.Wait(r.Wait.duration()))
+	}
+	if r.Lease != 0 {
+		add(quorate.OnLease(a.handle(r.Lease).(*quorate.Lease)))
+	}
+	if r.Guard != 0 {
+		add(quorate.Fenced(a.guard(r.Guard)))
+	}
+	if id, ok := a.writeIDs.Load(r.Repeat); ok && r.Repeat != 0 {
+		add(quorate.Repeat(id.(*quorate.WriteID)))
+	}
+	if r.StartRevision != 0 {
+		add(quorate.FromRevision(r.StartRevision))
+	}
+	switch {
+	case r.Subtree || r.Scope == "subtree":
+		add(quorate.Subtree())
+	case r.Scope == "children":
+		add(quorate.Children())
+	case r.Mode == "shared":
+		add(quorate.Shared())
+	case r.Mode == "permit":
+		add(quorate.Permits(r.Permits))
+	case r.Expect == "absent":
+		add(quorate.IfAbsent())
+	case r.Expect == "present":
+		add(quorate.IfPresent())
+	case r.Expect != "":
+		add(quorate.IfRevision(number(r.Expect)))
+	}
+	return opts
+}
+
+func txn(ctx context.Context, q *quorate.Client, r *request, opts []quorate.TxnOption) (result, error) {
+	txn := quorate.Txn{Then: opsOf(r.Then), Else: opsOf(r.Otherwise)}
+	for _, each := range r.Compares {
+		txn.If = append(txn.If, each.condition())
+	}
+	done, err := q.Txn(ctx, txn, opts...)
+	ran, kvs := r.Otherwise, []any{}
+	if done.Succeeded {
+		ran = r.Then
+	}
+	for i, each := range done.Results {
+		if each.KV != nil {
+			kvs = append(kvs, kvJSON(*each.KV))
+		} else if ran[i].Op == "get" {
+			kvs = append(kvs, nil)
+		}
+	}
+	return result{fields: object{
+		"succeeded": done.Succeeded, "revision": decimal(done.Revision), "replayed": done.Replayed, "kvs": kvs,
+	}}, err
+}
+
+func (c compare) condition() quorate.Compare {
+	switch c.Target {
+	case "version":
+		return quorate.CompareVersion(c.Key, c.Relation, number(c.Operand))
+	case "create_revision":
+		return quorate.CompareCreateRevision(c.Key, c.Relation, number(c.Operand))
+	case "mod_revision":
+		return quorate.CompareModRevision(c.Key, c.Relation, number(c.Operand))
+	}
+	return quorate.CompareValue(c.Key, c.Relation, string(must(hex.DecodeString(c.Operand))))
+}
+
+func opsOf(requests []request) (ops []quorate.Op) {
+	for _, r := range requests {
+		switch r.Op {
+		case "get":
+			ops = append(ops, quorate.OpGet(r.Key))
+		case "put":
+			ops = append(ops, quorate.OpPut(r.Key, string(r.Value)))
+		case "delete":
+			ops = append(ops, quorate.OpDelete(r.Key))
+		}
+	}
+	return ops
+}
+
+type hold interface {
+	Token() int64
+	Key() string
+	Context() context.Context
+}
+
+func held(h hold, err error) (result, error) {
+	if err != nil {
+		return result{}, err
+	}
+	return result{object{"token": decimal(h.Token()), "key": h.Key()}, h, lossOf(h.Context())}, nil
+}
+
+func lossOf(held context.Context) func(emit) {
+	return func(emit emit) {
+		<-held.Done()
+		if !errors.Is(context.Cause(held), quorate.ErrClosed) {
+			emit("lost", object{})
+		}
+	}
+}
+
+func cache(ctx context.Context, q *quorate.Client, path string) (result, error) {
+	cache, err := q.Cache(ctx, path)
+	return result{handle: cache, events: func(emit emit) {
+		reloads := 0
+		for tree := range cache.Snapshots(ctx) {
+			emit("changed", object{"revision": decimal(tree.Revision()), "reset": tree.Reloads() > reloads})
+			reloads = tree.Reloads()
+		}
+		emitFailure(emit, cache.Err())
+	}}, err
+}
+
+func eventsOf[T any](event string, items iter.Seq2[T, error], convert func(T) object) func(emit) {
+	return func(emit emit) {
+		for item, err := range items {
+			if emitFailure(emit, err); err == nil {
+				emit(event, convert(item))
+			}
+		}
+	}
+}
+
+func emitFailure(emit emit, err error) {
+	if err != nil && !errors.Is(err, quorate.ErrClosed) && !errors.Is(err, context.Canceled) {
+		emit("error", object{"error": errorJSON(err)})
+	}
+}
+
+type closer func()
+
+func (f closer) Close() error {
+	f()
+	return nil
+}

@@ -1,0 +1,2 @@
+// Package quoratev1 has the generated stubs of the API.
+package quoratev1

@@ -1,0 +1,306 @@
+// Keeps an instance registered. Each stream continues the same lease, so a move to another member leaves no gap.
+
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"iter"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "quorate.invalid/quorate/internal/quoratev1"
+)
+
+const (
+	defaultInstanceTTL = 15 * time.Second
+	healthNoteBytesMax = 1024
+)
+
+// RegistrationState says whether callers can find a registered instance.
+type RegistrationState string
+
+// The states of a [Registration]. [Client.Register] returns when the first one is over.
+const (
+	Registering RegistrationState = "registering" // No member has answered yet.
+	Registered  RegistrationState = "registered"  // The cluster has confirmed the registration.
+	Interrupted RegistrationState = "interrupted" // No member confirms it now, but callers still find the instance.
+	Lost        RegistrationState = "lost"        // Callers may no longer find it. The client registers it again.
+	Ended       RegistrationState = "ended"       // The registration was closed.
+)
+
+// stateLink is an element of the list of states. Readers follow the list, so they miss no state.
+type stateLink struct {
+	state   RegistrationState
+	next    *stateLink
+	hasNext chan struct{}
+}
+
+// Registration keeps an instance registered until Close. If the program dies, the instance disappears after its [TTL].
+type Registration struct {
+	client  *Client
+	ttl     time.Duration
+	started chan *Error
+	leaving context.Context
+	leave   context.CancelFunc
+	done    chan struct{}
+	result  error
+
+	// Only the goroutine of run uses these.
+	leaseID  int64
+	mayExist bool
+	pauses   backoff
+
+	mu        sync.Mutex
+	instance  *pb.Instance // Replaced, and never changed.
+	link      *stateLink
+	failure   *Error
+	confirmed time.Time // When the last confirmed message was sent.
+	expiry    *time.Timer
+}
+
+// Register announces an instance, and returns once the cluster lists it.
+//
+// After a crash, the program's earlier registration keeps the id until its TTL is over. So Register waits for the TTL and
+// the timeout of a call before it fails with [ErrInstanceExists].
+func (c *Client) Register(ctx context.Context, instance Instance, opts ...RegisterOption) (*Registration, error) {
+	o := collect(opts)
+	o.require(o.ttl == 0 || o.ttl >= time.Second, "the TTL of an instance is "+o.ttl.String()+"; it must be at least 1s")
+	wire, err := instance.wire()
+	if err = cmp.Or(err, o.err); err == nil {
+		err = c.addHolding()
+	}
+	if err != nil {
+		return nil, err
+	}
+	r := &Registration{
+		client: c, ttl: cmp.Or(o.ttl, defaultInstanceTTL), instance: wire, leaseID: int64(randomID()),
+		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
+		link: &stateLink{state: Registering, hasNext: make(chan struct{})},
+	}
+	r.leaving, r.leave = context.WithCancel(c.closing)
+	r.expiry = time.AfterFunc(r.ttl, r.expire)
+	c.spawn(r.run)
+	if err := c.awaitStart(ctx, r.ttl+c.timeout, r.started, r.lastFailure); err != nil {
+		r.leave()
+		if last := r.lastFailure(); last != nil && last.Reason == ErrInstanceExists && ctx.Err() == nil {
+			return nil, last
+		}
+		return nil, err
+	}
+	return r, nil
+}
+
+func (r *Registration) run() {
+	c := r.client
+	defer c.holdings.Done()
+	defer close(r.done)
+	for r.leaving.Err() == nil {
+		ctx, abandon := context.WithCancelCause(c.alive)
+		late := time.AfterFunc(patience(r.ttl), func() { abandon(errLate) })
+		failure := c.attempt(ctx, func(ctx context.Context, cn *conn) error { return r.serve(ctx, cn, late) })
+		late.Stop()
+		abandon(nil)
+		if failure != nil {
+			c.sleep(r.leaving, r.failed(failure.withOutcome(HappenedNo)))
+		}
+	}
+	if r.mayExist {
+		// The lease id protects a successor with the same instance id.
+		instance := r.current()
+		in := &pb.DeregisterRequest{Service: instance.Service, Id: instance.Id, LeaseId: r.leaseID}
+		r.result = c.call(c.alive, writesWithoutID, unary(pb.Discovery_Deregister_FullMethodName, in, new(pb.DeregisterResponse))).orNil()
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.expiry.Stop()
+	r.enter(Ended)
+}
+
+// serve runs one stream, with one unanswered message at a time. late abandons the stream. Nil means that the instance
+// has left.
+func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) error {
+	s, err := openStream(ctx, cn, pb.Discovery_Register_FullMethodName)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	answers, ended := make(chan *pb.RegisterResponse, 1), make(chan error, 1)
+	r.client.spawn(func() {
+		for {
+			answer := new(pb.RegisterResponse)
+			if err := s.receive(answer); err != nil {
+				ended <- err
+				return
+			}
+			offer(answers, answer)
+		}
+	})
+	r.mayExist = true
+	var registered *pb.Instance // The instance as this stream has sent it. Nil if it must be sent.
+	for {
+		isWhole, sent := registered == nil, time.Now()
+		late.Reset(patience(r.ttl))
+		if isWhole {
+			registered = r.current()
+			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Register{Register: &pb.RegisterInstance{
+				Instance: registered, TtlMs: milliseconds(r.ttl), LeaseId: r.leaseID, ExplicitLeave: true,
+			}}})
+		} else {
+			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}})
+		}
+		select {
+		case err := <-ended:
+			return err
+		case answer := <-answers:
+			late.Stop()
+			r.confirm(answer, sent)
+			if (isWhole || answer.Renewed) && registered != r.current() {
+				// The member has stored a health that a report has replaced since.
+				registered = nil
+				continue
+			}
+		}
+		select {
+		case err := <-ended:
+			return err
+		case <-time.After(r.ttl/3 - elapsed(sent)):
+		case <-r.leaving.Done():
+			late.Reset(patience(r.ttl))
+			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Leave{Leave: &pb.Leave{}}})
+			if err := <-ended; err != io.EOF {
+				return err
+			}
+			r.mayExist = false
+			return nil
+		}
+	}
+}
+
+func (r *Registration) confirm(answer *pb.RegisterResponse, sent time.Time) {
+	r.leaseID, r.pauses.failures = answer.LeaseId, 0
+	for _, warning := range answer.Warnings {
+		r.client.logger.Warn("quorate: "+warning, "instance", r.current().Id)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.confirmed, r.failure = sent, nil
+	r.expiry.Reset(safeLife(r.ttl) - elapsed(sent))
+	r.enter(Registered)
+	offer(r.started, nil)
+}
+
+// failed returns the pause before the next stream.
+func (r *Registration) failed(failure *Error) time.Duration {
+	isFinal, pause := r.client.pool.isFinal(failure), r.pauses.next(failure)
+	switch failure.Reason {
+	case ErrLeaseNotFound:
+		r.leaseID, isFinal, pause = int64(randomID()), false, pauseMin*time.Duration(min(r.pauses.failures, 50))
+	case ErrInstanceExists:
+		r.mayExist, isFinal, pause = false, false, callPauseMax
+	}
+	r.mu.Lock()
+	isFirst := r.link.state == Registering
+	isNews := r.failure == nil || r.failure.Reason != failure.Reason
+	r.failure = failure
+	if r.link.state == Registered && r.leaving.Err() == nil {
+		r.enter(Interrupted)
+	}
+	if !isFirst && (failure.Reason == ErrInstanceExists || failure.Reason == ErrLeaseNotFound) {
+		r.enter(Lost)
+	}
+	r.mu.Unlock()
+	if isFirst && isFinal {
+		offer(r.started, failure)
+	} else if isNews && (isFinal || failure.Reason == ErrInstanceExists) {
+		r.client.logger.Warn("quorate: cannot register the instance; trying again", "instance", r.current().Id, "error", failure)
+	}
+	return pause
+}
+
+func (r *Registration) expire() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if state := r.link.state; (state == Registered || state == Interrupted) && elapsed(r.confirmed) >= safeLife(r.ttl) {
+		r.enter(Lost)
+	}
+}
+
+func (r *Registration) enter(state RegistrationState) {
+	if last := r.link; last.state != state {
+		r.link = &stateLink{state: state, hasNext: make(chan struct{})}
+		last.next = r.link
+		close(last.hasNext)
+	}
+}
+
+func (r *Registration) current() *pb.Instance {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.instance
+}
+
+func (r *Registration) lastFailure() *Error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failure
+}
+
+func (r *Registration) lastLink() *stateLink {
+	r.expire()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.link
+}
+
+// State returns the present state.
+func (r *Registration) State() RegistrationState { return r.lastLink().state }
+
+// States yields the present state, and then every later one. The loop ends with ctx, or after [Ended].
+func (r *Registration) States(ctx context.Context) iter.Seq[RegistrationState] {
+	return func(yield func(RegistrationState) bool) {
+		for link := r.lastLink(); yield(link.state) && link.state != Ended; link = link.next {
+			select {
+			case <-link.hasNext:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// Err returns why the last attempt failed, or nil while the cluster confirms the registration.
+func (r *Registration) Err() error { return r.lastFailure().orNil() }
+
+// Report sets the health of the instance, with a note for people. Even after an error, the client uses this health
+// whenever it must register the instance again. Report is safe to repeat.
+func (r *Registration) Report(ctx context.Context, health Health, note string) error {
+	wire, known := healths[health]
+	switch {
+	case !known:
+		return unknownHealth(health)
+	case len(note) > healthNoteBytesMax || !utf8.ValidString(note):
+		return invalid("the note must be UTF-8 of at most %d bytes", healthNoteBytesMax)
+	case r.leaving.Err() != nil:
+		return closedError("registration")
+	}
+	r.mu.Lock()
+	instance := proto.CloneOf(r.instance)
+	instance.Health, instance.HealthNote = wire, note
+	r.instance = instance
+	r.mu.Unlock()
+	in := &pb.ReportHealthRequest{Service: instance.Service, Id: instance.Id, Health: wire, Note: note}
+	return r.client.call(ctx, writesWithoutID, unary(pb.Discovery_ReportHealth_FullMethodName, in, new(pb.ReportHealthResponse))).orNil()
+}
+
+// Close removes the instance. After an error, the instance disappears when its TTL is over.
+// Later calls return the same result.
+func (r *Registration) Close() error {
+	r.leave()
+	<-r.done
+	return r.result
+}

@@ -1,0 +1,182 @@
+// The settings of a client: variables of the environment, and options that replace them.
+
+package quorate
+
+import (
+	"cmp"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+)
+
+const (
+	defaultPort    = "2379"
+	defaultTimeout = 5 * time.Second
+)
+
+// A ClientOption replaces a setting that the client otherwise takes from a QUORATE_* variable.
+type ClientOption func(*settings)
+
+// settings holds the values of the variables, by their names without QUORATE_.
+type settings struct {
+	given             map[string]string
+	ignoreEnvironment bool
+	logger            *slog.Logger
+}
+
+func (s *settings) get(name string) string {
+	if value, ok := s.given[name]; ok || s.ignoreEnvironment {
+		return value
+	}
+	return os.Getenv("QUORATE_" + name)
+}
+
+// path also expands "~/", which a shell leaves alone in quotes.
+func (s *settings) path(name string) string {
+	path := s.get(name)
+	if rest, ok := strings.CutPrefix(path, "~/"); ok {
+		if home, err := os.UserHomeDir(); err == nil {
+			return filepath.Join(home, rest)
+		}
+	}
+	return path
+}
+
+func set(pairs ...string) ClientOption {
+	return func(s *settings) {
+		for pair := range slices.Chunk(pairs, 2) {
+			s.given[pair[0]] = pair[1]
+		}
+	}
+}
+
+// setCredentials replaces all credentials, so that those of two sources are never mixed.
+func setCredentials(pairs ...string) ClientOption {
+	return set(append([]string{"USER", "", "PASSWORD", "", "PASSWORD_FILE", "", "TOKEN", "", "TOKEN_FILE", ""}, pairs...)...)
+}
+
+// WithEndpoints sets the client addresses of members, such as "10.0.0.1:2379". The scheme "https://" turns on TLS.
+// The default is QUORATE_ENDPOINTS, or else 127.0.0.1:2379.
+func WithEndpoints(endpoints ...string) ClientOption {
+	// The comma makes an empty list an error instead of the default.
+	return set("ENDPOINTS", strings.Join(endpoints, ",")+",")
+}
+
+// WithTimeout limits each call, including its retries. A context can only shorten this time.
+// The default is QUORATE_TIMEOUT, or else 5 s.
+func WithTimeout(timeout time.Duration) ClientOption { return set("TIMEOUT", timeout.String()) }
+
+// WithTLSDir turns on TLS with the files of dir: ca.crt, and client.crt and client.key (or tls.crt and tls.key) if they
+// exist. The default is QUORATE_TLS_DIR.
+func WithTLSDir(dir string) ClientOption { return set("TLS_DIR", dir, "CA", "", "CERT", "", "KEY", "") }
+
+// WithCA turns on TLS, and trusts only the certificates in file. The default is QUORATE_CA, or else the system's CAs.
+func WithCA(file string) ClientOption { return set("CA", file) }
+
+// WithCertificate turns on TLS, and presents a client certificate. keyFile may be empty if certFile has the key.
+// The defaults are QUORATE_CERT and QUORATE_KEY.
+func WithCertificate(certFile, keyFile string) ClientOption {
+	return set("CERT", certFile, "KEY", keyFile)
+}
+
+// WithServerName turns on TLS, and expects name in the certificates of members. The default is QUORATE_SERVER_NAME, or
+// else the host of each endpoint.
+func WithServerName(name string) ClientOption { return set("SERVER_NAME", name) }
+
+// WithUser logs in with a password. The defaults are QUORATE_USER and QUORATE_PASSWORD.
+func WithUser(name, password string) ClientOption {
+	return setCredentials("USER", name, "PASSWORD", password)
+}
+
+// WithPasswordFile logs in with the first line of file, which is read before each login.
+// The defaults are QUORATE_USER and QUORATE_PASSWORD_FILE.
+func WithPasswordFile(user, file string) ClientOption {
+	return setCredentials("USER", user, "PASSWORD_FILE", file)
+}
+
+// WithToken uses an API token. The default is QUORATE_TOKEN.
+func WithToken(token string) ClientOption { return setCredentials("TOKEN", token) }
+
+// WithTokenFile uses the API token in the first line of file, also after it was replaced.
+// The default is QUORATE_TOKEN_FILE.
+func WithTokenFile(file string) ClientOption { return setCredentials("TOKEN_FILE", file) }
+
+// WithLogger sets where the client reports failures that no call returns. The default is [slog.Default].
+func WithLogger(logger *slog.Logger) ClientOption { return func(s *settings) { s.logger = logger } }
+
+// WithoutEnvironment ignores all QUORATE_* variables.
+func WithoutEnvironment() ClientOption { return func(s *settings) { s.ignoreEnvironment = true } }
+
+func (s *settings) timeout() (time.Duration, error) {
+	text := strings.ReplaceAll(s.get("TIMEOUT"), " ", "")
+	if text == "" {
+		return defaultTimeout, nil
+	}
+	timeout, err := time.ParseDuration(text)
+	if err != nil {
+		timeout, err = time.ParseDuration(strings.TrimRight(text, ".") + "s")
+	}
+	if err != nil || timeout <= 0 {
+		return 0, invalid("the timeout %q is not a positive duration; write QUORATE_TIMEOUT as 5s or 500ms", text)
+	}
+	return timeout, nil
+}
+
+// endpoints returns host:port of each member, and whether one of them asks for TLS.
+func (s *settings) endpoints() (addresses []string, secure bool, err error) {
+	list := s.get("ENDPOINTS")
+	if list == "" && s.get("AT") != "" {
+		return nil, false, invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS")
+	}
+	isSeparator := func(r rune) bool { return r == ',' || unicode.IsSpace(r) }
+	for _, given := range strings.FieldsFunc(cmp.Or(list, "127.0.0.1"), isSeparator) {
+		address, https, err := parseEndpoint(given)
+		if err != nil {
+			return nil, false, err
+		}
+		if secure = secure || https; !slices.Contains(addresses, address) {
+			addresses = append(addresses, address)
+		}
+	}
+	if len(addresses) == 0 {
+		return nil, false, invalid("the list of endpoints is empty; give host:port of at least one member")
+	}
+	return addresses, secure, nil
+}
+
+func parseEndpoint(given string) (address string, https bool, err error) {
+	wrong := func(why string) (string, bool, error) {
+		return "", false, invalid("the endpoint %q %s; write it as host:port", given, why)
+	}
+	if strings.Contains(given, "@") {
+		// The endpoint may contain a password, so the error does not repeat it.
+		return "", false, invalid("an endpoint has a user name; write it as host:port, and set QUORATE_USER")
+	}
+	bare := given
+	if scheme, rest, ok := strings.Cut(given, "://"); ok {
+		if bare, https = rest, strings.EqualFold(scheme, "https"); !https && !strings.EqualFold(scheme, "http") {
+			return wrong("has a scheme other than http and https")
+		}
+	}
+	if bare = strings.TrimRight(bare, "/"); strings.ContainsAny(bare, "/?#") {
+		return wrong("has a path")
+	}
+	host, port, err := net.SplitHostPort(bare)
+	if err != nil {
+		host, port = strings.TrimSuffix(strings.TrimPrefix(bare, "["), "]"), defaultPort
+	}
+	if _, err := netip.ParseAddr(host); err != nil && (host == "" || strings.ContainsAny(host, `:[]%"';`)) {
+		return wrong("has no valid host")
+	}
+	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
+		return wrong("has an invalid port")
+	}
+	return net.JoinHostPort(host, port), https, nil
+}
