@@ -1,0 +1,68 @@
+# Builds and checks the TypeScript library. All work happens in a copy below OUT, so the source tree stays clean.
+
+OUT ?= $(abspath ../../target/sdk/typescript)
+QUORATE_BIN ?= quorate
+export QUORATE_BIN
+
+WORK := $(OUT)/work
+BIN := $(OUT)/node_modules/.bin
+CODE := src test examples conformance bench eslint.config.js
+FILES := $(CODE) package.json tsconfig.json README.md
+PINS := package.json package-lock.json .npmrc
+# admin.proto imports cluster.proto.
+PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common discovery election kv lease lock watch)
+PRETTIER := $(BIN)/prettier --log-level warn $(CODE) '!src/gen'
+TARBALL := $(OUT)/dist/quorate-$(shell sed -n 's/^  "version": "\(.*\)",/\1/p' package.json).tgz
+STRIP_ADDRESSES := const file = process.argv[1]; \
+	const keep = (name, value) => (name === "funding" || name === "resolved" ? undefined : value); \
+	fs.writeFileSync(file, JSON.stringify(JSON.parse(fs.readFileSync(file), keep), null, 2) + "\n")
+
+stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
+	--es_opt=target=ts,import_extension=js $(PROTOS)
+
+.PHONY: verify generate format test adapter package test-install bench tools build
+.NOTPARALLEL:
+
+# A change of any file or tool empties WORK, so the mark is that of exactly this code.
+verify: build
+	cd $(WORK) && { [ -e .linted ] || { $(PRETTIER) --check && $(BIN)/eslint --max-warnings 0 && touch .linted; }; }
+	! grep -n '://' package-lock.json || { echo "the lock file has addresses; run make format"; exit 1; }
+	rm -rf $(OUT)/stubs && $(call stubs,$(OUT)/stubs)
+	diff -r src/gen $(OUT)/stubs || { echo "the stubs are out of date; run make generate"; exit 1; }
+
+generate: tools
+	rm -rf src/gen && $(call stubs,src/gen)
+
+# .npmrc keeps download addresses out of the lock file. This also removes those of sponsors.
+format: tools
+	$(PRETTIER) --write
+	node -e '$(STRIP_ADDRESSES)' package-lock.json
+
+test: build
+	cd $(WORK) && node --test --test-reporter=spec --test-timeout=180000 dist/test/*.test.js
+
+adapter: build
+	printf '#!/bin/sh\nexec node "%s"\n' $(WORK)/dist/conformance/adapter.js > $(OUT)/adapter
+	chmod +x $(OUT)/adapter
+
+package: build
+	rm -rf $(OUT)/dist && mkdir -p $(OUT)/dist && cp ../../LICENSE $(WORK)
+	cd $(WORK) && npm pack --ignore-scripts --loglevel=error --pack-destination $(OUT)/dist
+
+test-install: package
+	cd $(WORK) && TARBALL=$(TARBALL) SOURCE=$(CURDIR) node --test --test-reporter=spec dist/test/install.js
+
+bench: build
+	node $(WORK)/dist/bench/bench.js
+
+tools:
+	@mkdir -p $(OUT)
+	@cat $(PINS) | cmp -s - $(OUT)/node_modules/.pins || { cp $(PINS) $(OUT) && \
+		(cd $(OUT) && npm ci --ignore-scripts --prefer-offline --loglevel=error) && \
+		cat $(PINS) > $(OUT)/node_modules/.pins; }
+
+# Compiles and checks the types, unless the last build had the same files and tools.
+build: tools
+	@sum=$$(find $(FILES) $(PINS) -type f | LC_ALL=C sort | xargs sha256sum | sha256sum); \
+	[ "$$sum" = "$$(cat $(WORK)/.sum 2>/dev/null)" ] || { rm -rf $(WORK) && mkdir $(WORK) && cp -R $(FILES) $(WORK) && \
+		(cd $(WORK) && echo tsc && $(BIN)/tsc) && echo "$$sum" > $(WORK)/.sum; }

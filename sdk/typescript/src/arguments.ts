@@ -1,0 +1,64 @@
+// Checks and converts the arguments of callers. Programs in plain JavaScript have no compiler that does it.
+
+import { randomBytes } from "node:crypto";
+import { inspect } from "node:util";
+
+import { invalid } from "./errors.js";
+import type { Bytes } from "./types.js";
+
+/** Copies the bytes, so that all attempts send the same request even if the caller reuses its buffer. */
+export function bytesOf(name: string, given: Bytes): Uint8Array {
+  if (given instanceof Uint8Array) return Buffer.from(given);
+  if (typeof given !== "string") throw invalid(`${name} must be a string or a Uint8Array, not ${typeof given}`);
+  if (!given.isWellFormed()) throw invalid(`${name} has half of a surrogate pair; pass a Uint8Array for raw bytes`);
+  return Buffer.from(given);
+}
+
+export function textOf(bytes: Uint8Array): string {
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
+}
+
+export function stringOf(name: string, given: string): string {
+  if (typeof given !== "string") throw invalid(`${name} must be a string, not ${inspect(given)}`);
+  return given;
+}
+
+export function stringsOf(name: string, given: readonly string[] = []): string[] {
+  if (!Array.isArray(given)) throw invalid(`${name} must be an array of strings, not ${inspect(given)}`);
+  return given.map((each: string) => stringOf(`each of ${name}`, each));
+}
+
+/** Rounds up to whole milliseconds. Members take 0 as a request for their default, so it is refused unless allowed. */
+export function millisecondsOf(name: string, given: number, min = 1): number {
+  const ms = Math.ceil(given);
+  if (typeof given !== "number" || !Number.isSafeInteger(ms) || given < 0 || ms < min) {
+    throw invalid(`${name} must be a number of milliseconds, at least ${min}, not ${inspect(given)}`);
+  }
+  return ms;
+}
+
+export function countOf(name: string, given: number, max: number): number {
+  if (!Number.isInteger(given) || given < 1 || given > max) {
+    throw invalid(`${name} must be a whole number from 1 to ${max}, not ${inspect(given)}`);
+  }
+  return given;
+}
+
+export function bigintOf(name: string, given: bigint): bigint {
+  if (typeof given !== "bigint" || BigInt.asIntN(64, given) !== given) {
+    throw invalid(`${name} must be a bigint of 64 bits, such as 12n, not ${inspect(given)}`);
+  }
+  return given;
+}
+
+export function choiceOf<K extends string, V>(name: string, given: K, choices: Readonly<Record<K, V>>): V {
+  if (!Object.hasOwn(choices, given)) {
+    throw invalid(`${name} must be one of ${Object.keys(choices).join(", ")}, not ${inspect(given)}`);
+  }
+  return choices[given];
+}
+
+/** A positive number of 63 bits. */
+export function randomId(): bigint {
+  return randomBytes(8).readBigUInt64BE() >> 1n || 1n;
+}

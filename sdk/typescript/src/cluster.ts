@@ -1,0 +1,231 @@
+// The client's view of the cluster: it runs calls with their retries, and closes everything that the client has open.
+//
+// Invariants:
+// - After an attempt with an unknown outcome, a write is repeated only with the same write id. Its outcome stays
+//   unknown until a member gives a final answer.
+// - A call ends by its deadline, whatever the members do.
+
+import type { DescMessage, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
+
+import { millisecondsOf } from "./arguments.js";
+import { type Connection, encode, type Method } from "./connection.js";
+import { Endpoints } from "./endpoints.js";
+import { closed, type Happened, messageOf, QuorateError, type Reason } from "./errors.js";
+import { Fault, timedOut } from "./fault.js";
+import type { Header } from "./gen/quorate/v1/common_pb.js";
+import { Login } from "./login.js";
+import type { Settings } from "./settings.js";
+import { backoffMs, ignore, pause, within } from "./time.js";
+import { Tls } from "./tls.js";
+import type { CallOptions, WriteOptions } from "./types.js";
+import { type IssuedId, type WireId, WriteIds } from "./write-ids.js";
+
+/** With several endpoints, one attempt may take this part of the call's time. */
+const ATTEMPT_PART = 0.4;
+/** The pause between attempts is short, because a cluster elects a new leader within half a second. */
+const BACKOFF_MAX_MS = 250;
+/** An attempt with less time would be cut off, and leave the outcome unknown. */
+const ATTEMPT_MIN_MS = 50;
+/** An attempt to get a lock that has lasted this long was in the queue. Its failure starts a new back-off. */
+const QUEUED_MS = 1000;
+/**
+ * These refusals also tell the outcome of earlier attempts with the same id. A member gives others, such as
+ * `PERMISSION_DENIED`, before the cluster has looked up the id.
+ */
+const DECISIONS = new Set<Reason | undefined>([
+  "PRECONDITION",
+  "LOCK_LOST",
+  "KEY_NOT_FOUND",
+  "LEASE_NOT_FOUND",
+  "INVALID_ARGUMENT",
+  "TOO_LARGE",
+]);
+
+export interface CallPlan {
+  /**
+   * - `read` changes nothing, or its caller cleans up after a failure.
+   * - `write` gets a write id.
+   * - `idempotent` changes something, and needs no id.
+   */
+  readonly effect: "read" | "write" | "idempotent";
+  /** The member may answer after any time. A gRPC deadline would lose the position in the queue. */
+  readonly waits?: boolean;
+  /** The call is allowed while the client closes. */
+  readonly cleansUp?: boolean;
+}
+
+export const READ: CallPlan = { effect: "read" };
+export const WRITE: CallPlan = { effect: "write" };
+
+/** One call over all its attempts. */
+interface Run extends CallPlan {
+  readonly signal: AbortSignal | undefined;
+  readonly totalMs: number;
+  readonly deadline: number;
+  id: IssuedId | undefined;
+  /** An attempt was sent whose outcome is unknown. */
+  ambiguous: boolean;
+}
+
+export class Cluster {
+  readonly endpoints: Endpoints;
+  readonly login: Login;
+  readonly #timeoutMs: number;
+  readonly #onError: (error: Error) => void;
+  readonly #writeIds = new WriteIds();
+  readonly #closing = new AbortController();
+  readonly #closed = new AbortController();
+  readonly #resources = new Set<() => unknown>();
+  readonly #cleanUps = new Set<Promise<unknown>>();
+
+  constructor(settings: Settings, onError = (error: Error): void => process.emitWarning(error)) {
+    this.#timeoutMs = settings.timeoutMs;
+    this.#onError = onError;
+    this.login = new Login(settings.login);
+    const tls = settings.tls && new Tls(settings.tls);
+    this.endpoints = new Endpoints(settings.endpoints, { tls, login: this.login, writeIds: this.#writeIds });
+  }
+
+  /** Aborts when `close` begins. */
+  get closing(): AbortSignal {
+    return this.#closing.signal;
+  }
+
+  timeoutOf({ timeoutMs }: CallOptions = {}): number {
+    return timeoutMs === undefined ? this.#timeoutMs : millisecondsOf("timeoutMs", timeoutMs);
+  }
+
+  /** Runs a call. `request` makes the request of each attempt. */
+  call<I extends DescMessage, O extends DescMessage>(
+    method: Method<I, O>,
+    plan: CallPlan,
+    options: WriteOptions,
+    request: (id: WireId | undefined) => MessageInitShape<I>,
+  ): Promise<MessageShape<O>> {
+    return this.#retry(plan, options, async (connection, token, withinMs, run) => {
+      if (plan.effect === "write") run.id ??= this.#writeIds.next();
+      const id = run.id && this.#writeIds.wire(run.id);
+      const bytes = encode(method.input, request(id));
+      const wasAmbiguous = run.ambiguous;
+      run.ambiguous = plan.effect !== "read";
+      try {
+        const answer = await connection.unary(method, bytes, token, withinMs, run.signal);
+        const { header, logIndex = 0n } = answer as { header?: Header; logIndex?: bigint };
+        this.#writeIds.sawLogIndex(header?.clusterId ?? 0n, logIndex);
+        return answer;
+      } catch (fault) {
+        if (fault instanceof Fault && fault.happened === "no")
+          run.ambiguous = wasAmbiguous && !(id && DECISIONS.has(fault.reason));
+        throw fault;
+      }
+    });
+  }
+
+  /** Waits until one member has accepted the connection and the login. */
+  reach(options: CallOptions): Promise<void> {
+    return this.#retry(READ, options, () => Promise.resolve());
+  }
+
+  /** `close` is called when the client closes. Returns a function that prevents this. */
+  own(close: () => unknown): () => void {
+    this.#resources.add(close);
+    return () => this.#resources.delete(close);
+  }
+
+  /** Makes `close` wait for work that must not be left half done. */
+  track<T>(work: Promise<T>): Promise<T> {
+    const settled: Promise<unknown> = work.then(ignore, ignore).then(() => this.#cleanUps.delete(settled));
+    this.#cleanUps.add(settled);
+    return work;
+  }
+
+  /** Passes on an error that no call can report. */
+  report(error: unknown): void {
+    // Outside of the library's own stack, a handler that throws cannot damage the client.
+    queueMicrotask(() => this.#onError(error instanceof Error ? error : new Error(messageOf(error))));
+  }
+
+  /** Ends all resources. Their releases get the time of one call together. */
+  async close(): Promise<void> {
+    this.#closing.abort(closed());
+    for (const close of [...this.#resources]) void this.track(Promise.resolve(close()));
+    const cleanedUp = async (): Promise<void> => {
+      while (this.#cleanUps.size > 0) await Promise.all(this.#cleanUps);
+    };
+    await within(cleanedUp(), [], this.#timeoutMs).catch(ignore);
+    this.#closed.abort(closed());
+    await this.endpoints.close();
+    await cleanedUp();
+  }
+
+  async #retry<T>(
+    plan: CallPlan,
+    options: WriteOptions,
+    send: (connection: Connection, token: string, withinMs: number, run: Run) => Promise<T>,
+  ): Promise<T> {
+    const totalMs = plan.waits ? (options.timeoutMs ?? Infinity) : this.timeoutOf(options);
+    const id = options.writeId && plan.effect === "write" ? this.#writeIds.accept(options.writeId) : undefined;
+    const { signal } = options;
+    const run: Run = { ...plan, signal, totalMs, deadline: performance.now() + totalMs, id, ambiguous: !!id };
+    const stop = (plan.cleansUp ? this.#closed : this.#closing).signal;
+    let last: Fault | undefined;
+    try {
+      for (let failures = 0; ; failures++) {
+        signal?.throwIfAborted();
+        stop.throwIfAborted();
+        const [connection, began] = [this.endpoints.pick(), performance.now()];
+        try {
+          const partMs = this.endpoints.isSingle || plan.waits ? totalMs : totalMs * ATTEMPT_PART;
+          const until = Math.min(run.deadline, began + partMs);
+          const needsLogIndex = plan.effect === "write" && !run.id && this.#writeIds.isStale;
+          const late = (): Fault => Fault.late(connection.address);
+          const token =
+            (needsLogIndex ? undefined : connection.preparedToken()) ??
+            (await within(connection.prepare(needsLogIndex), [signal, stop], until - began, late));
+          const answer = await send(connection, token, plan.waits ? Infinity : until - performance.now(), run);
+          this.endpoints.succeeded(connection);
+          return answer;
+        } catch (fault) {
+          if (!(fault instanceof Fault)) throw fault;
+          this.endpoints.failed(connection, fault);
+          if (!fault.temporary || (fault.unusable && this.endpoints.areUnusable)) throw fault;
+          // An attempt that the deadline has cut off says less than the failure before it.
+          if (!last || fault.reason !== undefined || performance.now() < run.deadline - ATTEMPT_MIN_MS) last = fault;
+          if (plan.waits && performance.now() - began > QUEUED_MS) failures = 0;
+          const pauseMs = fault.retryAfterMs || backoffMs(failures, BACKOFF_MAX_MS);
+          const leftMs = run.deadline - performance.now() - Math.min(ATTEMPT_MIN_MS, totalMs / 10);
+          stop.throwIfAborted();
+          if (pauseMs >= leftMs) throw timedOut(totalMs, last, ...this.#outcome(run, last));
+          await pause(pauseMs, signal, stop);
+        }
+      }
+    } catch (error) {
+      throw this.#errorOf(run, error);
+    } finally {
+      if (run.id) this.#writeIds.acknowledge(run.id);
+    }
+  }
+
+  #outcome(run: Run, fault?: Fault): [Happened, IssuedId?] {
+    if (run.effect !== "read" && fault?.happened === "yes") return ["yes"];
+    if (!run.ambiguous) return ["no"];
+    if (run.id) this.#writeIds.handOut(run.id);
+    return run.id ? ["unknown", run.id] : ["unknown"];
+  }
+
+  #errorOf(run: Run, error: unknown): unknown {
+    if (error instanceof Fault) return error.toError(...this.#outcome(run, error));
+    const wasAborted = run.signal?.aborted && error === run.signal.reason;
+    const wasClosed = error === this.#closing.signal.reason || error === this.#closed.signal.reason;
+    if (!run.ambiguous || !(wasAborted || wasClosed)) return error;
+    // The plain reason of an abort would suggest that nothing was written.
+    const [happened, writeId] = this.#outcome(run);
+    const message = `the write may have been applied, but its call has ended: ${messageOf(error)}`;
+    return new QuorateError(message, {
+      kind: wasClosed ? "give_up" : "retry_same_id",
+      happened,
+      writeId,
+      cause: error,
+    });
+  }
+}

@@ -1,0 +1,285 @@
+// One connection to one member: single attempts of calls and streams. It never retries and never reconnects.
+//
+// Invariants:
+// - No request is sent before `Admin.Status` has shown that the member knows fences. An older member ignores them.
+// - A stream that is silent for 2.5 s breaks the whole connection, so that all its calls move to another member.
+
+import { create, type DescMessage, fromBinary, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
+import { type DescMethod, toBinary } from "@bufbuild/protobuf";
+import { connectivityState, Metadata, type StatusObject } from "@grpc/grpc-js";
+
+import { invalid, messageOf } from "./errors.js";
+import { Fault } from "./fault.js";
+import { Admin, type StatusResponse } from "./gen/quorate/v1/admin_pb.js";
+import { Auth } from "./gen/quorate/v1/auth_pb.js";
+import { Watch } from "./gen/quorate/v1/watch_pb.js";
+import type { Login } from "./login.js";
+import { type Address, authorityOf } from "./settings.js";
+import { deferred, ignore, onAbort, pause, TIMER_MAX_MS, Watchdog } from "./time.js";
+import type { Tls } from "./tls.js";
+import { Transport } from "./transport.js";
+import type { WriteIds } from "./write-ids.js";
+
+/** Members send an empty message after each idle second. A stream that misses two of them is silent. */
+const IDLE_MS = 1000;
+const SILENCE_MS = 2500;
+/** A member checks passwords one after the other, so a login may wait long. */
+const LOGIN_MS = 10_000;
+/** Most calls are answered sooner, and need no stream that shows whether the member is alive. */
+const UNMONITORED_MS = 300;
+
+export type Method<I extends DescMessage, O extends DescMessage> = DescMethod & { input: I; output: O };
+
+export interface OpenStream<I extends DescMessage> {
+  send(message: MessageInitShape<I>): void;
+  /** Resolves when the stream has ended, for any cause. */
+  readonly ended: Promise<Fault>;
+}
+
+/** What all connections of a client share. */
+export interface ConnectionContext {
+  readonly tls: Tls | undefined;
+  readonly login: Login;
+  readonly writeIds: WriteIds;
+}
+
+export class Connection {
+  readonly address: string;
+  /** The cluster of the member at its last status. */
+  clusterId = 0n;
+  /** Resolves when the socket is closed. */
+  readonly gone: Promise<void>;
+  readonly #gone = deferred();
+  readonly #context: ConnectionContext;
+  readonly #transport: Transport;
+  readonly #createdAt = performance.now();
+  /** Ends each call in flight. */
+  readonly #calls = new Set<(fault: Fault) => void>();
+  #checked = false;
+  #retired = false;
+  #broken: Fault | undefined;
+  #status: Promise<void> | undefined;
+  #loggingIn: Promise<string> | undefined;
+  /** The slow calls in flight, for which the monitor runs. */
+  #slowCalls = 0;
+  #monitor: AbortController | undefined;
+
+  constructor(address: Address, context: ConnectionContext) {
+    this.address = authorityOf(address);
+    this.gone = this.#gone.promise;
+    this.#context = context;
+    this.#transport = new Transport(address, context.tls);
+  }
+
+  /** Whether new calls may use this connection. */
+  get isUsable(): boolean {
+    if (this.#retired) return false;
+    return (
+      !this.#checked || this.#transport.client.getChannel().getConnectivityState(false) === connectivityState.READY
+    );
+  }
+
+  get ageMs(): number {
+    return performance.now() - this.#createdAt;
+  }
+
+  /** The token for a request, if the request can be sent without `prepare`. */
+  preparedToken(): string | undefined {
+    return this.#checked ? this.#context.login.token() : undefined;
+  }
+
+  /** Checks the member and logs in, and returns the token. Concurrent callers share both requests. */
+  async prepare(needsLogIndex = false): Promise<string> {
+    if (!this.#checked || needsLogIndex)
+      await (this.#status ??= this.#check().finally(() => (this.#status = undefined)));
+    const { login } = this.#context;
+    const logIn = (): Promise<string> =>
+      login
+        .logIn((request) =>
+          this.unary(Auth.method.login, encode(Auth.method.login.input, request), undefined, LOGIN_MS),
+        )
+        .finally(() => (this.#loggingIn = undefined));
+    return login.token() ?? (this.#loggingIn ??= logIn());
+  }
+
+  /** Rejects with a fault, or with the reason of the signal. Silence ends a call before a long time limit does. */
+  async unary<O extends DescMessage>(
+    method: Method<DescMessage, O>,
+    request: Buffer,
+    token: string | undefined,
+    withinMs: number,
+    signal?: AbortSignal,
+  ): Promise<MessageShape<O>> {
+    if (this.#broken) throw new Fault(this.#broken.message, { happened: "no" });
+    const { promise, resolve, reject } = deferred<MessageShape<O>>();
+    const call = this.#transport.client.makeUnaryRequest(
+      pathOf(method),
+      (bytes: Buffer) => bytes,
+      (bytes) => fromBinary(method.output, bytes),
+      request,
+      metadataOf(token),
+      withinMs > TIMER_MAX_MS ? {} : { deadline: Date.now() + Math.ceil(withinMs) },
+      (error, answer) => (answer ? resolve(answer) : reject(error && this.#faultOf(error, token))),
+    );
+    this.#calls.add(reject);
+    const removeHandler = onAbort(signal, () => {
+      reject(signal?.reason);
+      call.cancel();
+    });
+    const endMonitoring = token !== undefined && withinMs > SILENCE_MS ? this.#monitorIfSlow() : ignore;
+    try {
+      return await promise;
+    } finally {
+      removeHandler();
+      endMonitoring();
+      this.#finished(reject);
+    }
+  }
+
+  /** Opens a stream. `received` gets no idle messages. `signal` cancels the stream, and its reason may be a fault. */
+  stream<I extends DescMessage, O extends DescMessage>(
+    method: Method<I, O>,
+    token: string,
+    signal: AbortSignal,
+    received: (message: MessageShape<O>) => void,
+  ): OpenStream<I> {
+    if (this.#broken) return { send: ignore, ended: Promise.resolve(this.#broken) };
+    const metadata = metadataOf(token);
+    metadata.set("quorate-idle-ms", String(IDLE_MS));
+    const call = this.#transport.client.makeBidiStreamRequest(
+      pathOf(method),
+      (bytes: Buffer) => bytes,
+      (bytes) => fromBinary(method.output, bytes),
+      metadata,
+    );
+    const ended = deferred<Fault>();
+    const silence = new Watchdog();
+    const listen = (): void => silence.set(SILENCE_MS, () => this.destroy(new Fault(`${this.address} is silent`)));
+    const end = (fault: Fault): void => {
+      if (!this.#calls.has(end)) return;
+      silence.clear();
+      call.cancel();
+      ended.resolve(fault);
+      this.#finished(end);
+    };
+    this.#calls.add(end);
+    listen();
+    call.on("data", (message: MessageShape<O> & { header?: unknown }) => {
+      if (!this.#calls.has(end)) return;
+      listen();
+      if (message.header !== undefined) received(message);
+    });
+    call.on("error", ignore);
+    call.on("status", (status: StatusObject) => end(this.#faultOf(status, token)));
+    const cancel = (): void => end(signal.reason instanceof Fault ? signal.reason : new Fault("the stream is closed"));
+    void ended.promise.then(onAbort(signal, cancel));
+    const send = (message: MessageInitShape<I>): void => {
+      if (!this.#calls.has(end)) return;
+      call.write(encode(method.input, message));
+      if (method.methodKind === "server_streaming") call.end();
+    };
+    return { send, ended: ended.promise };
+  }
+
+  /** Takes no new calls, and closes the connection after the last one. */
+  retire(): void {
+    this.#retired = true;
+    if (this.#calls.size === 0) this.destroy(new Fault(`the connection to ${this.address} was replaced`));
+  }
+
+  /** Closes the connection now. Its calls fail with `fault`. */
+  destroy(fault: Fault): void {
+    if (this.#broken) return;
+    [this.#broken, this.#retired] = [fault, true];
+    this.#transport.destroy().then(this.#gone.resolve, this.#gone.resolve);
+    for (const end of this.#calls) end(fault);
+  }
+
+  async #check(): Promise<void> {
+    let status: StatusResponse;
+    try {
+      status = await this.unary(Admin.method.status, Buffer.alloc(0), undefined, SILENCE_MS);
+      if (status.apiLevel < 1) {
+        const advice = "it would ignore fences, so upgrade it to 0.3.0 or later";
+        throw Fault.unusable(`${this.address} runs Quorate ${status.version}; ${advice}`, "UNIMPLEMENTED");
+      }
+    } catch (error) {
+      const fault = this.#checked ? (error as Fault) : this.#explain(error as Fault);
+      if (!this.#checked || fault.unusable) this.destroy(fault);
+      throw fault;
+    }
+    this.#checked = true;
+    this.clusterId = status.header?.clusterId ?? 0n;
+    this.#context.writeIds.sawLogIndex(this.clusterId, status.appliedIndex);
+  }
+
+  /** Adds the likely cause to the failure of the first request. */
+  #explain(fault: Fault): Fault {
+    if (this.#transport.tlsFault) return this.#transport.tlsFault;
+    if (fault.reason === "UNIMPLEMENTED" && !fault.unusable) {
+      return Fault.unusable(`${this.address} is not the client port of a Quorate member`, fault.reason);
+    }
+    if (fault.reason !== undefined) return fault;
+    const message = fault.message.replace(
+      /No connection established\. Last error: (Error: )?|\.? Resolution note:.*/g,
+      "",
+    );
+    if (!this.#transport.wasAccepted) return new Fault(`${message}; check the endpoint, and that the member runs`);
+    const other = this.#context.tls
+      ? "does not use TLS, connect without it"
+      : "uses TLS, write https:// or set QUORATE_CA";
+    return new Fault(`${message}; if the member ${other}`);
+  }
+
+  /** Returns a function to call at the end of the call. */
+  #monitorIfSlow(): () => void {
+    let isSlow = false;
+    const timer = setTimeout(() => {
+      isSlow = true;
+      if (this.#slowCalls++ === 0) void this.#monitorMember((this.#monitor = new AbortController()).signal);
+    }, UNMONITORED_MS);
+    return () => {
+      clearTimeout(timer);
+      if (isSlow && --this.#slowCalls === 0) this.#monitor?.abort();
+    };
+  }
+
+  /** A unary call gets no idle messages. So a stream without requests shows that the member is alive. */
+  async #monitorMember(stop: AbortSignal): Promise<void> {
+    while (!stop.aborted) {
+      await this.stream(Watch.method.watch, this.#context.login.token() ?? "", stop, ignore).ended;
+      // A member that refuses the stream is alive too, and is asked again.
+      await pause(UNMONITORED_MS, stop);
+    }
+  }
+
+  #faultOf(status: StatusObject, token: string | undefined): Fault {
+    const fault = Fault.ofStatus(status, this.address);
+    if (fault.reason === "UNAUTHENTICATED" && token !== undefined) fault.temporary = this.#context.login.refused(token);
+    return fault;
+  }
+
+  #finished(call: (fault: Fault) => void): void {
+    this.#calls.delete(call);
+    if (this.#retired) this.retire();
+  }
+}
+
+export function encode<I extends DescMessage>(schema: I, message: MessageInitShape<I>): Buffer {
+  try {
+    const bytes = toBinary(schema, create(schema, message));
+    return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  } catch (error) {
+    throw invalid(`an argument has the wrong type or size: ${messageOf(error)}`, error);
+  }
+}
+
+function pathOf(method: DescMethod): string {
+  return `/${method.parent.typeName}/${method.name}`;
+}
+
+function metadataOf(token: string | undefined): Metadata {
+  const metadata = new Metadata();
+  if (token) metadata.set("authorization", `Bearer ${token}`);
+  return metadata;
+}

@@ -1,0 +1,117 @@
+// The errors that callers see. Each error says what to do next, and whether a write was applied.
+
+/**
+ * What the caller should do.
+ *
+ * - `retry`: nothing was written, and the cause is temporary. Repeat the call later.
+ * - `retry_same_id`: the write may have been applied. Repeat it only with {@link QuorateError.writeId}. Without
+ *   one, the call is idempotent, as `proclaim` is.
+ * - `fix_request`: change the request, or read again the data that it was based on.
+ * - `reacquire`: the lease, lock or leadership is lost. Stop the work that it protects.
+ * - `give_up`: neither waiting nor another request helps.
+ */
+export type ErrorKind = "retry" | "retry_same_id" | "fix_request" | "reacquire" | "give_up";
+
+/** Whether a write was applied. A failed read always has `no`. */
+export type Happened = "no" | "yes" | "unknown";
+
+/** The cause of an error, as `ErrorDetail.Kind` of the API names it. */
+export type Reason =
+  | "INVALID_ARGUMENT"
+  | "FUTURE_REVISION"
+  | "COMPACTED"
+  | "LEASE_NOT_FOUND"
+  | "LEASE_EXISTS"
+  | "KEY_NOT_FOUND"
+  | "PRECONDITION"
+  | "NO_QUORUM"
+  | "REQUEST_EXPIRED"
+  | "OVERLOADED"
+  | "DISK_SPACE"
+  | "DEADLINE"
+  | "SHUTTING_DOWN"
+  | "MEMBER_FAILED"
+  | "TOO_LARGE"
+  | "MEMBERSHIP"
+  | "INTERNAL"
+  | "UNIMPLEMENTED"
+  | "STATE_VERSION"
+  | "LOCK_BUSY"
+  | "LOCK_LOST"
+  | "LOCK_CONFLICT"
+  | "INSTANCE_NOT_FOUND"
+  | "INSTANCE_EXISTS"
+  | "UNAUTHENTICATED"
+  | "PERMISSION_DENIED"
+  | "ACCOUNT_NOT_FOUND"
+  | "ACCOUNT_EXISTS";
+
+/** The identity of one write. The cluster applies all calls with the same id at most once. */
+export interface WriteId {
+  /** The number of the write among those of its client, counted from 1. */
+  readonly sequence: bigint;
+}
+
+/** @internal */
+export type ErrorFields = Pick<QuorateError, "kind"> &
+  Partial<Pick<QuorateError, "reason" | "happened" | "writeId" | "compactRevision" | "currentModRevision" | "cause">>;
+
+/** Every failure of this library, except that an aborted call rejects with the reason of its signal. */
+export class QuorateError extends Error {
+  override name = "QuorateError";
+  /** What the caller should do. */
+  readonly kind: ErrorKind;
+  /** The cause. It is missing if no member has answered. */
+  readonly reason: Reason | undefined;
+  /** Whether the write was applied. */
+  readonly happened: Happened;
+  /** If the outcome of a write is unknown: repeat the same call on the same client with this `writeId`. */
+  readonly writeId: WriteId | undefined;
+  /** With `COMPACTED`: the oldest revision that can be read. */
+  readonly compactRevision: bigint | undefined;
+  /** With `PRECONDITION`: the `modRevision` of the key now, or 0 if the key does not exist. */
+  readonly currentModRevision: bigint | undefined;
+
+  /** @internal */
+  constructor(message: string, fields: ErrorFields) {
+    super(message, fields.cause === undefined ? undefined : { cause: fields.cause });
+    this.kind = fields.kind;
+    this.reason = fields.reason;
+    this.happened = fields.happened ?? "no";
+    this.writeId = fields.writeId;
+    this.compactRevision = fields.compactRevision;
+    this.currentModRevision = fields.currentModRevision;
+  }
+}
+
+/** Another client held the lock, or led the election, until the wait was over. */
+export class LockBusyError extends QuorateError {
+  override name = "LockBusyError";
+}
+
+/** The lock or leadership is lost. Another holder may be running. */
+export class LockLostError extends QuorateError {
+  override name = "LockLostError";
+}
+
+/** @internal Chooses the class by the reason. */
+export function newError(message: string, fields: ErrorFields): QuorateError {
+  if (fields.reason === "LOCK_BUSY") return new LockBusyError(message, fields);
+  if (fields.reason === "LOCK_LOST") return new LockLostError(message, fields);
+  return new QuorateError(message, fields);
+}
+
+/** @internal */
+export function invalid(message: string, cause?: unknown): QuorateError {
+  return new QuorateError(message, { kind: "fix_request", reason: "INVALID_ARGUMENT", cause });
+}
+
+/** @internal */
+export function closed(what = "the client"): QuorateError {
+  return new QuorateError(`${what} is closed`, { kind: "give_up" });
+}
+
+/** @internal */
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

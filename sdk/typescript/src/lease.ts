@@ -1,0 +1,152 @@
+// A lease that the client renews. Locks and leaderships are built on it.
+
+import { millisecondsOf } from "./arguments.js";
+import type { Cluster } from "./cluster.js";
+import { WRITE } from "./cluster.js";
+import { newError, QuorateError } from "./errors.js";
+import { Lease as LeaseService } from "./gen/quorate/v1/lease_pb.js";
+import type { Keeper, KeptLease } from "./keeper.js";
+import { ignore, Instant } from "./time.js";
+import type { WriteOptions } from "./types.js";
+
+/** @internal The life of a lease in the hands of a caller: its loss, its signal and its end. */
+export class Tenure {
+  readonly kept: KeptLease;
+  readonly #cluster: Cluster;
+  readonly #label: string;
+  readonly #reason: "LOCK_LOST" | "LEASE_NOT_FOUND";
+  readonly #ended = new AbortController();
+  readonly #disown: () => void;
+  #release: Promise<void> | undefined;
+
+  constructor(cluster: Cluster, kept: KeptLease, label: string, reason: "LOCK_LOST" | "LEASE_NOT_FOUND") {
+    this.kept = kept;
+    this.#cluster = cluster;
+    this.#label = label;
+    this.#reason = reason;
+    this.#disown = cluster.own(() => this.abandon("the client was closed"));
+    // A loss does not revoke the lease, because the holder needs the rest of the TTL to stop its work.
+    kept.onLost = (why) => {
+      this.#disown();
+      this.#ended.abort(this.#lost(why));
+    };
+    if (kept.ended !== undefined) kept.onLost(kept.ended);
+    if (cluster.closing.aborted) this.abandon("the client was closed");
+  }
+
+  get signal(): AbortSignal {
+    return this.#ended.signal;
+  }
+
+  check(): void {
+    this.kept.check();
+    this.signal.throwIfAborted();
+  }
+
+  /** Reports a loss, and then revokes the lease in the background. */
+  abandon(why: string): void {
+    this.kept.lose(why);
+    void this.#cluster.track(revoke(this.#cluster, this.kept.id));
+  }
+
+  /** Revokes the lease once. Rejects if it was lost before. */
+  release(): Promise<void> {
+    return (this.#release ??= this.#cluster.track(this.#revoke()));
+  }
+
+  /** The end of a scope reports a loss. An unanswered release is no failure of the work, which must not be repeated. */
+  async leaveScope(): Promise<void> {
+    if (this.#release) return this.#release.catch(ignore);
+    try {
+      await this.release();
+    } catch (error) {
+      if (error instanceof QuorateError && error.kind === "reacquire") throw error;
+      this.#cluster.report(new Error(`${this.#label} was not released, and ends with its TTL`, { cause: error }));
+    }
+  }
+
+  async #revoke(): Promise<void> {
+    this.kept.check();
+    // The work has ended, so the next holder need not wait for the rest of the TTL.
+    if (this.kept.ended !== undefined) this.abandon(this.kept.ended);
+    this.signal.throwIfAborted();
+    this.#disown();
+    this.kept.stop("it was released");
+    this.#ended.abort(newError(`${this.#label} was released`, { kind: "reacquire", reason: this.#reason }));
+    const deleted = await revoke(this.#cluster, this.kept.id);
+    if (deleted === undefined) throw this.#lost("it has expired or was revoked");
+    if (deleted === 0n && this.#reason === "LOCK_LOST") throw this.#lost(KEY_DELETED);
+  }
+
+  #lost(why: string): QuorateError {
+    return newError(`${this.#label} is lost: ${why}`, { kind: "reacquire", reason: this.#reason });
+  }
+}
+
+/** @internal */
+export const KEY_DELETED = "its key was deleted, by the end of its lease or by a forced release";
+
+/** A lease that the client keeps alive. When it ends, the cluster deletes its keys. Made by {@link Client.lease}. */
+export class Lease implements AsyncDisposable {
+  /** The id, as in {@link KeyValue.leaseId}. */
+  readonly id: bigint;
+  /** Aborts when the lease is lost or revoked. Its reason is a {@link QuorateError} of the kind `reacquire`. */
+  readonly signal: AbortSignal;
+  readonly #tenure: Tenure;
+
+  /** @internal */
+  constructor(tenure: Tenure) {
+    this.id = tenure.kept.id;
+    this.signal = tenure.signal;
+    this.#tenure = tenure;
+  }
+
+  /** Throws if the lease is lost. It reads the clock, so it is right even directly after a blocked event loop. */
+  check(): void {
+    this.#tenure.check();
+  }
+
+  /** Ends the lease and deletes its keys. Rejects with the kind `reacquire` if the lease was lost before. */
+  revoke(): Promise<void> {
+    return this.#tenure.release();
+  }
+
+  /** Revokes the lease at the end of an `await using` scope, and throws if it was lost. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#tenure.leaveScope();
+  }
+}
+
+/** @internal */
+export async function grant(cluster: Cluster, keeper: Keeper, ttl: number, options: WriteOptions): Promise<Lease> {
+  const [ttlMs, askedAt] = [BigInt(millisecondsOf("ttlMs", ttl)), new Instant()];
+  const granted = await cluster.call(LeaseService.method.grant, WRITE, options, (id) => ({ id, ttlMs }));
+  // A repeated grant may be much older than this call.
+  const since = options.writeId ? undefined : askedAt;
+  const kept = await keepOrRevoke(cluster, keeper, granted.leaseId, Number(granted.ttlMs), since, options.signal);
+  const tenure = new Tenure(cluster, kept, `lease ${granted.leaseId.toString(16)}`, "LEASE_NOT_FOUND");
+  tenure.check();
+  return new Lease(tenure);
+}
+
+/** @internal Starts the renewals of a new lease. If the caller will never get the lease, this revokes it. */
+export async function keepOrRevoke(cluster: Cluster, keeper: Keeper, ...lease: Parameters<Keeper["keep"]>) {
+  try {
+    cluster.closing.throwIfAborted();
+    return await keeper.keep(...lease);
+  } catch (error) {
+    void cluster.track(revoke(cluster, lease[0]));
+    throw error;
+  }
+}
+
+/** Returns the number of deleted keys, or nothing if the lease did not exist. */
+async function revoke(cluster: Cluster, leaseId: bigint): Promise<bigint | undefined> {
+  try {
+    const plan = { effect: "write", cleansUp: true } as const;
+    return (await cluster.call(LeaseService.method.revoke, plan, {}, (id) => ({ id, leaseId }))).deleted;
+  } catch (error) {
+    if (error instanceof QuorateError && error.reason === "LEASE_NOT_FOUND") return undefined;
+    throw error;
+  }
+}

@@ -1,0 +1,240 @@
+// Keeps an instance registered, with one stream to a member.
+//
+// Invariants:
+// - Each stream starts with the whole instance, its last reported health and the same lease. So the instance is never
+//   absent while it moves to another member.
+// - The client chooses the lease id. If the first answer is lost, the repeated message finds its own lease.
+// - Only `Leave` and `Deregister` remove the instance. Both name the lease, so a successor with the same id stays.
+
+import type { MessageInitShape } from "@bufbuild/protobuf";
+
+import { choiceOf, countOf, millisecondsOf, randomId, stringOf, stringsOf } from "./arguments.js";
+import type { Cluster } from "./cluster.js";
+import { encode } from "./connection.js";
+import { closed, QuorateError } from "./errors.js";
+import type { Fault } from "./fault.js";
+import * as wire from "./gen/quorate/v1/discovery_pb.js";
+import { MemberStream, PATIENCE_MS } from "./member-stream.js";
+import { type Deferred, deferred, Instant, Timer, within } from "./time.js";
+import type { CallOptions } from "./types.js";
+
+/** How an instance is doing. Callers find instances that are `passing` or `warning`. */
+export type Health = "passing" | "warning" | "critical";
+
+/** An instance of a service, as it registers itself. */
+export interface NewInstance {
+  /** The name of the service: lower-case letters, digits, `-`, `_` and `.`. */
+  service: string;
+  /** Unique within the service. */
+  id: string;
+  /** An IP address or a host name. */
+  address: string;
+  /** From 1 to 65 535. */
+  port: number;
+  /** Labels by which callers can select instances. */
+  tags?: readonly string[] | undefined;
+  /** More information for callers. */
+  metadata?: Readonly<Record<string, string>> | undefined;
+  /** The zone, which callers in the same zone prefer. */
+  zone?: string | undefined;
+  /** The share of the load, from 1 to 65 535. The default is 100. */
+  weight?: number | undefined;
+}
+
+/** The options of {@link Client.register}. The default of `timeoutMs` is that of the client plus the TTL. */
+export interface RegisterOptions extends CallOptions {
+  /** The instance disappears this long after its program has died, at least 1 000. The default is 15 000. */
+  ttlMs?: number | undefined;
+}
+
+/**
+ * The state of a registration.
+ *
+ * - `registering`: no member has answered yet.
+ * - `registered`: the cluster has confirmed the registration.
+ * - `interrupted`: no member confirms it now, but callers still see the instance.
+ * - `lost`: it was not confirmed within its TTL. The client registers it again as soon as a member answers.
+ * - `ended`: the registration is closed.
+ */
+export type RegistrationState = "registering" | "registered" | "interrupted" | "lost" | "ended";
+
+const TTL_DEFAULT_MS = 15_000;
+const HEALTHS = { passing: wire.Health.PASSING, warning: wire.Health.WARNING, critical: wire.Health.CRITICAL };
+
+/** A registered instance. Made by {@link Client.register}. The client heals the registration until it is closed. */
+export class Registration implements AsyncDisposable {
+  readonly #cluster: Cluster;
+  readonly #stream: MemberStream<typeof wire.RegisterRequestSchema, typeof wire.RegisterResponseSchema>;
+  readonly #instance: ReturnType<typeof instanceOf>;
+  readonly #ttlMs: number;
+  readonly #disown: () => void;
+  readonly #registered = deferred();
+  readonly #listeners = new Set<(state: RegistrationState) => unknown>();
+  readonly #heartbeat = new Timer();
+  readonly #expiry = new Timer();
+  #leaseId = randomId();
+  #report = { health: wire.Health.HEALTH_UNSPECIFIED, healthNote: "" };
+  /** The report in the last message with the whole instance. */
+  #sentReport = this.#report;
+  #sentAt: Instant | undefined;
+  #state: RegistrationState = "registering";
+  #left: Deferred<void> | undefined;
+  #closed: Promise<void> | undefined;
+
+  /** @internal */
+  private constructor(cluster: Cluster, instance: NewInstance, ttlMs: number) {
+    this.#cluster = cluster;
+    this.#instance = instanceOf(instance);
+    this.#ttlMs = ttlMs;
+    // A field of the wrong type must fail here, and not later in the background.
+    encode(wire.InstanceSchema, this.#instance);
+    this.#stream = new MemberStream(cluster, wire.Discovery.method.register, {
+      opened: () => this.#sendInstance(),
+      received: (answer) => this.#received(answer),
+      broke: (fault, final) => this.#broke(fault, final),
+    });
+    this.#disown = cluster.own(() => this.close());
+  }
+
+  /** @internal */
+  static async start(cluster: Cluster, instance: NewInstance, options: RegisterOptions): Promise<Registration> {
+    cluster.closing.throwIfAborted();
+    const ttlMs = millisecondsOf("ttlMs", options.ttlMs ?? TTL_DEFAULT_MS);
+    // After a crash, the earlier registration of the same program keeps the id until its lease ends.
+    const timeoutMs = options.timeoutMs ?? cluster.timeoutOf() + ttlMs;
+    const me = new Registration(cluster, instance, ttlMs);
+    await me.#stream.started(me.#registered.promise, { ...options, timeoutMs }, () => void me.close());
+    return me;
+  }
+
+  /** The current state. */
+  get state(): RegistrationState {
+    return this.#state;
+  }
+
+  /** Why the registration is interrupted or lost. */
+  get error(): QuorateError | undefined {
+    return this.#stream.lastFault?.toError();
+  }
+
+  /**
+   * Calls `listener` after each change of `state`. Its errors go to the client's `onError`.
+   * @returns A function that removes the listener.
+   */
+  onState(listener: (state: RegistrationState) => unknown): () => void {
+    this.#listeners.add(listener);
+    return () => void this.#listeners.delete(listener);
+  }
+
+  /** Reports the health of the instance, with a reason for people. The report outlasts a new registration. */
+  async report(health: Health, options: CallOptions & { note?: string | undefined } = {}): Promise<void> {
+    if (this.#closed) throw closed("the registration");
+    const before = this.#report;
+    const report = { health: choiceOf("health", health, HEALTHS), healthNote: stringOf("note", options.note ?? "") };
+    // A stream that opens during the call must not bring back the old health.
+    this.#report = report;
+    const { service, id } = this.#instance;
+    const request = { service, id, health: report.health, note: report.healthNote };
+    try {
+      await this.#cluster.call(wire.Discovery.method.reportHealth, { effect: "idempotent" }, options, () => request);
+    } catch (error) {
+      const isInvalid = error instanceof QuorateError && error.reason === "INVALID_ARGUMENT";
+      if (isInvalid && this.#report === report) this.#report = before;
+      throw error;
+    }
+  }
+
+  /** Removes the instance. After an error, the instance disappears with its TTL. */
+  close(): Promise<void> {
+    return (this.#closed ??= this.#cluster.track(this.#leave()));
+  }
+
+  /** Removes the instance at the end of an `await using` scope. An error goes to the client's `onError`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close().catch((error: unknown) => this.#cluster.report(error));
+  }
+
+  get #patienceMs(): number {
+    return Math.min(this.#ttlMs / 4, PATIENCE_MS);
+  }
+
+  #sendInstance(): void {
+    this.#sentReport = this.#report;
+    const instance = { ...this.#instance, ...this.#report };
+    const value = { instance, ttlMs: BigInt(this.#ttlMs), leaseId: this.#leaseId, explicitLeave: true };
+    this.#send({ message: { case: "register", value } });
+  }
+
+  #send(message: MessageInitShape<typeof wire.RegisterRequestSchema>): void {
+    this.#sentAt = new Instant();
+    this.#stream.send(message);
+    this.#stream.expectAnswer(this.#patienceMs);
+  }
+
+  #received(answer: wire.RegisterResponse): void {
+    this.#stream.served();
+    this.#leaseId = answer.leaseId;
+    if (this.#left) return;
+    const ageMs = this.#sentAt?.elapsedMs() ?? 0;
+    this.#expiry.set(this.#ttlMs - ageMs, () => this.#enter("lost"));
+    // The member has registered the instance anew, with the health that it knew from this stream.
+    if (answer.renewed && this.#sentReport !== this.#report) this.#sendInstance();
+    else this.#heartbeat.set(this.#ttlMs / 3 - ageMs, () => this.#send({ message: { case: "heartbeat", value: {} } }));
+    this.#enter("registered");
+    this.#registered.resolve();
+  }
+
+  #broke(fault: Fault, final: boolean): void {
+    this.#heartbeat.clear();
+    if (this.#left) {
+      this.#stream.close();
+      return fault.endedCleanly ? this.#left.resolve() : this.#left.reject(fault);
+    }
+    if (fault.reason === "LEASE_NOT_FOUND") this.#leaseId = randomId();
+    else if (final && fault.reason !== "INSTANCE_EXISTS") this.#registered.reject(fault.toError());
+    if (this.#state === "registered") this.#enter("interrupted");
+  }
+
+  async #leave(): Promise<void> {
+    this.#disown();
+    this.#heartbeat.clear();
+    this.#expiry.clear();
+    this.#left = deferred();
+    try {
+      if (!this.#stream.isOpen) this.#left.reject(undefined);
+      this.#stream.send({ message: { case: "leave", value: {} } });
+      this.#stream.expectAnswer(this.#patienceMs);
+      await within(this.#left.promise, [], this.#patienceMs * 2);
+    } catch {
+      this.#stream.close();
+      const request = { service: this.#instance.service, id: this.#instance.id, leaseId: this.#leaseId };
+      const plan = { effect: "idempotent", cleansUp: true } as const;
+      if (this.#sentAt) await this.#cluster.call(wire.Discovery.method.deregister, plan, {}, () => request);
+    } finally {
+      this.#enter("ended");
+    }
+  }
+
+  #enter(state: RegistrationState): void {
+    if (state === this.#state) return;
+    this.#state = state;
+    for (const listener of this.#listeners) {
+      Promise.resolve(state)
+        .then(listener)
+        .catch((error: unknown) => this.#cluster.report(error));
+    }
+  }
+}
+
+function instanceOf({ service, id, address, port, tags, metadata, zone, weight }: NewInstance) {
+  return {
+    service: stringOf("service", service),
+    id: stringOf("id", id),
+    address: stringOf("address", address),
+    port: countOf("port", port, 65_535),
+    tags: stringsOf("tags", tags),
+    metadata: { ...metadata },
+    zone: stringOf("zone", zone ?? ""),
+    weight: weight === undefined ? 0 : countOf("weight", weight, 65_535),
+  };
+}

@@ -1,0 +1,104 @@
+// Clocks, timers and cancellation. Every timer here can be stopped, so that a closed client leaves none behind.
+
+/** `setTimeout` fires at once for longer times. */
+export const TIMER_MAX_MS = 2 ** 31 - 1;
+/** After a pause of this process, a member gets at most this long to show that it is alive. */
+const GRACE_MAX_MS = 500;
+
+/** A moment on two clocks. The monotonic clock stops while the machine is suspended, and the wall clock can jump. */
+export class Instant {
+  readonly #monotonic = performance.now();
+  readonly #wall = Date.now();
+
+  elapsedMs(): number {
+    return Math.max(performance.now() - this.#monotonic, Date.now() - this.#wall);
+  }
+}
+
+/** A timer that is set again and again. It accepts times of any length. */
+export class Timer {
+  #timeout: NodeJS.Timeout | undefined;
+
+  set(ms: number, fire: () => void): void {
+    this.clear();
+    const rest = (): void => this.set(ms - TIMER_MAX_MS, fire);
+    this.#timeout = setTimeout(ms > TIMER_MAX_MS ? rest : fire, Math.max(1, Math.min(Math.ceil(ms), TIMER_MAX_MS)));
+  }
+
+  clear(): void {
+    clearTimeout(this.#timeout);
+  }
+}
+
+/**
+ * A timer that blames a member for silence. After a blocked event loop, Node runs timers before it reads sockets. So
+ * a timer that fires late waits once more, for as long as it was late.
+ */
+export class Watchdog extends Timer {
+  override set(ms: number, fire: () => void): void {
+    const due = performance.now() + ms;
+    super.set(ms, () => super.set(Math.min(performance.now() - due, GRACE_MAX_MS), fire));
+  }
+}
+
+/** A random pause below 10 ms × 2ⁿ. */
+export function backoffMs(failures: number, maxMs: number): number {
+  return Math.random() * Math.min(10 * 2 ** failures, maxMs);
+}
+
+/** Each signal gets one listener, because Node warns about more than ten. */
+const abortHandlers = new WeakMap<AbortSignal, Set<() => void>>();
+
+/** Calls `handler` when `signal` aborts, or at once if it has. Returns a function that removes the handler. */
+export function onAbort(signal: AbortSignal | undefined, handler: () => void): () => void {
+  if (signal?.aborted) handler();
+  if (!signal || signal.aborted) return ignore;
+  const handlers = abortHandlers.get(signal) ?? new Set();
+  if (!abortHandlers.has(signal)) {
+    abortHandlers.set(signal, handlers);
+    signal.addEventListener("abort", () => handlers.forEach((each) => each()), { once: true });
+  }
+  handlers.add(handler);
+  return () => handlers.delete(handler);
+}
+
+type Signals = readonly (AbortSignal | undefined)[];
+
+/** Waits for `promise`, but rejects with the reason of the first aborted signal, or with `late()` after `ms`. */
+export async function within<T>(promise: Promise<T>, signals: Signals, ms = Infinity, late?: () => Error): Promise<T> {
+  const outcome = deferred<T>();
+  const timer = new Timer();
+  if (ms !== Infinity) timer.set(ms, () => outcome.reject(late?.()));
+  const removers = signals.map((signal) => onAbort(signal, () => outcome.reject(signal?.reason)));
+  promise.then(outcome.resolve, outcome.reject);
+  try {
+    return await outcome.promise;
+  } finally {
+    timer.clear();
+    removers.forEach((remove) => remove());
+  }
+}
+
+/** Resolves after `ms`, or as soon as a signal aborts. */
+export function pause(ms: number, ...signals: Signals): Promise<void> {
+  return within(new Promise<void>(ignore), signals, ms).catch(ignore);
+}
+
+export interface Deferred<T> {
+  readonly promise: Promise<T>;
+  readonly resolve: (value: T) => void;
+  readonly reject: (error: unknown) => void;
+}
+
+/** A promise that is settled from outside. Its rejection needs no handler. */
+export function deferred<T = void>(): Deferred<T> {
+  let resolve: (value: T) => void = ignore;
+  let reject: (error: unknown) => void = ignore;
+  const promise = new Promise<T>((...settle) => ([resolve, reject] = settle));
+  promise.catch(ignore);
+  return { promise, resolve, reject };
+}
+
+export function ignore(): void {
+  // For outcomes that change nothing.
+}

@@ -1,0 +1,114 @@
+// A channel of grpc-js with exactly one socket, which the library can destroy at any time.
+//
+// grpc-js alone keeps a socket whose handshake hangs, even after `close`, and the program then never exits. It also
+// reconnects by itself, possibly to another member behind the same address. This file uses its experimental API to
+// prevent both, so package.json allows only one minor version of grpc-js.
+
+import type { Socket } from "node:net";
+
+import { CallCredentials, ChannelCredentials, type ChannelOptions, Client, experimental } from "@grpc/grpc-js";
+
+import { Fault } from "./fault.js";
+import { type Address, authorityOf } from "./settings.js";
+import { deferred, ignore } from "./time.js";
+import { type Tls, tlsAdvice } from "./tls.js";
+
+const SCHEME = "quorate-member";
+const RESOLVE = `${experimental.SUBCHANNEL_ARGS_EXCLUDE_KEY_PREFIX}.${SCHEME}`;
+
+/** The channel options carry the resolver, so that several copies of this library can share one grpc-js. */
+experimental.registerResolver(
+  SCHEME,
+  class {
+    readonly updateResolution: () => void;
+    readonly destroy = ignore;
+
+    constructor(_: experimental.GrpcUri, listener: experimental.ResolverListener, options: ChannelOptions) {
+      const endpoints = experimental.statusOrFromValue([{ addresses: [options[RESOLVE] as Address] }]);
+      let resolved = false;
+      this.updateResolution = () => {
+        if (!resolved) process.nextTick(listener, endpoints, {}, null, "");
+        resolved = true;
+      };
+    }
+
+    static getDefaultAuthority(target: experimental.GrpcUri): string {
+      return target.path;
+    }
+  },
+);
+
+export class Transport extends ChannelCredentials {
+  readonly client: Client;
+  /** Why the handshake of TLS has failed. */
+  tlsFault: Fault | undefined;
+  readonly #address: Address;
+  readonly #tls: Tls | undefined;
+  readonly #destroyed = new AbortController();
+  #socket: Socket | undefined;
+  #socketClosed = Promise.resolve();
+
+  constructor(address: Address, tls: Tls | undefined) {
+    super();
+    this.#address = address;
+    this.#tls = tls;
+    this.client = new Client(`${SCHEME}:///${authorityOf(address)}`, this, {
+      // grpc-js passes this object to `net.connect`, which looks up the name and obeys the signal.
+      [RESOLVE]: { ...address, signal: this.#destroyed.signal },
+      "grpc.use_local_subchannel_pool": 1,
+      "grpc.enable_channelz": 0,
+      "grpc.enable_http_proxy": 0,
+      "grpc.enable_retries": 0,
+      "grpc.max_receive_message_length": 64 << 20,
+      "grpc-node.flow_control_window": 4 << 20,
+      "grpc.primary_user_agent": "quorate-typescript/0.3.0",
+    });
+  }
+
+  /** Whether something has accepted the TCP connection. */
+  get wasAccepted(): boolean {
+    return this.#socket !== undefined;
+  }
+
+  /** Breaks the connection without cancelling its calls. So a member keeps the positions of waiters for a moment. */
+  destroy(): Promise<void> {
+    this.#socket?.destroy();
+    this.#destroyed.abort();
+    this.client.close();
+    return this.#socketClosed;
+  }
+
+  override _isSecure(): boolean {
+    return this.#tls !== undefined;
+  }
+
+  override _equals(other: ChannelCredentials): boolean {
+    return other === this;
+  }
+
+  override _createSecureConnector(): experimental.SecureConnector {
+    return {
+      connect: (socket) => this.#connect(socket),
+      waitForReady: () => (this.#socket ? Promise.reject(new Error("the connection has ended")) : Promise.resolve()),
+      getCallCredentials: () => CallCredentials.createEmpty(),
+      destroy: ignore,
+    };
+  }
+
+  #connect(plain: Socket): Promise<experimental.SecureConnectResult> {
+    plain.on("error", ignore);
+    if (plain.destroyed || this.#destroyed.signal.aborted) return Promise.reject(new Error("the connection has ended"));
+    const socket = (this.#socket = this.#tls?.secure(plain, this.#address.host) ?? plain);
+    this.#socketClosed = new Promise((resolve) => socket.once("close", () => resolve()));
+    if (socket === plain) return Promise.resolve({ socket, secure: false });
+    const secured = deferred<experimental.SecureConnectResult>();
+    socket.once("secureConnect", () => secured.resolve({ socket, secure: true }));
+    socket.once("close", () => secured.reject(new Error("the connection ended during the TLS handshake")));
+    socket.on("error", (error: Error) => {
+      const advice = tlsAdvice(error);
+      if (advice) this.tlsFault ??= Fault.unusable(`no TLS connection to ${authorityOf(this.#address)}: ${advice}`);
+      secured.reject(error);
+    });
+    return secured.promise;
+  }
+}

@@ -1,0 +1,78 @@
+// Installs the package into empty projects outside of the checkout, and runs the examples of the README there.
+
+import assert from "node:assert/strict";
+import { cp, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { after, test } from "node:test";
+import { pathToFileURL } from "node:url";
+
+import { startMember } from "quorate/testing";
+
+import { PATIENT, run, variablesFor } from "./support.js";
+
+const { TARBALL, SOURCE, QUORATE_BIN } = process.env;
+assert.ok(TARBALL && SOURCE, "run this file with make test-install");
+
+const root = await mkdtemp(join(tmpdir(), "quorate-install-"));
+after(() => rm(root, { recursive: true }));
+
+const { resolve } = createRequire(import.meta.url);
+const readme = await readFile(join(SOURCE, "README.md"), "utf8");
+
+function exampleBelow(heading: string): string {
+  const example = new RegExp(`^## ${heading}$[^]*?^\`\`\`ts\\n([^]*?)^\`\`\`$`, "m").exec(readme)?.[1];
+  return example ?? assert.fail(`the README has no example below "${heading}"`);
+}
+
+async function install(name: string, source: string): Promise<string> {
+  const project = join(root, name);
+  await mkdir(project);
+  await writeFile(join(project, "package.json"), JSON.stringify({ private: true, type: "module" }));
+  // The variables also reach the npm that builds a git dependency.
+  const quiet = { npm_config_prefer_offline: "true", npm_config_audit: "false", npm_config_update_notifier: "false" };
+  await run("npm", ["install", source], quiet, project);
+  await writeFile(join(project, "jobs.ts"), exampleBelow("The three jobs"));
+  await writeFile(join(project, "helper.ts"), exampleBelow("Test your program"));
+  return project;
+}
+
+async function compile(project: string, ...flags: string[]): Promise<void> {
+  const types = ["--typeRoots", dirname(dirname(resolve("@types/node/package.json"))), "--types", "node"];
+  const common = ["--target", "es2022", "--lib", "es2022", "--module", "nodenext", "--strict", ...types];
+  await run(
+    process.execPath,
+    [resolve("typescript/bin/tsc"), ...common, ...flags, "jobs.ts", "helper.ts"],
+    {},
+    project,
+  );
+}
+
+async function runJobs(project: string): Promise<void> {
+  await using member = await startMember(PATIENT);
+  const output = await run(process.execPath, ["jobs.js"], variablesFor(member.endpoint), project);
+  assert.match(output, /^pool size: 20\norders is at 10\.0\.0\.7:8080\nbackup with token \d+n\n$/);
+  const q = await member.connect(PATIENT);
+  assert.equal((await q.get("/backup/last"))?.text, "today");
+}
+
+test("the tarball installs, has complete types, and runs the examples of the README", async () => {
+  const project = await install("tarball", TARBALL);
+  await compile(project, "--skipDefaultLibCheck");
+  await runJobs(project);
+  const output = await run(process.execPath, ["--test-reporter=tap", "helper.js"], { QUORATE_BIN }, project);
+  assert.match(output, /^ok 1 - a value is stored$/m);
+});
+
+test("a git URL installs, and runs the example of the README", async () => {
+  const repository = join(root, "repository");
+  await cp(SOURCE, join(repository, "sdk/typescript"), { recursive: true });
+  const author = ["-c", "user.name=test", "-c", "user.email=test@quorate.invalid", "-c", "commit.gpgsign=false"];
+  for (const command of [["init"], ["add", "."], [...author, "commit", "--message", "sources"]]) {
+    await run("git", command, {}, repository);
+  }
+  const project = await install("git", `git+${pathToFileURL(repository).href}#path:sdk/typescript`);
+  await compile(project, "--noCheck");
+  await runJobs(project);
+});

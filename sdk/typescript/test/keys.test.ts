@@ -1,0 +1,137 @@
+// Keys, watches and caches: the parts of the API that the conformance suite does not reach.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { deferred } from "../src/time.js";
+import { member, q } from "./shared.js";
+import { collect, failureOf, first, PATIENT } from "./support.js";
+
+test("directories can be described, copied and moved", async () => {
+  await q.put("/dir/a", "one");
+  await q.put("/dir/sub/b", "two");
+  assert.equal((await q.stat("/dir")).children, 2);
+  assert.equal((await q.stat("/dir/a")).valueBytes, 3);
+  assert.equal((await q.copy("/dir", "/copy")).count, 2);
+  assert.equal((await q.move("/copy", "/moved")).count, 2);
+  assert.equal(await q.get("/copy/a"), undefined);
+  const children = (await collect(q.list("/moved"))).map(({ name, kv, isDirectory }) => [name, kv?.text, isDirectory]);
+  assert.deepEqual(children, [
+    ["a", "one", false],
+    ["sub", undefined, true],
+  ]);
+});
+
+test("a sequential put returns its key, and old revisions stay readable", async () => {
+  const { key, revision } = await q.put("/queue", "old", { sequential: true });
+  assert.match(key, /^\/queue\/\d{20}$/);
+  const refused = await failureOf(q.put(key, "new", { expect: "absent" }));
+  assert.equal(refused.currentModRevision, revision);
+  await q.put(key, "new");
+  assert.equal((await q.get(key, { revision }))?.text, "old");
+});
+
+test("keys may be any bytes, and a write does not see later changes of its buffer", async () => {
+  const [key, value] = [Uint8Array.of(0xfe, 0xff, 0x00), Uint8Array.of(1)];
+  const written = q.put(key, value);
+  value[0] = 2;
+  await written;
+  await q.put(Uint8Array.of(0xff), "the first key after the prefix");
+  const found = await collect(q.range(Uint8Array.of(0xfe, 0xff)));
+  assert.deepEqual(
+    found.map((kv) => [kv.keyBytes, kv.value]),
+    [[key, Uint8Array.of(1)]],
+  );
+});
+
+test("a wrong argument rejects the promise, and the error names it", async () => {
+  const wrong = (value: unknown): never => value as never;
+  const instance = { service: "s", id: "a", address: "127.0.0.1", port: 80 };
+  const calls: [Promise<unknown>, RegExp][] = [
+    [q.put("/k", wrong(1)), /the value must be a string/],
+    [q.put("/k\ud800", ""), /surrogate/],
+    [q.put("/k", "", { expect: wrong(3) }), /expect must be a bigint/],
+    [q.put("/k", "", { ttlMs: 1000, lease: 1n }), /lease or a ttlMs/],
+    [q.put("/k", "", { writeId: { sequence: 1n } }), /writeId/],
+    [q.get("/k", { timeoutMs: NaN }), /timeoutMs/],
+    [q.txn({ then: [wrong({ op: "set", key: "/k" })] }), /op must be one of get, put, delete/],
+    [q.lease(0), /ttlMs/],
+    [q.lock("l", { waitMs: -1 }), /waitMs/],
+    [q.lock("l", { mode: "permit" }), /permits/],
+    [q.withLock("l", wrong({})), /function/],
+    [q.watch("/k", { scope: wrong("tree") }), /scope must be one of/],
+    [q.cache("no-slash"), /path/],
+    [q.register({ ...instance, port: wrong("80") }), /port/],
+    [q.service("s", { tags: wrong("v2") }), /tags must be an array/],
+  ];
+  const check = async ([call, cause]: (typeof calls)[number]): Promise<void> => {
+    const { message, kind, happened } = await failureOf(call);
+    assert.match(message, cause);
+    assert.deepEqual([kind, happened], ["fix_request", "no"], message);
+  };
+  await Promise.all(calls.map(check));
+});
+
+test("a call with an aborted signal rejects with its reason, and writes nothing", async () => {
+  const reason = new Error("no longer needed");
+  const options = { signal: AbortSignal.abort(reason) };
+  const calls = [q.put("/aborted", "", options), q.watch("/aborted", options), q.lock("/aborted", options)];
+  await Promise.all(calls.map((call) => assert.rejects(call, (error) => error === reason)));
+  assert.deepEqual(await collect(q.range("/aborted")), []);
+});
+
+test("leaving a loop closes its watch, and closing a watch ends its loop", async () => {
+  await q.put("prefix-a", "old");
+  const watch = await q.watch("prefix-", { scope: "prefix", previous: true });
+  await q.put("prefix-a", "new");
+  await q.delete("prefix-a");
+  const [change] = (await first(watch, () => true)).changes;
+  assert.deepEqual([change?.kind, change?.kv.text, change?.previous?.text], ["put", "new", "old"]);
+  assert.equal((await watch.next()).done, true);
+
+  let loop;
+  {
+    using idle = await q.watch("/idle");
+    loop = collect(idle);
+  }
+  assert.deepEqual(await loop, []);
+});
+
+test("a watch that is read late delivers every change once", async () => {
+  using late = await q.watch("/flood");
+  using prompt = await q.watch("/flood");
+  const revisions: bigint[] = [];
+  // The late watch is suspended after 8 MiB.
+  for (let i = 0; i < 12; i++) {
+    revisions.push((await q.put("/flood", new Uint8Array(1_000_000))).revision);
+    await prompt.next();
+  }
+  for (const revision of revisions) assert.equal((await late.next()).value?.revision, revision);
+});
+
+test("a tree never changes, and the loop of a cache ends with the cache", async () => {
+  await q.put("/tree/b", "1");
+  const cache = await q.cache("/tree");
+  const [old, loop] = [cache.tree, collect(cache)];
+  const { revision } = await q.txn({
+    then: [
+      { op: "put", key: "/tree/b", value: "2" },
+      { op: "put", key: "/tree/a", value: "3" },
+    ],
+  });
+  const texts = [old, await cache.waitUntil(revision)].map((tree) => [...tree].map((kv) => kv.text));
+  assert.deepEqual(texts, [["1"], ["3", "2"]]);
+  cache.close();
+  assert.equal((await loop)[0]?.text("/tree/b"), "1");
+  assert.equal((await failureOf(cache.waitUntil(revision + 1n))).kind, "give_up");
+});
+
+test("the error of a listener goes to onError, and the listener stays", async () => {
+  const [reported, called] = [deferred<Error>(), deferred<string>()];
+  await using client = await member.connect({ ...PATIENT, onError: reported.resolve });
+  const cache = await client.cache("/listened");
+  cache.onChange((tree) => called.resolve(tree.text("/listened/k") ?? assert.fail("the key is missing")));
+  assert.equal((await reported.promise).message, "the key is missing");
+  await client.put("/listened/k", "there");
+  assert.equal(await called.promise, "there");
+});

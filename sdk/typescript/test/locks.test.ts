@@ -1,0 +1,116 @@
+// The scopes and signals of locks, leases and elections.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { LockBusyError, LockLostError } from "quorate";
+
+import { member, q } from "./shared.js";
+import { collect, failureOf, first, PATIENT } from "./support.js";
+
+/** Only the library can end a lease with this TTL during a test. */
+const HELD = { ttlMs: 600_000 };
+const TRY = { ...HELD, waitMs: 0 };
+
+test("the end of a scope releases the lock and aborts its signal", async () => {
+  let signal;
+  {
+    await using guard = await q.lock("scope", HELD);
+    signal = guard.signal;
+    await assert.rejects(q.lock("scope", TRY), LockBusyError);
+    assert.equal(signal.aborted, false);
+  }
+  assert.ok(signal.reason instanceof LockLostError);
+  assert.equal(await q.withLock("scope", TRY, () => "free"), "free");
+});
+
+test("withLock passes on the error of the work, and releases the lock", async () => {
+  const failure = new Error("the work has failed");
+  await assert.rejects(
+    q.withLock("failing", HELD, () => Promise.reject(failure)),
+    (error) => error === failure,
+  );
+  assert.deepEqual(await collect(q.range("failing/")), []);
+});
+
+test("a loss aborts the work, and withLock rejects with LockLostError", async () => {
+  const work = q.withLock("aborted", HELD, async ({ key, signal }) => {
+    await q.delete(key);
+    await sleep(HELD.ttlMs, undefined, { signal });
+  });
+  await assert.rejects(work, LockLostError);
+});
+
+test("both scoped forms report a loss that the work has not noticed", async () => {
+  await assert.rejects(
+    q.withLock("unnoticed", HELD, ({ key }) => q.delete(key)),
+    LockLostError,
+  );
+  await assert.rejects(async () => {
+    await using guard = await q.lock("unnoticed", HELD);
+    await q.delete(guard.key);
+  }, LockLostError);
+});
+
+test("a lost lease is revoked at its release, and not while its holder may still work", async () => {
+  await using client = await member.connect(PATIENT);
+  const guard = await client.lock("stopping", HELD);
+  const lease = (await q.get(guard.key))?.leaseId;
+  using watch = await q.watch("/stopping");
+  const lost = once(guard.signal, "abort");
+  await q.delete(guard.key);
+  await lost;
+  await client.put("/stopping", "the lease exists", { lease });
+  await assert.rejects(guard.release(), LockLostError);
+  await first(watch, ({ changes }) => changes.some((change) => change.leaseEnded));
+});
+
+test("check counts the time of a suspended machine, which only the wall clock shows", async (t) => {
+  const [guard, lease] = [await q.lock("suspended", HELD), await q.lease(HELD.ttlMs)];
+  const later = Date.now() + HELD.ttlMs;
+  const clock = t.mock.method(Date, "now", () => later);
+  assert.throws(() => guard.check(), LockLostError);
+  assert.throws(() => lease.check(), { kind: "reacquire", reason: "LEASE_NOT_FOUND" });
+  clock.mock.restore();
+  assert.throws(() => guard.check(), LockLostError, "a loss is final");
+  assert.ok(guard.signal.aborted && lease.signal.aborted);
+});
+
+test("one signal ends many waits without a warning, and has no effect on a granted lock", async (t) => {
+  const warnings = t.mock.method(process, "emitWarning");
+  const stop = new AbortController();
+  const options = { ...HELD, signal: stop.signal };
+  await using guard = await q.lock("/crowded", options);
+  using queue = await q.cache("/crowded");
+  const waits = Array.from({ length: 12 }, () => assert.rejects(q.lock("/crowded", options), { name: "AbortError" }));
+  await first(queue, (tree) => tree.size === 13);
+  stop.abort();
+  await Promise.all(waits);
+  await first(queue, (tree) => tree.size === 1 && tree.get(guard.key) !== undefined);
+  await guard.put("/still-held", "");
+  assert.equal(warnings.mock.callCount(), 0);
+});
+
+test("a campaign that does not wait wins only a free election", async () => {
+  using observer = await q.observe("election");
+  assert.equal((await observer.next()).value, undefined);
+  await using leadership = await q.campaign("election", "first", TRY);
+  await assert.rejects(q.campaign("election", "second", TRY), LockBusyError);
+  const leader = (await observer.next()).value;
+  assert.deepEqual([leader?.term, leader?.text], [leadership.token, "first"]);
+});
+
+test("closing a client ends its guards, waits, loops and later calls", async () => {
+  const client = await member.connect(PATIENT);
+  const guard = await client.lock("closing", HELD);
+  const loop = collect(await client.watch("/closing"));
+  const waiting = failureOf(client.lock("closing", HELD));
+  await client.close();
+  assert.throws(() => guard.check(), /the client was closed/);
+  assert.deepEqual(await loop, []);
+  const later = [client.get("/k"), client.cache("/k"), client.lease(1000), client.service("s")].map(failureOf);
+  for (const error of await Promise.all([waiting, ...later])) assert.equal(error.message, "the client is closed");
+  assert.equal(await q.get(guard.key), undefined);
+});

@@ -1,0 +1,90 @@
+// Whole programs: the examples, and programs that must end by themselves.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+
+import { startMember } from "quorate/testing";
+
+import { member, q } from "./shared.js";
+import { failureOf, PATIENT, run, variablesFor } from "./support.js";
+
+function runExample(name: string): Promise<string> {
+  const file = fileURLToPath(new URL(`../examples/${name}.js`, import.meta.url));
+  return run(process.execPath, [file], variablesFor(member.endpoint));
+}
+
+function runCode(code: string, endpoint: string): Promise<string> {
+  const program = `import { connect } from ${JSON.stringify(new URL("../src/index.js", import.meta.url))}; ${code}`;
+  return run(process.execPath, ["--input-type=module", "--eval", program], variablesFor(endpoint));
+}
+
+/** Prints the timers and sockets that keep the program alive. Node frees a closed socket at the end of a turn. */
+const PRINT_LEFTOVERS = `
+  await new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
+  console.log(process.getActiveResourcesInfo().filter((kind) => /Timeout|TCP|TLS/.test(kind)));`;
+
+test("two copies of the lock example count one after the other", async () => {
+  const outputs = await Promise.all([runExample("lock"), runExample("lock")]);
+  assert.deepEqual(outputs.map((output) => /^counted (\d+)/.exec(output)?.[1]).sort(), ["1", "2"]);
+  assert.equal((await q.get("/counter"))?.text, "2");
+});
+
+test("two copies of the configuration example both change the setting", async () => {
+  const outputs = await Promise.all([runExample("configuration"), runExample("configuration")]);
+  assert.match(outputs.join(), /the pool has 20 connections/);
+  assert.equal((await q.get("/config/pool"))?.text, "20");
+});
+
+test("the discovery example calls its own instance, and deregisters it", async () => {
+  assert.match(await runExample("discovery"), /hello from (orders-\d+)\n\1 is ended/);
+  assert.equal((await q.stat("/services/orders")).children, 0);
+});
+
+test("a program ends after it has closed its client, although the member is frozen", async () => {
+  await using frozen = await startMember(PATIENT);
+  const code = `
+    const [patient, ttlMs] = [{ timeoutMs: 60_000 }, 600_000];
+    // The time of a call also limits the wait of close. A busy machine may need several tries to connect in this time.
+    let q;
+    while (!q) q = await connect({ timeoutMs: 500 }).catch(() => undefined);
+    await q.lock("held", { ttlMs });
+    await q.lease(ttlMs, patient);
+    await q.register({ service: "s", id: "a", address: "127.0.0.1", port: 80 }, { ttlMs });
+    await Promise.all([q.cache("/c", patient), q.watch("/w", patient), q.observe("e", patient), q.service("s", patient)]);
+    process.kill(${frozen.pid}, "SIGSTOP");
+    const calls = Promise.allSettled([q.lock("held"), q.put("/k", "", patient)]);
+    await q.close();
+    console.log((await calls).map(({ status }) => status).join());
+    ${PRINT_LEFTOVERS}`;
+  assert.equal(await runCode(code, frozen.endpoint), "rejected,rejected\n[]\n");
+});
+
+test("a program ends after an aborted connect, although the TLS handshake hangs", async () => {
+  await using mute = createServer((socket) => socket.on("error", () => undefined).resume()).listen(0, "127.0.0.1");
+  await once(mute, "listening");
+  const code = `
+    await connect({ signal: AbortSignal.timeout(300) }).catch((error) => console.log(error.name));
+    ${PRINT_LEFTOVERS}`;
+  const output = await runCode(code, `https://127.0.0.1:${(mute.address() as AddressInfo).port}`);
+  assert.equal(output, "TimeoutError\n[]\n");
+});
+
+test("TLS to a member without TLS is named as the cause", async () => {
+  assert.match((await failureOf(member.connect({ ...PATIENT, tls: true }))).message, /plain text/);
+});
+
+test("the test helper ends its member and its clients", async () => {
+  const own = await startMember(PATIENT);
+  const client = await own.connect(PATIENT);
+  await own.stop();
+  assert.throws(() => process.kill(own.pid, 0), { code: "ESRCH" });
+  await assert.rejects(client.get("/k"), /the client is closed/);
+});
+
+test("the test helper says why a member does not start", async () => {
+  await assert.rejects(startMember({ program: "./no-such-program" }), /no-such-program.*QUORATE_BIN/);
+  await assert.rejects(startMember({ ...PATIENT, args: ["--no-such-flag"] }), /before it served[^]*--no-such-flag/);
+});

@@ -1,0 +1,69 @@
+// Options and variables. These tests only read settings, and open no connection.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { type ConnectOptions, settingsOf } from "../src/settings.js";
+import { Tls } from "../src/tls.js";
+
+test("empty variables give the defaults of the command line", () => {
+  assert.deepEqual(settingsOf({ env: { QUORATE_ENDPOINTS: "", QUORATE_CA: "", QUORATE_USER: "" } }), {
+    endpoints: [{ host: "127.0.0.1", port: 2379 }],
+    timeoutMs: 5000,
+    tls: undefined,
+    login: { secret: undefined, secretFile: undefined },
+  });
+});
+
+test("endpoints and times are read as people write them", () => {
+  const env = { QUORATE_ENDPOINTS: "https://a.invalid:1/, [::1]:2 b.invalid", QUORATE_TIMEOUT: "1m 1.5s" };
+  const { endpoints, timeoutMs, tls } = settingsOf({ env });
+  assert.deepEqual(endpoints, [
+    { host: "a.invalid", port: 1 },
+    { host: "::1", port: 2 },
+    { host: "b.invalid", port: 2379 },
+  ]);
+  assert.equal(timeoutMs, 61_500);
+  assert.ok(tls);
+});
+
+test("an option replaces its variable and those that belong to it", () => {
+  const env = { QUORATE_USER: "alice:a:b", QUORATE_TIMEOUT: "1s" };
+  assert.deepEqual(settingsOf({ env }).login, { user: "alice", secret: "a:b" });
+  assert.deepEqual(settingsOf({ env, token: "t" }).login, { secret: "t", secretFile: undefined });
+  assert.equal(settingsOf({ env, timeoutMs: 7 }).timeoutMs, 7);
+});
+
+test("a wrong setting is refused with its cause, and without its secret", () => {
+  const wrong: [ConnectOptions, RegExp][] = [
+    [{ endpoints: "2379" }, /"2379" is malformed/],
+    [{ endpoints: "http://alice:hunter2@a.invalid" }, /malformed/],
+    [{ endpoints: [] }, /empty/],
+    [{ endpoints: "https://a.invalid", tls: false }, /asks for TLS/],
+    [{ key: "client.key" }, /QUORATE_CERT/],
+    [{ user: "alice" }, /password of alice is missing/],
+    [{ user: "alice:hunter2", token: "hunter2" }, /a user and a token/],
+    [{ env: { QUORATE_TIMEOUT: "5" } }, /QUORATE_TIMEOUT/],
+    [{ env: { QUORATE_AT: "production" } }, /QUORATE_ENDPOINTS/],
+  ];
+  for (const [options, message] of wrong) {
+    const read = (): unknown => settingsOf({ env: {}, ...options });
+    assert.throws(read, { kind: "fix_request", message });
+    assert.throws(read, (error: Error) => !error.message.includes("hunter2"));
+  }
+});
+
+test("a directory gives the certificate files, and a file without a certificate is named", (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  for (const name of ["ca.crt", "tls.crt", "tls.key"]) writeFileSync(join(directory, name), "no PEM");
+  const { tls = {} } = settingsOf({ env: { QUORATE_TLS_DIR: directory } });
+  assert.deepEqual(
+    [tls.ca, tls.cert, tls.key],
+    ["ca.crt", "tls.crt", "tls.key"].map((name) => join(directory, name)),
+  );
+  assert.throws(() => new Tls(tls), { kind: "fix_request", message: /ca\.crt has no CA certificate/ });
+});

@@ -1,0 +1,48 @@
+// Helpers that the tests share.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { promisify } from "node:util";
+
+import { QuorateError } from "quorate";
+
+/** No call of a test may run out of time on a busy machine. */
+export const PATIENT = { timeoutMs: 60_000 };
+
+const execute = promisify(execFile);
+
+/** Runs a program until it ends by itself, and returns its output. Of the `QUORATE_*` variables, it gets only `env`. */
+export async function run(program: string, args: string[], env: NodeJS.ProcessEnv = {}, cwd?: string): Promise<string> {
+  const inherited = Object.entries(process.env).filter(([name]) => !/^(QUORATE_|NODE_TEST_)/.test(name));
+  const options = { cwd, env: { ...Object.fromEntries(inherited), ...env }, timeout: 170_000 };
+  try {
+    return (await execute(program, args, options)).stdout;
+  } catch (error) {
+    const { message, stdout } = error as Error & { stdout: string };
+    throw new Error(`${message}\n${stdout}`, { cause: error });
+  }
+}
+
+export function variablesFor(endpoint: string): NodeJS.ProcessEnv {
+  return { QUORATE_ENDPOINTS: endpoint, QUORATE_TIMEOUT: "1m" };
+}
+
+export async function failureOf(call: Promise<unknown>): Promise<QuorateError> {
+  const error = await call.then(
+    () => assert.fail("the call has succeeded"),
+    (reason: unknown) => reason,
+  );
+  assert.ok(error instanceof QuorateError, `not a QuorateError: ${String(error)}`);
+  return error;
+}
+
+export async function collect<T>(items: AsyncIterable<T>): Promise<T[]> {
+  const all = [];
+  for await (const item of items) all.push(item);
+  return all;
+}
+
+export async function first<T>(items: AsyncIterable<T>, matches: (item: T) => boolean): Promise<T> {
+  for await (const item of items) if (matches(item)) return item;
+  assert.fail("the iteration has ended without a match");
+}
