@@ -1,0 +1,79 @@
+//! The list of all cases, and of the planted faults that they must find.
+
+mod access;
+mod counter;
+mod discovery;
+mod endpoints;
+mod history;
+mod keys;
+mod leases;
+mod locks;
+mod loss;
+mod watches;
+mod writes;
+
+use futures::future::LocalBoxFuture;
+
+use crate::check::Outcome;
+use crate::scene::Scene;
+
+pub struct Case {
+    pub name: &'static str,
+    /// The numbers of the rules that the case checks.
+    pub rules: &'static str,
+    pub run: fn(&mut Scene) -> LocalBoxFuture<'_, Outcome>,
+}
+
+macro_rules! case {
+    ($name:literal, $rules:literal, $run:path) => {
+        Case { name: $name, rules: $rules, run: |scene| Box::pin($run(scene)) }
+    };
+}
+
+/// Long cases come first, so that the run does not end with one of them alone.
+pub static CASES: &[Case] = &[
+    case!("moving-instance", "17, 18", discovery::moving_instance),
+    case!("renewal", "1, 7, 8", leases::renewal),
+    case!("lost-before-grant", "8, 13", loss::lost_before_grant),
+    case!("unknown-outcome", "2, 3", writes::unknown_outcome),
+    case!("many-locks", "7", leases::many_locks),
+    case!("long-wait", "10", locks::long_wait),
+    case!("failover", "4, 5", endpoints::failover),
+    case!("wrong-settings", "3, 4", endpoints::wrong_settings),
+    case!("paused-holder", "8, 12", loss::paused_holder),
+    case!("old-member", "21", endpoints::old_member),
+    case!("certificates", "6", access::certificates),
+    case!("restore", "15, 16, 17, 19", history::restore),
+    case!("live-set", "19, 20", discovery::live_set),
+    case!("queue-position", "5, 9", locks::queue_position),
+    case!("successor", "17, 18", discovery::successor),
+    case!("write-once", "1, 2", writes::write_once),
+    case!("keys", "3, 4", keys::keys),
+    case!("watch-resume", "14", watches::resume),
+    case!("unread-watch", "15", watches::unread),
+    case!("compaction", "11, 15, 16", history::compaction),
+    case!("password", "6, 15", access::password),
+    case!("token", "6", access::token),
+    case!("lock-modes", "9, 13", locks::modes),
+    case!("fence", "11, 12, 13", loss::fence),
+    case!("election", "9, 11, 12, 13", locks::election),
+    case!("close", "9, 13, 18", leases::close),
+];
+
+/// The case that all adapters run together.
+pub static JOINT: Case = case!("counter", "1, 8, 9, 12", counter::counter);
+
+/// A fault that an adapter plants in its library.
+pub struct Plant {
+    /// The value of `QUORATE_PLANT`.
+    pub name: &'static str,
+    pub case: &'static str,
+    /// A part of the message with which the case must fail.
+    pub finding: &'static str,
+}
+
+pub static PLANTS: [Plant; 3] = [
+    Plant { name: "no-write-id", case: "write-once", finding: writes::APPLIED_AGAIN },
+    Plant { name: "late-loss", case: "lost-before-grant", finding: loss::LATE_LOSS },
+    Plant { name: "late-resume", case: "watch-resume", finding: watches::SKIPPED },
+];

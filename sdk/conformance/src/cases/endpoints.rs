@@ -1,0 +1,109 @@
+//! The choice of a member: failover, silence, members that are too old, and settings that are wrong.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use prost::Message as _;
+use quorate_proto::v1::StatusResponse;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::check::{Outcome, ensure, names, same};
+use crate::proxy::{ALL_PORTS, Message, Verdict};
+use crate::scene::{LONG_CALL_MS, Scene, connect, first_error};
+
+/// The rule is 3 s. The rest is for a busy machine, and stays below the 10 s of gRPC's own pings.
+const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(8);
+
+pub async fn failover(scene: &mut Scene) -> Outcome {
+    let (proxy, key) = (&scene.proxy, scene.key("k"));
+    let as_people_write = format!("http://{}, {} ,{}", proxy.addresses[0], proxy.addresses[1], proxy.addresses[2]);
+    let adapter = scene.connect_with(&[("QUORATE_ENDPOINTS", &as_people_write)], Some(LONG_CALL_MS)).await?;
+    let put = json!({"key": key, "value": "01"});
+    let port_of_ten_puts = async || -> Outcome<usize> {
+        adapter.call("put", put.clone()).await?;
+        proxy.take_requests();
+        for _ in 0..10 {
+            adapter.call("put", put.clone()).await?;
+        }
+        let mut ports: BTreeSet<usize> = proxy.requests(Message::is_write).iter().map(|put| put.port).collect();
+        ensure!(ports.len() == 1, "expected the client to stay at one member, but it used the ports {ports:?}");
+        Ok(ports.pop_first().unwrap_or_default())
+    };
+    let first = port_of_ten_puts().await?;
+    proxy.take_down(&[first]).await?;
+    let second = port_of_ten_puts().await?;
+    proxy.heal();
+    ensure!(port_of_ten_puts().await? == second, "expected the client to stay at port {second} while that works");
+
+    // The length of this outage is the fault. gRPC's own pauses between connections would grow during it.
+    proxy.take_down(&ALL_PORTS).await?;
+    let during_outage = adapter.send("put", put.clone());
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    proxy.heal();
+    adapter.success(during_outage).await?;
+
+    let watch = adapter.open("watch", json!({"key": key, "scope": "key"})).await?;
+    let silent = proxy.request_of("Watch/Watch", &[]).await?.port;
+    proxy.silence(silent);
+    let since = Instant::now();
+    let revision = scene.put(&key, "in silence").await?;
+    adapter.next_event(watch, json!({"revision": revision.get().to_string()})).await?;
+    let took = proxy.request_of("Watch/Watch", &[silent]).await?.at.saturating_duration_since(since);
+    ensure!(took < SILENCE_NOTICED_WITHIN, "expected the watch to leave a silent member in 3 s, but it took {took:?}");
+    ensure!(port_of_ten_puts().await? != silent, "expected calls to leave the silent member");
+    proxy.heal();
+    adapter.finish().await
+}
+
+/// A released member would ignore a fence.
+pub async fn old_member(scene: &mut Scene) -> Outcome {
+    let old_below = |new_port: usize| {
+        move |message: &Message| {
+            if !message.answers("Admin/Status") || message.port >= new_port {
+                return Verdict::Pass;
+            }
+            let status = StatusResponse { api_level: 0, version: "0.2.0".to_owned(), ..message.decode() };
+            Verdict::Replace(status.encode_to_vec().into())
+        }
+    };
+    scene.proxy.inject(old_below(3));
+    let adapter = scene.start(&[])?;
+    let is_connected = first_error(&adapter, |error| names(error, "0.2.0").and(names(error, "upgrade"))).await?;
+
+    scene.proxy.inject(old_below(2));
+    if !is_connected {
+        connect(&adapter, Some(LONG_CALL_MS)).await?;
+    }
+    let guard = adapter.open("lock", json!({"name": scene.key("lock")})).await?;
+    // After the broken connection, the library looks for another member.
+    let (old, mut is_first) = (old_below(2), true);
+    scene.proxy.inject(
+        move |message| {
+            if message.is_write() && std::mem::take(&mut is_first) { Verdict::Break } else { old(message) }
+        },
+    );
+    adapter.call("put", json!({"key": scene.key("k"), "value": "01", "guard": guard})).await?;
+    let used = scene.proxy.requests(|message| message.port < 2 && !message.is("Admin/Status"));
+    let methods: Vec<&str> = used.iter().map(|message| &*message.method).collect();
+    ensure!(methods.is_empty(), "expected only Admin/Status at old members, but got {methods:?}");
+    adapter.finish().await
+}
+
+pub async fn wrong_settings(scene: &mut Scene) -> Outcome {
+    let unused = quorate_tests::address::free();
+    let (closed, malformed) = (unused.to_string(), format!("{}:99999", unused.ip()));
+    let folder = tempfile::tempdir()?;
+    let missing = folder.path().join("missing.crt").display().to_string();
+    for (variable, value, expected) in [
+        ("QUORATE_ENDPOINTS", &malformed, json!({"kind": "fix_request"})),
+        ("QUORATE_CA", &missing, json!({"kind": "fix_request"})),
+        ("QUORATE_ENDPOINTS", &closed, json!({"kind": "retry", "happened": "no"})),
+    ] {
+        let adapter = scene.start(&[(variable, value)])?;
+        let what = format!("the error for {variable}={value}");
+        first_error(&adapter, |error| same(&what, error, &expected).and(names(error, value))).await?;
+        adapter.finish().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! The runner of the conformance suite: runs each case with each adapter, and reports the results. See README.md.
+//!
+//! Invariants:
+//! - All cases run on the main thread, which holds the harness's turn for the shared cluster.
+//! - A run that is interrupted by a signal leaves no process behind.
+
+mod cases;
+mod check;
+mod driver;
+mod plan;
+mod proxy;
+mod scene;
+
+use std::os::unix::process::CommandExt as _;
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use futures::{FutureExt as _, StreamExt as _};
+use quorate_tests::cluster::Cluster;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::check::{Outcome, ensure};
+use crate::driver::{Program, Transcript};
+use crate::plan::{Expected, Run};
+use crate::scene::Scene;
+
+/// Ends a case whose steps each succeed, but which makes no progress.
+const CASE_TIME_MAX: Duration = Duration::from_mins(3);
+/// On a busy machine, the default timeouts would cause elections that no case has asked for.
+const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
+
+/// Tests client libraries against real members.
+#[derive(Parser)]
+struct Arguments {
+    /// The program of the members.
+    #[arg(long, value_name = "SERVER_BINARY")]
+    quorate: PathBuf,
+    /// An adapter to test. With several, the case `counter` runs them together.
+    #[arg(long, value_name = "NAME=EXECUTABLE", value_parser = plan::program, required_unless_present = "planted")]
+    adapter: Vec<Program>,
+    /// An adapter that damages its library as `QUORATE_PLANT` says. The suite must find each fault.
+    #[arg(long, value_name = "NAME=EXECUTABLE", value_parser = plan::program)]
+    planted: Vec<Program>,
+    /// A case that must fail, with one adapter or with all.
+    #[arg(long, value_name = "[NAME/]CASE")]
+    known_failure: Vec<String>,
+    /// The number of cases that run at once.
+    #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
+    jobs: u16,
+    /// Run only the cases whose NAME/CASE contains one of these texts.
+    #[arg(value_name = "CASE_FILTER")]
+    filters: Vec<String>,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> ExitCode {
+    match run_until_signal(&Arguments::parse()).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run_until_signal(arguments: &Arguments) -> Outcome {
+    ensure!(arguments.quorate.is_file(), "--quorate: {} is not a file", arguments.quorate.display());
+    // The harness takes its program from this variable, and only unsafe code could set it in a running process.
+    let binary = std::path::absolute(&arguments.quorate)?;
+    if std::env::var_os("QUORATE_BINARY").is_none_or(|set| set != binary) {
+        let mut again = Command::new(std::env::current_exe()?);
+        return Err(again.args(std::env::args_os().skip(1)).env("QUORATE_BINARY", binary).exec().into());
+    }
+    let runs = plan::runs(arguments)?;
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        outcome = run_all(&runs, arguments.jobs.into()) => outcome,
+        _ = interrupt.recv() => Err("interrupted".into()),
+        _ = terminate.recv() => Err("terminated".into()),
+    }
+}
+
+async fn run_all(runs: &[Run], jobs: usize) -> Outcome {
+    let began = Instant::now();
+    let shared = Cluster::start_with(3, &CALM_ELECTIONS).await;
+    let results = futures::stream::iter(runs.iter().enumerate()).map(|(number, run)| run_one(number, run, &shared));
+    let failed: Vec<&str> = results.buffer_unordered(jobs).filter_map(std::future::ready).collect().await;
+    println!("{} of {} cases ended as expected, in {:.0?}", runs.len() - failed.len(), runs.len(), began.elapsed());
+    ensure!(failed.is_empty(), "these cases failed: {}", failed.join(" "));
+    Ok(())
+}
+
+/// Prints the result, and returns the name of the run if it has failed.
+async fn run_one<'a>(number: usize, run: &'a Run, shared: &Cluster) -> Option<&'a str> {
+    let (began, transcript) = (Instant::now(), Transcript::new());
+    let case = async {
+        let mut scene = Scene::new(number, &run.programs, shared, transcript.clone()).await?;
+        (run.case.run)(&mut scene).await
+    };
+    let failure = match tokio::time::timeout(CASE_TIME_MAX, AssertUnwindSafe(case).catch_unwind()).await {
+        Ok(Ok(outcome)) => outcome.err().map(|error| error.to_string()),
+        Ok(Err(_)) => Some("the harness has panicked; its message is above".to_owned()),
+        Err(_) => Some(format!("the case did not end within {CASE_TIME_MAX:?}")),
+    };
+    let verdict = match (run.expected, failure) {
+        (Expected::Pass, None) => Ok("ok"),
+        (Expected::Pass, Some(failure)) => Err(failure),
+        (Expected::KnownFailure, Some(_)) => Ok("known"),
+        (Expected::KnownFailure, None) => Err("the case passes: remove it from --known-failure".to_owned()),
+        (Expected::Finding(text), Some(failure)) if failure.contains(text) => Ok("found"),
+        (Expected::Finding(text), Some(failure)) => {
+            Err(format!("expected a failure with {text:?}, but got: {failure}"))
+        }
+        (Expected::Finding(_), None) => Err("the case did not find the planted fault".to_owned()),
+    };
+    let (word, seconds) = (verdict.as_ref().map_or("FAILED", |word| word), began.elapsed().as_secs_f64());
+    println!("{word:<6} {:<36} {seconds:5.1} s  rules {}", run.name, run.case.rules);
+    let failure = verdict.err()?;
+    println!("  {failure}\n{}", transcript.report());
+    Some(&run.name)
+}
