@@ -1,0 +1,63 @@
+# Builds and checks the Python library. OUT keeps the tools and caches between runs.
+OUT ?= $(abspath ../../target/sdk/python)
+QUORATE_BIN ?= quorate
+PYTHON ?= python3
+export QUORATE_BIN
+export PYTHONPYCACHEPREFIX := $(OUT)/pycache
+export RUFF_CACHE_DIR := $(OUT)/ruff
+export MYPY_CACHE_DIR := $(OUT)/mypy
+
+# The pins are part of the path, so new ones install the tools again.
+TOOLS := $(OUT)/tools-$(shell { $(PYTHON) --version; cat tools/requirements.txt tools/oldest.txt; } | cksum | cut -d' ' -f1)
+READY := $(TOOLS)/ready
+RUN := PYTHONPATH=$(CURDIR)/src $(TOOLS)/bin/python
+
+.PHONY: verify generate format test adapter package test-install bench
+
+verify: $(READY)
+	rm -rf $(OUT)/generated && sh tools/generate.sh $(OUT)/generated && $(RUN) tools/make_plain.py $(OUT)/generated
+	@for folder in _wire _plain; do \
+		diff -r -x __init__.py -x _mode.py -x __pycache__ $(OUT)/generated/quorate/$$folder src/quorate/$$folder \
+			|| { echo "generated files are stale; run make -C sdk/python generate"; exit 1; }; \
+	done
+	$(TOOLS)/bin/ruff format --check --quiet
+	$(TOOLS)/bin/ruff check --quiet
+	$(TOOLS)/bin/mypy
+
+generate:
+	sh tools/generate.sh src
+	$(PYTHON) tools/make_plain.py src
+
+format: $(READY)
+	$(TOOLS)/bin/ruff check --quiet --fix-only
+	$(TOOLS)/bin/ruff format --quiet
+	$(PYTHON) tools/make_plain.py src
+
+test: $(READY)
+	$(RUN) -m pytest -q -p quorate.pytest_plugin -o cache_dir=$(OUT)/pytest $(TESTS)
+
+# The executables use a copy of the sources, so they outlive this checkout. `adapter-plain` cannot cancel a call.
+adapter: $(READY)
+	rm -rf $(OUT)/adapter-src && mkdir $(OUT)/adapter-src && cp -rp src/quorate conformance/*.py $(OUT)/adapter-src
+	printf '#!/bin/sh\nexec %s -X pycache_prefix=%s %s "$$@"\n' \
+		$(TOOLS)/bin/python $(PYTHONPYCACHEPREFIX) $(OUT)/adapter-src/adapter.py >$(OUT)/adapter
+	printf '#!/bin/sh\nexec %s --plain\n' $(OUT)/adapter >$(OUT)/adapter-plain
+	chmod +x $(OUT)/adapter $(OUT)/adapter-plain
+	$(OUT)/adapter </dev/null
+
+package: $(READY)
+	rm -rf $(OUT)/dist && mkdir $(OUT)/dist
+	$(RUN) -c 'import sys, flit_core.buildapi as flit; print(flit.build_wheel(sys.argv[1]))' $(OUT)/dist
+
+test-install: package
+	$(RUN) tools/check_install.py $(OUT)/dist/*.whl $(TOOLS)/wheels
+
+bench: $(READY)
+	$(RUN) tools/bench.py
+
+$(READY):
+	rm -rf $(TOOLS) && $(PYTHON) -m venv $(TOOLS)
+	$(TOOLS)/bin/pip install --quiet --no-compile -r tools/requirements.txt
+	$(TOOLS)/bin/pip download --quiet -d $(TOOLS)/wheels -c tools/requirements.txt flit_core grpcio protobuf
+	$(TOOLS)/bin/pip download --quiet -d $(TOOLS)/wheels -r tools/oldest.txt
+	touch $@

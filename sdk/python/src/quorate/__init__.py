@@ -1,0 +1,98 @@
+"""Locks, service discovery and configuration with a Quorate cluster.
+
+    with quorate.connect() as q, q.lock("backup") as guard:
+        guard.put("/backup/last", "today")
+
+Start at `connect` and `Client`. `quorate.aio` has the same for asyncio, and `quorate.testing` starts a test member.
+"""
+
+from quorate import aio
+from quorate._errors import (
+    AccessDenied,
+    Closed,
+    Compacted,
+    EndpointUnusable,
+    Happened,
+    InvalidArgument,
+    Kind,
+    LeaseLost,
+    LockBusy,
+    LockLost,
+    NoInstances,
+    OutcomeUnknown,
+    PreconditionFailed,
+    QuorateError,
+    Unavailable,
+    WriteId,
+)
+from quorate._plain._client import Client, connect
+from quorate._plain._guards import Guard, Leadership, Lease
+from quorate._plain._handles import Cache, Observation, Registration, Service, Watch
+from quorate._txn import Compare, Delete, Get, Operation, Put, TxnResult
+from quorate._types import (
+    Change,
+    Changes,
+    Child,
+    Data,
+    DeleteResult,
+    Duration,
+    Expect,
+    Health,
+    Instance,
+    KeyValue,
+    Leader,
+    PutResult,
+    RegistrationState,
+    Tree,
+)
+
+__version__ = "0.3.0"
+__all__ = [
+    "AccessDenied",
+    "Cache",
+    "Change",
+    "Changes",
+    "Child",
+    "Client",
+    "Closed",
+    "Compacted",
+    "Compare",
+    "Data",
+    "Delete",
+    "DeleteResult",
+    "Duration",
+    "EndpointUnusable",
+    "Expect",
+    "Get",
+    "Guard",
+    "Happened",
+    "Health",
+    "Instance",
+    "InvalidArgument",
+    "KeyValue",
+    "Kind",
+    "Leader",
+    "Leadership",
+    "Lease",
+    "LeaseLost",
+    "LockBusy",
+    "LockLost",
+    "NoInstances",
+    "Observation",
+    "Operation",
+    "OutcomeUnknown",
+    "PreconditionFailed",
+    "Put",
+    "PutResult",
+    "QuorateError",
+    "Registration",
+    "RegistrationState",
+    "Service",
+    "Tree",
+    "TxnResult",
+    "Unavailable",
+    "Watch",
+    "WriteId",
+    "aio",
+    "connect",
+]

@@ -1,0 +1,213 @@
+"""Keeps an instance registered, and keeps the instances of a service in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import itertools
+from typing import Any
+
+from quorate._calls import SILENCE_S, Call, Caller
+from quorate._connection import Connection, Method
+from quorate._endpoints import entropy
+from quorate._errors import Failure, InvalidArgument, NoInstances, QuorateError
+from quorate._io import ASYNC, log
+from quorate._leases import Moment, patience_of
+from quorate._streams import Follower, Loading, Stream, read_error
+from quorate._types import Instance, RegistrationState, instance_of, to_millis
+from quorate._wire import discovery_pb2 as wire
+
+_DEREGISTER = Method("Discovery/Deregister", wire.DeregisterResponse)
+_REPORT = Method("Discovery/ReportHealth", wire.ReportHealthResponse)
+# The id often belongs to the previous run of the program. A start waits for its TTL, and this much longer.
+_PREDECESSOR_SLACK_S = 5.0
+
+
+class Registrar(Follower[wire.RegisterResponse], Loading):
+    """The client chooses the lease id. So a new stream continues the registration, even if no answer ever came."""
+
+    method = Method("Discovery/Register", wire.RegisterResponse)
+
+    def __init__(self, caller: Caller, instance: wire.Instance, ttl: float) -> None:
+        Follower.__init__(self, caller)
+        Loading.__init__(self, caller)
+        self.state: RegistrationState = "registering"
+        self._instance, self._ttl = instance, ttl
+        self._lease_id = entropy.randrange(1, 1 << 63)
+        # The time at which each unanswered message was sent, and whether it is a heartbeat.
+        self._unanswered: collections.deque[tuple[Moment, bool]] = collections.deque()
+        self._heartbeat: asyncio.TimerHandle | None = None
+        self._expiry: asyncio.TimerHandle | None = None
+        self._may_exist = False
+        # Another program has had the id.
+        self._was_taken = False
+        # The end of the stream on which `Leave` was sent.
+        self._left: asyncio.Future[Failure | None] | None = None
+
+    async def begin(self) -> None:
+        self.start()
+        await self.load(self)
+
+    async def wait_ready(self, follower: Follower[Any]) -> None:
+        if not await ASYNC.until(self.signal, lambda: self.ready or self.error or self._was_taken, self.caller.timeout):
+            raise read_error(self.caller.timed_out(self.caller.timeout, self.last_failure))
+        limit = self._ttl + _PREDECESSOR_SLACK_S
+        if not await ASYNC.until(self.signal, lambda: self.ready or self.error, limit):
+            raise read_error(self.caller.timed_out(limit, self.last_failure))
+
+    def _enter(self, state: RegistrationState) -> None:
+        if self.state not in (state, "ended"):
+            self.state = state
+            self.signal.notify()
+
+    def _send(self, *, heartbeat: bool) -> None:
+        if not self.stream:
+            return
+        if not self._unanswered:
+            self.stream.due.start(patience_of(self._ttl))
+        self._unanswered.append((Moment(), heartbeat))
+        self._may_exist = True
+        if heartbeat:
+            self.stream.send(wire.RegisterRequest(heartbeat=wire.Heartbeat()))
+        else:
+            whole = wire.RegisterInstance(
+                instance=self._instance, ttl_ms=to_millis(self._ttl), lease_id=self._lease_id, explicit_leave=True
+            )
+            self.stream.send(wire.RegisterRequest(register=whole))
+
+    def patience(self) -> float:
+        return max(patience_of(self._ttl), 0.5) if self.ready else SILENCE_S
+
+    def opened(self, stream: Stream[wire.RegisterResponse]) -> None:
+        self._unanswered.clear()
+        self._send(heartbeat=False)
+        if not self.ready:
+            # No TTL runs yet, so a slow first answer is no cause to move.
+            stream.due.start(2.0)
+
+    def received(self, stream: Stream[wire.RegisterResponse], message: wire.RegisterResponse) -> None:
+        if self.state == "ended" or not self._unanswered:
+            return
+        sent, was_heartbeat = self._unanswered.popleft()
+        self._lease_id, self._ttl = message.lease_id, message.ttl_ms / 1000 or self._ttl
+        for warning in message.warnings:
+            log.warning("the registration of %s has a problem: %s", self._instance.id, warning)
+        self._cancel_timers()
+        loop, elapsed = self.runtime.loop, sent.elapsed()
+        self._expiry = loop.call_later(self._ttl - elapsed, self._enter, "lost")
+        if not self._unanswered:
+            stream.due.stop()
+            self._heartbeat = loop.call_later(self._ttl / 3 - elapsed, lambda: self._send(heartbeat=True))
+        self.ready = True
+        self._enter("registered")
+        if message.renewed and was_heartbeat:
+            # The member has registered the instance anew, with the health that the stream began with.
+            self._send(heartbeat=False)
+
+    def broke(self, failure: Failure) -> None:
+        if self._heartbeat:
+            self._heartbeat.cancel()
+        if failure.reason == "LEASE_NOT_FOUND":
+            self._lease_id = entropy.randrange(1, 1 << 63)
+        elif failure.reason == "INSTANCE_EXISTS":
+            self._was_taken = True
+            self.signal.notify()
+        elif not failure.temporary and not self.ready:
+            self._may_exist = False
+            self.end(read_error(failure))
+        if self.state == "registered":
+            self._enter("interrupted")
+
+    def pause_after_refusal(self, failure: Failure) -> float:
+        pauses: dict[str | None, float] = {"LEASE_NOT_FOUND": 0.01, "INSTANCE_EXISTS": self.pause_max}
+        return pauses.get(failure.reason) or super().pause_after_refusal(failure)
+
+    async def report(self, health: wire.Health, note: str) -> None:
+        instance = self._instance
+        request = wire.ReportHealthRequest(service=instance.service, id=instance.id, health=health, note=note)
+        before = instance.health, instance.health_note
+        # A stream that opens during the call must already carry the new health.
+        instance.health, instance.health_note = health, note
+        try:
+            await Call(self.caller, _REPORT, request, writes=True).run(ASYNC)
+        except InvalidArgument:
+            instance.health, instance.health_note = before
+            raise
+
+    def _cancel_timers(self) -> None:
+        for timer in (self._heartbeat, self._expiry):
+            if timer:
+                timer.cancel()
+
+    def stop(self) -> None:
+        """Leaves an open stream to `release`, which sends `Leave` on it."""
+        self._cancel_timers()
+        self.state = "ended"
+        if self.stream:
+            self.stream.due.start(2.0)
+            self.stream.send(wire.RegisterRequest(leave=wire.Leave()))
+            self._left = self.stream.ended
+            self._left.add_done_callback(lambda _: Follower.stop(self))
+        else:
+            Follower.stop(self)
+
+    async def release(self) -> None:
+        if not self._may_exist or (self._left and await asyncio.shield(self._left) is None):
+            return
+        request = wire.DeregisterRequest(service=self._instance.service, id=self._instance.id, lease_id=self._lease_id)
+        try:
+            await Call(self.caller, _DEREGISTER, request, writes=True).run(ASYNC)
+        except QuorateError as error:
+            log.warning("the instance %s was not deregistered, and ends after its TTL: %s", self._instance.id, error)
+
+
+class Resolver(Follower[wire.WatchServiceResponse], Loading):
+    """The set changes only when the cluster says so. Without a cluster, the last known instances stay."""
+
+    method = Method("Discovery/Watch", wire.WatchServiceResponse)
+
+    def __init__(self, caller: Caller, request: wire.WatchServiceRequest, prefer_zone: str | None) -> None:
+        Follower.__init__(self, caller)
+        Loading.__init__(self, caller)
+        self.instances: tuple[Instance, ...] = ()
+        self.following = False
+        self._request, self._prefer_zone = request, prefer_zone
+        # The instances that `pick` draws from, and the running sums of their weights.
+        self._draw: tuple[list[Instance], list[int]] = ([], [])
+
+    async def begin(self) -> None:
+        self.start()
+        await self.load(self)
+
+    def request(self, connection: Connection) -> wire.WatchServiceRequest:
+        return self._request
+
+    def received(self, stream: Stream[wire.WatchServiceResponse], message: wire.WatchServiceResponse) -> None:
+        stream.due.stop()
+        self._request.after_revision, self._request.cluster_id = message.header.revision, message.header.cluster_id
+        known = {} if message.snapshot else {instance.id: instance for instance in self.instances}
+        for instance_id in message.removed:
+            known.pop(instance_id, None)
+        known.update((each.id, instance_of(each)) for each in message.changed)
+        instances = [each for _, each in sorted(known.items()) if message.protected or not each.expired]
+        near = [each for each in instances if each.zone == self._prefer_zone] or instances
+        self._draw = near, list(itertools.accumulate(each.weight for each in near))
+        self.instances = tuple(instances)
+        self.ready = self.following = True
+        self.signal.notify()
+
+    def broke(self, failure: Failure) -> None:
+        self.following = False
+        if not failure.temporary and not self.ready:
+            self.end(read_error(failure))
+
+    def stop(self) -> None:
+        self.following = False
+        super().stop()
+
+    def pick(self) -> Instance:
+        instances, sums = self._draw
+        if not instances:
+            tags = f" with the tags {', '.join(self._request.tags)}" if self._request.tags else ""
+            raise NoInstances(f"the service {self._request.service} has no healthy instance{tags}")
+        return entropy.choices(instances, cum_weights=sums)[0]

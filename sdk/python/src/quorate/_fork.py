@@ -1,0 +1,68 @@
+"""Makes `fork` safe for gRPC.
+
+gRPC survives a fork only if no thread is inside it. Otherwise the child can crash or hang. So all channels are closed
+before a fork, and threads wait at a gate until it is over. The parent then reconnects, as after a broken connection.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable
+
+import grpc
+
+# A fork waits at most this long for threads to leave gRPC. They need about a millisecond. The limit is for a fork in a
+# signal handler, whose own thread may be inside.
+_LEAVE_WITHIN_S = 5.0
+
+
+class _Gate:
+    """Surrounds each use of gRPC, as a context manager."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        # The functions that close the open channels.
+        self.closers: set[Callable[[], None]] = set()
+        # One item for each thread inside. A list needs no lock, so a thread can leave while a fork holds the gate.
+        self._inside: list[None] = []
+        self._anchors: dict[int, grpc.Channel] = {}
+
+    def __enter__(self) -> None:
+        with self.lock:
+            self._inside.append(None)
+
+    def __exit__(self, *_: object) -> None:
+        if self._inside:
+            self._inside.pop()
+
+    def anchor(self) -> None:
+        """Keeps gRPC initialized, with a channel that never connects.
+
+        Without a channel, gRPC shuts down in the background. A fork during that time hangs.
+        """
+        if os.getpid() not in self._anchors:
+            self._anchors[os.getpid()] = grpc.insecure_channel("dns:///anchor.invalid")
+
+    def before_fork(self) -> None:
+        self.lock.acquire()
+        deadline = time.monotonic() + _LEAVE_WITHIN_S
+        while (self._inside or self.closers) and time.monotonic() < deadline:
+            for close in list(self.closers):
+                close()
+            time.sleep(0.001)
+
+    def after_fork_in_parent(self) -> None:
+        self.lock.release()
+
+    def after_fork_in_child(self) -> None:
+        self.lock, self.closers, self._inside = threading.RLock(), set(), []
+
+
+gate = _Gate()
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=gate.before_fork, after_in_parent=gate.after_fork_in_parent, after_in_child=gate.after_fork_in_child
+    )

@@ -1,0 +1,118 @@
+# Generated from aio/_guards.py by `make generate`. DO NOT EDIT!
+"""The handles of leases, locks and leaderships."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from types import TracebackType
+from typing import Any, TypeVar
+
+from quorate._callbacks import Callback
+from quorate._claims import Hold
+from quorate._connection import M, Method
+from quorate._errors import LockLost, QuorateError, WriteId
+from quorate._leases import KeptLease, Losable
+from quorate._types import Data, Duration, to_bytes, to_text
+
+from ._handles import Handle
+from ._mode import IO, run
+from ._writer import Writer
+
+L = TypeVar("L", bound=Losable)
+
+
+class Held(Handle[L]):
+    def check(self) -> None:
+        """Raises `LockLost`, or `LeaseLost` for a lease, unless this is still held. It needs no request.
+
+        The clock counts a pause of the process and a sleep of the machine. A loss is final.
+        """
+        self._resource.require_open()
+
+    @property
+    def lost(self) -> bool:
+        """True after a loss. Closing in time is no loss."""
+        return self._resource.loss() is not None
+
+    def wait_lost(self, timeout: Duration | None = None) -> bool:
+        """Waits for a loss. Returns False if `timeout` is over first, or if the handle is closed in time."""
+        self._wait(lambda: self.lost, timeout)
+        return self.lost
+
+    def on_lost(self, callback: Callable[[QuorateError], object]) -> None:
+        """Calls a function once with the error, if this is lost or already was.
+
+        In `quorate`, the function runs on a thread of its own. In `quorate.aio`, it runs on the caller's event loop,
+        and may be a coroutine function.
+        """
+        held = self._resource
+        Callback(IO, held, callback, lambda: held.error, lambda: held.loss() or held.lost_error("it has ended")).start()
+
+
+class Lease(Held[KeptLease]):
+    """A lease that the client renews in the background. `close` revokes it, and deletes its keys."""
+
+    @property
+    def id(self) -> int:
+        """The id, which its keys have as `lease_id`."""
+        return self._resource.id
+
+
+class Guard(Held[Hold], Writer):
+    """A held lock. It belongs to no thread or task.
+
+    The writes of a guard are fenced: the cluster applies them only while the lock is held. Otherwise they raise
+    `LockLost`.
+    """
+
+    @property
+    def token(self) -> int:
+        """The fencing token, larger than those of all earlier holders. Other stores must refuse a smaller one."""
+        return self._resource.token
+
+    @property
+    def key(self) -> str:
+        """The key that exists as long as the hold."""
+        return to_text(self._resource.key)
+
+    def _send(self, method: Method[M], request: Any, repeat: WriteId | None, writes: bool) -> Coroutine[Any, Any, M]:
+        hold = self._resource
+        # An earlier attempt may have been applied before the loss. Only the cluster knows, so a repetition is sent.
+        if repeat is None or hold.inherited:
+            hold.require_open()
+        request.fence.key, request.fence.token = hold.key, hold.token
+        call = hold.caller.write(IO, method, request, repeat) if writes else hold.caller.read(IO, method, request)
+        return hold.write(IO, call)
+
+    def close(self) -> None:
+        """Releases the lock. Without a cluster, the release goes on in the background.
+
+        A second call does nothing, and neither does a call in the child of a fork.
+
+        Raises:
+            LockLost: The lock was lost before, so another holder may have run. Fenced writes that returned are valid.
+        """
+        hold = self._resource
+        was_open = not hold.closed and not hold.inherited
+        super().close()
+        if was_open and (loss := hold.loss()):
+            raise loss
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        try:
+            self.close()
+        except LockLost:
+            # The loss must not hide the block's own error, such as an `OutcomeUnknown` or a cancellation.
+            if error is None:
+                raise
+
+
+class Leadership(Guard):
+    """A won election. Its `token` is the term, and `close` resigns."""
+
+    def proclaim(self, value: Data) -> None:
+        """Changes the value that observers see. Raises `LockLost` if the leadership is lost."""
+        self.check()
+        run(self._resource.proclaim(IO, to_bytes(value, "value")))

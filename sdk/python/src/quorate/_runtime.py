@@ -1,0 +1,221 @@
+"""The private thread of a client. Its event loop runs all renewals, streams and waits for locks.
+
+The state of these belongs to that thread. Other threads only read it, or submit coroutines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import os
+import selectors
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from quorate._errors import Closed, QuorateError
+from quorate._io import Io, Signal, log, post
+
+T = TypeVar("T")
+
+# `close` waits this long for callbacks that still run. A callback may block for ever, or wait for `close` itself.
+_JOIN_WITHIN_S = 1.0
+
+
+class Runtime:
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        # Unlike epoll, poll has no state in the kernel that the child of a fork could change.
+        self.loop = asyncio.SelectorEventLoop(getattr(selectors, "PollSelector", selectors.SelectSelector)())
+        # The open handles, in the order of their creation.
+        self.resources: dict[Resource, None] = {}
+        # `close` cancels the calls, then awaits the cleanups, and cancels the background tasks last.
+        self.calls: set[asyncio.Task[Any]] = set()
+        self.cleanups: set[asyncio.Task[Any]] = set()
+        self._background: set[asyncio.Task[Any]] = set()
+        self.closing = False
+        self._stopped = False
+        self._lock = threading.Lock()
+        self._threads: set[threading.Thread] = set()
+        self.thread = threading.Thread(target=self._run, name="quorate-core", daemon=True)
+        _RUNNING.add(self)
+        self.thread.start()
+
+    def _run(self) -> None:
+        self.loop.run_forever()
+        while tasks := asyncio.all_tasks(self.loop):
+            for task in tasks:
+                task.cancel()
+            self.loop.run_until_complete(asyncio.wait(tasks))
+        self.loop.close()
+        _RUNNING.discard(self)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Starts a background task. Only for the client's own thread."""
+        task = self._start(coroutine, self._background)
+        task.add_done_callback(_log_error)
+        return task
+
+    def clean_up(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Starts a task that `close` awaits. Only for the client's own thread."""
+        self._start(coroutine, self.cleanups).add_done_callback(_log_error)
+
+    def _start(self, coroutine: Coroutine[Any, Any, T], group: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
+        task = self.loop.create_task(coroutine)
+        group.add(task)
+        task.add_done_callback(group.discard)
+        return task
+
+    def submit(self, coroutine: Coroutine[Any, Any, T], group: set[asyncio.Task[Any]] | None = None) -> Job[T]:
+        """Starts a task from any thread. Without a group, it is a background task."""
+        job: Job[T] = Job()
+
+        def start() -> None:
+            job.task = self._start(coroutine, self._background if group is None else group)
+            job.task.add_done_callback(job.take_outcome)
+            if self.closing and group is self.calls:
+                job.task.cancel()
+
+        with self._lock:
+            if self._stopped:
+                coroutine.close()
+                job.set_exception(Closed("the client is closed"))
+            else:
+                self.loop.call_soon_threadsafe(start)
+        return job
+
+    async def call(self, io: Io, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine on the client's own thread. It goes on if the caller is interrupted."""
+        job = self.submit(coroutine, self.cleanups)
+        await job.wait(io, None)
+        return job.result()
+
+    async def open(self, io: Io, coroutine: Coroutine[Any, Any, R]) -> R:
+        """Runs a coroutine that opens a resource. If the caller is interrupted, the resource does not stay open."""
+        job = self.submit(coroutine, self.calls)
+
+        def abandon() -> None:
+            if job.task:
+                job.task.cancel()
+                job.task.add_done_callback(close_result)
+
+        def close_result(task: asyncio.Task[R]) -> None:
+            if not task.cancelled() and not task.exception():
+                self.clean_up(task.result().close())
+
+        try:
+            await job.wait(io, None)
+        except BaseException:
+            post(self.loop, abandon)
+            raise
+        return job.result()
+
+    def start_thread(self, target: Callable[[], None], name: str) -> None:
+        thread = threading.Thread(target=target, name=name, daemon=True)
+        thread.start()
+        with self._lock:
+            self._threads = {thread, *(each for each in self._threads if each.is_alive())}
+
+    def stop(self) -> None:
+        """Ends the loop after all submitted coroutines have started, so that each job gets an outcome."""
+        with self._lock:
+            if not self._stopped:
+                self._stopped = True
+                self.loop.call_soon_threadsafe(self.loop.stop)
+
+    async def join(self, io: Io) -> None:
+        # `Thread.join` would block the loop of an asyncio caller.
+        while self.thread.is_alive():
+            await io.sleep(0.001)
+        deadline = time.monotonic() + _JOIN_WITHIN_S
+        for thread in self._threads - {threading.current_thread()}:
+            while thread.is_alive() and time.monotonic() < deadline:
+                await io.sleep(0.001)
+
+
+# The child of a fork must not collect the parent's loops and tasks, because their finalizers would run.
+_RUNNING: set[Runtime] = set()
+
+
+class Job(Future[T]):
+    """The outcome of a task, for other threads."""
+
+    task: asyncio.Task[T] | None = None
+
+    def take_outcome(self, task: asyncio.Task[T]) -> None:
+        if task.cancelled():
+            self.set_exception(Closed("the client was closed during the call"))
+        elif error := task.exception():
+            self.set_exception(error)
+        else:
+            self.set_result(task.result())
+
+    async def wait(self, io: Io, timeout: float | None) -> bool:
+        waker = io.waker()
+        self.add_done_callback(waker)
+        await waker.wait(timeout)
+        return self.done()
+
+
+class Resource:
+    """The state behind a handle, such as a lock or a watch. The client closes those that are still open."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self.runtime = runtime
+        self.signal = Signal()
+        # The owner of the handle has closed it.
+        self.closed = False
+        # The resource has ended for another cause. Callers get copies, because each `raise` extends the traceback.
+        self.error: QuorateError | None = None
+        runtime.resources[self] = None
+
+    @property
+    def inherited(self) -> bool:
+        return self.runtime.pid != os.getpid()
+
+    def refuse_inherited(self) -> None:
+        if self.inherited:
+            raise Closed("this handle was opened before a fork, and belongs to the parent; open it again in the child")
+
+    def require_open(self) -> None:
+        self.refuse_inherited()
+        if self.closed:
+            raise Closed("this handle is closed")
+        if self.error:
+            raise copy.copy(self.error)
+
+    def end(self, error: QuorateError) -> None:
+        if not self.closed and not self.error:
+            self.error = error
+            self._finish()
+
+    async def close(self) -> None:
+        if not self.closed:
+            self.closed = True
+            if not self.error:
+                self._finish()
+            await self.release()
+
+    def _finish(self) -> None:
+        self.runtime.resources.pop(self, None)
+        self.stop()
+        self.signal.notify()
+
+    def stop(self) -> None:
+        """Ends the timers and streams of the resource. It is called once."""
+
+    def client_closes(self) -> None:
+        self.end(Closed("the client is closed"))
+
+    async def release(self) -> None:
+        """Removes what the resource has in the cluster."""
+
+
+R = TypeVar("R", bound=Resource)
+
+
+def _log_error(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()):
+        log.error("a task of the client has failed", exc_info=error)

@@ -1,0 +1,1 @@
+"""The generated messages. `make generate` writes them."""

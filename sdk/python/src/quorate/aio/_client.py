@@ -1,0 +1,271 @@
+"""The client, and the calls that open handles."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Literal, TypeVar
+
+from quorate._claims import Claim, Hold
+from quorate._connection import Method
+from quorate._core import Core, Cores
+from quorate._discovery import Registrar, Resolver
+from quorate._elections import Observer
+from quorate._endpoints import entropy
+from quorate._errors import InvalidArgument, checked_arguments
+from quorate._leases import KeptLease
+from quorate._settings import File, resolve
+from quorate._streams import Loading
+from quorate._types import Data, Duration, Health, Leader, leader_of, to_bytes, to_health, to_limit, to_seconds, to_tags
+from quorate._watches import PROGRESS_MS, CacheWatcher, QueueWatcher
+from quorate._wire import discovery_pb2, election_pb2, lock_pb2
+from quorate._wire.watch_pb2 import WatchCreate
+
+from ._guards import Guard, Leadership, Lease
+from ._handles import Cache, Closing, Observation, Registration, Service, Watch
+from ._keys import Keys
+from ._mode import IO, opens, run
+
+L = TypeVar("L", bound=Loading)
+
+_LEADER = Method("Election/Leader", election_pb2.LeaderResponse)
+_SCOPES = {"key": WatchCreate.KEY, "children": WatchCreate.CHILDREN, "subtree": WatchCreate.SUBTREE}
+
+
+@opens
+async def connect(
+    endpoints: str | Sequence[str] | None = None,
+    *,
+    timeout: Duration | None = None,
+    tls_dir: File | None = None,
+    ca: File | None = None,
+    cert: File | None = None,
+    key: File | None = None,
+    server_name: str | None = None,
+    user: str | None = None,
+    password: str | None = None,
+    password_file: File | None = None,
+    token: str | None = None,
+    token_file: File | None = None,
+    environ: Mapping[str, str] | None = None,
+) -> Client:
+    """Connects to a cluster, and logs in.
+
+    A missing argument comes from the variable of the command line, such as `QUORATE_ENDPOINTS` or `QUORATE_TLS_DIR`.
+    Files are read again for each new connection or login.
+
+    Args:
+        endpoints: The members as "host:port", in a list or separated by commas. The default is "127.0.0.1:2379".
+            "https://" or any TLS setting turns TLS on.
+        timeout: The limit of each call with all its attempts. The default is 5 s.
+        tls_dir: A directory with `ca.crt`, and perhaps `client.crt` and `client.key`, or `tls.crt` and `tls.key`.
+        ca: The file with the trusted CA certificates. The default is that of the system.
+        cert: The file with the client's certificate.
+        key: The file with its key, if `cert` does not contain it.
+        server_name: The name in the members' certificates, if it is not the host of the endpoints.
+        user: The user who logs in.
+        password: The password of the user.
+        password_file: A file whose first line is the password.
+        token: An API token, instead of a user.
+        token_file: A file whose first line is the token.
+        environ: The variables to use instead of `os.environ`.
+
+    Raises:
+        InvalidArgument: A setting is wrong.
+        Unavailable: No member has answered within `timeout`.
+        EndpointUnusable: The TLS settings do not fit, or all members are older than 0.3.0.
+        AccessDenied: The password is wrong.
+    """
+    tls = {"tls_dir": tls_dir, "ca": ca, "cert": cert, "key": key, "server_name": server_name}
+    login = {
+        "user": user,
+        "password": password,
+        "password_file": password_file,
+        "token": token,
+        "token_file": token_file,
+    }
+    client = Client(Cores(resolve(endpoints, timeout, tls | login, os.environ if environ is None else environ)))
+    try:
+        await run(client._core().caller.connect(IO))
+    except BaseException:
+        await client.close()
+        raise
+    return client
+
+
+class Client(Keys, Closing):
+    """A client of a cluster, made by `connect`. One is enough for a program.
+
+    Any thread and any event loop may use it. So may the child of a `fork`, but not the handles that were open then.
+    """
+
+    def __init__(self, cores: Cores) -> None:
+        self._cores = cores
+
+    def _core(self) -> Core:
+        return self._cores.current()
+
+    async def close(self) -> None:
+        """Ends all waits, releases all locks and leases, deregisters all instances, and stops the client's threads."""
+        await run(self._cores.close(IO))
+
+    async def _load(self, make: Callable[[Core], L]) -> L:
+        core = self._core()
+        return await run(core.runtime.open(IO, core.load(make)))
+
+    @opens
+    async def watch(
+        self, key: Data, *, scope: Literal["key", "children", "subtree"] = "key", start_revision: int = 0
+    ) -> Watch:
+        """Watches keys, and returns once the watch has started.
+
+        Args:
+            key: A key, or a path for the other scopes.
+            scope: The key alone, the direct children of the path, or the path and all below it.
+            start_revision: The first revision to deliver. With 0, the watch delivers all later changes.
+        """
+        with checked_arguments:
+            if scope not in _SCOPES:
+                raise InvalidArgument(f'scope must be "key", "children" or "subtree", not {scope!r}')
+            create = WatchCreate(key=to_bytes(key), scope=_SCOPES[scope], start_revision=start_revision)
+        create.progress_interval_ms = PROGRESS_MS
+        return Watch(await self._load(lambda core: QueueWatcher(core.watches, create)))
+
+    @opens
+    async def cache(self, path: str) -> Cache:
+        """Keeps a path and all keys below it in memory, and returns once they are loaded."""
+        create = WatchCreate(key=to_bytes(path, "path"), scope=WatchCreate.SUBTREE, snapshot=True)
+        create.progress_interval_ms = PROGRESS_MS
+        return Cache(await self._load(lambda core: CacheWatcher(core.watches, create)))
+
+    @opens
+    async def lease(self, ttl: Duration = 10) -> Lease:
+        """Creates a lease, and renews it until it is closed. Without renewals, it ends after `ttl`, at least 0.5 s."""
+        core, seconds = self._core(), to_seconds(ttl, "ttl")
+        return Lease(await run(core.runtime.open(IO, core.keeper.grant(seconds))))
+
+    @opens
+    async def lock(
+        self,
+        name: Data,
+        *,
+        wait: Duration | None = None,
+        ttl: Duration = 10,
+        shared: bool = False,
+        permits: int | None = None,
+        lease: Lease | None = None,
+        owner: str = "",
+    ) -> Guard:
+        """Waits for a lock, in the order of arrival. An interrupted or cancelled wait leaves the queue.
+
+        Args:
+            name: The name of the lock. Do not use a name below that of another lock, such as "a/b" beside "a".
+            wait: The longest wait. 0 only tries. With None there is no limit, also while the cluster is down.
+            ttl: The lock is free again this long after the holder has died.
+            shared: Hold the lock together with other shared holders.
+            permits: Admit this many holders. All must pass the same number.
+            lease: Tie the lock to this lease of the same client, instead of one of its own with `ttl`.
+            owner: A name of the holder, which `quorate lock` shows to operators.
+
+        Raises:
+            LockBusy: Others held the lock until `wait` was over.
+            LockLost: The lock was granted, but lost before the answer arrived.
+        """
+        if shared and permits is not None:
+            raise InvalidArgument("a lock is either shared or has permits; pass only one of them")
+        mode = lock_pb2.SHARED if shared else lock_pb2.EXCLUSIVE if permits is None else lock_pb2.PERMIT
+        with checked_arguments:
+            request = lock_pb2.AcquireRequest(name=to_bytes(name, "name"), mode=mode, permits=permits, owner=owner)
+        request.acquire_id = entropy.randrange(1, 1 << 64)
+        return Guard(await self._claim(Claim(request, to_seconds(ttl, "ttl"), self._session(lease)), wait))
+
+    @opens
+    async def campaign(
+        self,
+        name: Data,
+        value: Data = "",
+        *,
+        wait: Duration | None = None,
+        ttl: Duration = 10,
+        lease: Lease | None = None,
+    ) -> Leadership:
+        """Waits until the caller leads an election. Others can read `value`, such as the leader's address.
+
+        The other arguments and the errors are those of `lock`.
+        """
+        request = election_pb2.CampaignRequest(name=to_bytes(name, "name"), value=to_bytes(value, "value"))
+        request.campaign_id = entropy.randrange(1, 1 << 64)
+        return Leadership(await self._claim(Claim(request, to_seconds(ttl, "ttl"), self._session(lease)), wait))
+
+    def _session(self, lease: Lease | None) -> KeptLease | None:
+        if lease is not None and not (isinstance(lease, Lease) and lease._resource.runtime is self._core().runtime):
+            raise InvalidArgument("lease must come from the same client, in this process")
+        return lease._resource if lease else None
+
+    async def _claim(self, claim: Claim, wait: Duration | None) -> Hold:
+        core, limit = self._core(), to_limit(wait, "wait")
+        return await run(core.runtime.open(IO, core.claims.acquire(claim, limit)))
+
+    async def leader(self, name: Data) -> Leader | None:
+        """Returns the leader of an election, or None."""
+        return leader_of(await self._read(_LEADER, election_pb2.LeaderRequest(name=to_bytes(name, "name"))))
+
+    @opens
+    async def observe(self, name: Data) -> Observation:
+        """Follows who leads an election."""
+        election = to_bytes(name, "name")
+        return Observation(await self._load(lambda core: Observer(core.caller, election)))
+
+    @opens
+    async def register(
+        self,
+        service: str,
+        instance: str,
+        *,
+        address: str,
+        port: int,
+        tags: Iterable[str] = (),
+        metadata: Mapping[str, str] | None = None,
+        zone: str = "",
+        weight: int = 100,
+        health: Health = "passing",
+        ttl: Duration = 15,
+    ) -> Registration:
+        """Registers an instance of a service, and returns once callers can find it.
+
+        The id may still belong to the previous run of the program. The call then waits for up to `ttl` and 5 s.
+
+        Args:
+            service: The name of the service, of lower-case letters, digits, "-", "_" and ".".
+            instance: The id of the instance within the service.
+            address: The IP address or host name at which callers reach the instance.
+            port: Its port.
+            tags: The tags by which callers can filter.
+            metadata: Further information for callers.
+            zone: The zone, which callers can prefer.
+            weight: The share of the load, relative to other instances: 1 to 65 535.
+            health: The first health. `Registration.report` changes it.
+            ttl: The instance is removed this long after the program has died.
+        """
+        seconds = to_seconds(ttl, "ttl")
+        if weight == 0:
+            raise InvalidArgument('weight must be at least 1; for an instance without load, report "critical"')
+        with checked_arguments:
+            wire = discovery_pb2.Instance(service=service, id=instance, address=address, port=port, zone=zone)
+            wire.weight, wire.health = weight, to_health(health)
+            wire.tags.extend(to_tags(tags))
+            wire.metadata.update(metadata or {})
+        return Registration(await self._load(lambda core: Registrar(core.caller, wire, seconds)))
+
+    @opens
+    async def service(self, name: str, *, tags: Iterable[str] = (), prefer_zone: str | None = None) -> Service:
+        """Keeps the healthy instances of a service in memory, and returns once they are loaded.
+
+        Args:
+            name: The name of the service.
+            tags: Take only instances that have all of these tags.
+            prefer_zone: `Service.pick` takes the instances of this zone while there are any.
+        """
+        with checked_arguments:
+            request = discovery_pb2.WatchServiceRequest(service=name, tags=to_tags(tags))
+        return Service(await self._load(lambda core: Resolver(core.caller, request, prefer_zone)))

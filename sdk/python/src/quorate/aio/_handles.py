@@ -1,0 +1,252 @@
+"""The handles of watches, caches, services and registrations."""
+
+from __future__ import annotations
+
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
+from types import TracebackType
+from typing import Generic, TypeVar
+
+from quorate._callbacks import Callback
+from quorate._discovery import Registrar, Resolver
+from quorate._elections import Observer
+from quorate._errors import Closed, checked_arguments
+from quorate._runtime import Resource
+from quorate._types import (
+    Changes,
+    Duration,
+    Health,
+    Instance,
+    KeyValue,
+    Leader,
+    RegistrationState,
+    Tree,
+    to_health,
+    to_limit,
+)
+from quorate._watches import CacheWatcher, QueueWatcher
+
+from ._mode import IO, run
+
+T = TypeVar("T")
+R = TypeVar("R", bound=Resource)
+H = TypeVar("H", bound="Closing")
+
+
+class Closing(ABC):
+    """Closes itself at the end of an `async with` block."""
+
+    @abstractmethod
+    async def close(self) -> None: ...
+
+    async def __aenter__(self: H) -> H:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self.close()
+
+
+class Handle(Closing, Generic[R]):
+    def __init__(self, resource: R) -> None:
+        self._resource = resource
+
+    async def close(self) -> None:
+        """Ends the use of this handle. A second call does nothing, and neither does a call in the child of a fork."""
+        resource = self._resource
+        if not resource.inherited:
+            try:
+                await run(resource.runtime.call(IO, resource.close()))
+            except Closed:
+                # The client has ended the resource, and its thread is gone.
+                resource.closed = True
+
+    async def _wait(self, ready: Callable[[], object], timeout: Duration | None = None) -> bool:
+        """Waits until `ready` is true or the resource has ended. Returns False if the time is over first."""
+        resource, limit = self._resource, to_limit(timeout, "timeout")
+        resource.refuse_inherited()
+        return await run(IO.until(resource.signal, lambda: ready() or resource.closed or resource.error, limit))
+
+
+class Queue(Handle[R], Generic[R, T]):
+    @abstractmethod
+    def _is_filled(self) -> bool: ...
+
+    @abstractmethod
+    def _pop(self) -> T:
+        """Raises IndexError if the queue is empty."""
+
+    async def next(self, timeout: Duration | None = None) -> T:
+        """Waits for the next item, as a loop over this handle does.
+
+        Raises:
+            TimeoutError: There was no item within `timeout`. The handle stays usable.
+            Closed: The handle or the client is closed.
+        """
+        while await self._wait(self._is_filled, timeout):
+            if self._resource.closed or not self._is_filled():
+                self._resource.require_open()
+            with contextlib.suppress(IndexError):
+                return self._pop()
+        raise TimeoutError(f"nothing has changed within the timeout of {timeout}")
+
+    def __aiter__(self) -> AsyncIterator[T]:
+        return self
+
+    async def __anext__(self) -> T:
+        try:
+            return await self.next()
+        except Closed:
+            if self._resource.closed:
+                raise StopAsyncIteration from None
+            raise
+
+
+class Watch(Queue[QueueWatcher, Changes]):
+    """An iterator of transactions. Each comes once, whole and in order, also across members.
+
+    A loop ends when the watch is closed. It raises `Compacted` if the cluster no longer has the next change, and
+    `AccessDenied` if the right to read was withdrawn. A slow reader blocks nothing else.
+    """
+
+    def _is_filled(self) -> bool:
+        return bool(self._resource.queue)
+
+    def _pop(self) -> Changes:
+        return self._resource.pop()
+
+
+class Observation(Queue[Observer, Leader | None]):
+    """An iterator of the leaders of an election, from the current one on. None means that there is no leader."""
+
+    def _is_filled(self) -> bool:
+        return bool(self._resource.queue)
+
+    def _pop(self) -> Leader | None:
+        return self._resource.queue.popleft()
+
+
+class Live(Handle[R], Generic[R, T]):
+    @abstractmethod
+    def _version(self) -> object:
+        """Differs after each change, and is never None."""
+
+    @abstractmethod
+    def _value(self) -> T: ...
+
+    def on_change(self, callback: Callable[[T], object]) -> None:
+        """Calls a function with the current state, and again after each change. A slow function skips states.
+
+        In `quorate`, the function runs on a thread of its own. In `quorate.aio`, it runs on the caller's event loop,
+        and may be a coroutine function. Its exceptions are logged.
+        """
+        self._resource.require_open()
+        Callback(IO, self._resource, callback, self._version, self._value).start()
+
+    async def changes(self) -> AsyncIterator[T]:
+        """Yields the current state, and again after each change, until `close`. A slow reader skips states."""
+        seen: object = None
+
+        def has_changed() -> bool:
+            return self._version() != seen
+
+        while await self._wait(has_changed) and not self._resource.closed:
+            self._resource.require_open()
+            seen = self._version()
+            yield self._value()
+
+
+class Cache(Live[CacheWatcher, Tree]):
+    """A copy of a subtree in memory. Without a cluster it keeps the last state, and later catches up.
+
+    If the right to read is withdrawn, each use raises `AccessDenied`.
+    """
+
+    def _version(self) -> int:
+        return self._resource.version
+
+    def _value(self) -> Tree:
+        return self._resource.tree()
+
+    @property
+    def tree(self) -> Tree:
+        """The current state. It never changes, so read keys that belong together from one tree."""
+        self._resource.require_open()
+        return self._value()
+
+    @property
+    def following(self) -> bool:
+        """False while no member sends the changes."""
+        return self._resource.following and not self._resource.inherited
+
+    def get(self, key: str) -> KeyValue | None:
+        """Returns a key of the current state, such as "/config/pool", or None."""
+        self._resource.require_open()
+        return self._resource.get(key)
+
+    async def wait_until(self, revision: int, timeout: Duration | None = None) -> Tree:
+        """Returns a state that has at least this revision, such as that of the caller's own write.
+
+        Raises:
+            Unavailable: The cache has not reached it within `timeout`, which is by default that of the client.
+        """
+        watcher, limit = self._resource, to_limit(timeout, "timeout")
+        watcher.require_open()
+        with checked_arguments:
+            await run(watcher.reach(IO, revision, watcher.caller.timeout if limit is None else limit))
+        return self.tree
+
+
+class Service(Live[Resolver, tuple[Instance, ...]]):
+    """The healthy instances of a service, in memory. Without a cluster it keeps the last ones."""
+
+    def _version(self) -> object:
+        return self._resource.instances
+
+    def _value(self) -> tuple[Instance, ...]:
+        return self._resource.instances
+
+    @property
+    def instances(self) -> tuple[Instance, ...]:
+        """The instances, in the order of their ids."""
+        self._resource.require_open()
+        return self._value()
+
+    @property
+    def following(self) -> bool:
+        """False while no member sends the changes."""
+        return self._resource.following and not self._resource.inherited
+
+    def pick(self) -> Instance:
+        """Draws an instance by weight, from the preferred zone if that has one. This needs no request.
+
+        Raises:
+            NoInstances: The service has no healthy instance.
+        """
+        self._resource.require_open()
+        return self._resource.pick()
+
+
+class Registration(Live[Registrar, RegistrationState]):
+    """Keeps an instance registered, and registers it again after a loss. `close` deregisters it."""
+
+    def _version(self) -> object:
+        return self._resource.state
+
+    def _value(self) -> RegistrationState:
+        return self._resource.state
+
+    @property
+    def state(self) -> RegistrationState:
+        """The state now."""
+        self._resource.refuse_inherited()
+        return self._value()
+
+    async def report(self, health: Health, note: str = "") -> None:
+        """Reports the health of the instance. Callers do not see a "critical" one. `note` gives people the reason."""
+        registrar = self._resource
+        registrar.require_open()
+        with checked_arguments:
+            await run(registrar.runtime.call(IO, registrar.report(to_health(health), note)))

@@ -1,0 +1,112 @@
+"""Starts a real member for tests. With pytest, the fixtures `quorate_member` and `quorate_client` do this."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+import weakref
+from collections.abc import Sequence
+from pathlib import Path
+
+import quorate
+import quorate.aio
+
+__all__ = ["Member"]
+
+# A member starts in 0.1 s. The limit is for a very busy machine.
+_START_WITHIN_S = 60.0
+
+
+class Member:
+    """An empty cluster of one member, on a free port of 127.0.0.1. Use it in a `with` block, or call `close`.
+
+    Args:
+        binary: The program `quorate`. The default is `QUORATE_BIN`, or else `quorate` in `PATH`.
+        arguments: Further arguments of `quorate serve`.
+
+    Raises:
+        FileNotFoundError: There is no such program.
+        RuntimeError: The member did not start. The message has its log.
+    """
+
+    endpoint: str
+    """The "host:port" for clients."""
+
+    def __init__(self, binary: str | os.PathLike[str] | None = None, arguments: Sequence[str] = ()) -> None:
+        name = os.fspath(binary or os.environ.get("QUORATE_BIN") or "quorate")
+        program = shutil.which(name)
+        if not program:
+            raise FileNotFoundError(f"cannot find the program {name}; put quorate into PATH, or set QUORATE_BIN")
+        self._folder = Path(tempfile.mkdtemp(prefix="quorate-"))
+        self._command = [program, "serve", "--data-dir", str(self._folder / "data"), *arguments]
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._finalizer = weakref.finalize(self, _remove, os.getpid(), self._processes, self._folder)
+        self.endpoint = "127.0.0.1:0"
+        try:
+            self.start()
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def log(self) -> str:
+        """The log of the member since its last start."""
+        return (self._folder / "log").read_text(errors="replace")
+
+    def connect(self) -> quorate.Client:
+        """Returns a new client of this member. It ignores the `QUORATE_*` variables."""
+        return quorate.connect(self.endpoint, timeout=_START_WITHIN_S, environ={})
+
+    def connect_aio(self) -> quorate.aio.Opening[quorate.aio.Client]:
+        """Like `connect`, for asyncio."""
+        return quorate.aio.connect(self.endpoint, timeout=_START_WITHIN_S, environ={})
+
+    def kill(self) -> None:
+        """Kills the member and keeps its data, to test an outage."""
+        _kill(self._processes)
+
+    def start(self) -> None:
+        """Starts the member again after `kill`, at the same endpoint."""
+        if self._processes:
+            return
+        # A member takes its settings from the same variables as a client.
+        environ = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+        command = [*self._command, "--listen", self.endpoint, "--peer-listen", "127.0.0.1:0"]
+        with (self._folder / "log").open("wb") as log:
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environ)
+        self._processes.append(process)
+        deadline = time.monotonic() + _START_WITHIN_S
+        while not (serving := re.search(r'serving.*clients\W+([0-9.]+:[0-9]+)[\s"]', self.log)):
+            if process.poll() is not None or time.monotonic() > deadline:
+                self.kill()
+                raise RuntimeError(f"the member did not start:\n{self.log}")
+            time.sleep(0.005)
+        self.endpoint = serving[1]
+
+    def close(self) -> None:
+        """Stops the member, and deletes its data."""
+        self._finalizer()
+
+    def __enter__(self) -> Member:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def _kill(processes: list[subprocess.Popen[bytes]]) -> None:
+    while processes:
+        process = processes.pop()
+        process.kill()
+        process.wait()
+
+
+def _remove(owner: int, processes: list[subprocess.Popen[bytes]], folder: Path) -> None:
+    # The child of a fork leaves the member to its parent.
+    if os.getpid() == owner:
+        _kill(processes)
+        shutil.rmtree(folder, ignore_errors=True)

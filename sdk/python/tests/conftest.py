@@ -1,0 +1,24 @@
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+import quorate
+from quorate.testing import Member
+
+
+@pytest.fixture(scope="session")
+def member() -> Iterator[Member]:
+    """Serves the tests that do not kill their member."""
+    with Member() as member:
+        yield member
+
+
+@pytest.fixture
+def q(member: Member) -> Iterator[quorate.Client]:
+    """A client of the shared member. The store is empty again afterwards."""
+    with member.connect() as client:
+        yield client
+    with member.connect() as cleaner:
+        cleaner.delete("/t", subtree=True)

@@ -1,0 +1,90 @@
+import queue
+import signal
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import quorate
+from quorate.testing import Member
+from support import PATIENCE, until_contenders
+
+
+def test_threads_share_a_client_and_a_lock(q: quorate.Client) -> None:
+    def add(_: int) -> None:
+        with q.lock("/t/lock") as guard:
+            counter = q.get("/t/counter")
+            guard.put("/t/counter", str(int(counter.text) + 1 if counter else 1))
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(add, range(40)))
+    assert [kv.text for kv in q.scan("/t/")] == ["40"]
+
+
+def test_the_end_of_the_block_reports_a_loss_once(q: quorate.Client) -> None:
+    errors: queue.Queue[Exception] = queue.Queue()
+    guard = q.lock("/t/lock")
+    with pytest.raises(quorate.LockLost, match="/t/lock"), guard:
+        q.delete(guard.key)
+    guard.close()
+    guard.on_lost(errors.put)
+    assert isinstance(errors.get(timeout=PATIENCE), quorate.LockLost)
+
+
+def test_a_loss_does_not_hide_the_error_of_the_block(q: quorate.Client) -> None:
+    guard = q.lock("/t/lock")
+    q.delete(guard.key)
+    with pytest.raises(KeyError), guard:
+        raise KeyError
+
+
+def test_a_released_guard_is_not_lost_but_writes_nothing(q: quorate.Client) -> None:
+    with q.campaign("/t/election", "me", wait=0) as leadership:
+        assert not leadership.wait_lost(0)
+    assert not leadership.wait_lost()
+    with pytest.raises(quorate.LockLost, match="closed"):
+        leadership.put("/t/a", "")
+
+
+def test_locks_and_waits_end_with_their_shared_lease(q: quorate.Client, member: Member) -> None:
+    lease = q.lease(60)
+    with member.connect() as other, pytest.raises(quorate.InvalidArgument, match="same client"):
+        other.lock("/t/first", lease=lease)
+    q.lock("/t/first", lease=lease).close()
+    lease.check()
+    guard = q.lock("/t/first", lease=lease, wait=0)
+    with q.lock("/t/second"), ThreadPoolExecutor() as pool:
+        waiting = pool.submit(q.lock, "/t/second", lease=lease)
+        until_contenders(q, "/t/second", 2)
+        lease.close()
+        error = waiting.exception(PATIENCE)
+    assert isinstance(error, quorate.LeaseLost | quorate.LockLost)
+    assert guard.lost
+
+
+def test_ctrl_c_leaves_the_queue(q: quorate.Client) -> None:
+    def interrupt() -> None:
+        until_contenders(q, "/t/lock", 2)
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+
+    # A shell may start the tests with SIGINT ignored.
+    before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    with q.lock("/t/lock"):
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(KeyboardInterrupt):
+            q.lock("/t/lock", ttl=600)
+        until_contenders(q, "/t/lock", 1)
+    signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="other systems use the wall clock")
+def test_a_sleep_of_the_machine_is_a_final_loss(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    guard = q.lock("/t/lock", ttl=60)
+    clock = time.clock_gettime
+    monkeypatch.setattr(time, "clock_gettime", lambda name: clock(name) + 60)
+    with pytest.raises(quorate.LockLost, match="no renewal"):
+        guard.check()
+    monkeypatch.undo()
+    with pytest.raises(quorate.LockLost):
+        guard.close()
