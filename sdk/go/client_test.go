@@ -118,7 +118,13 @@ func TestWrongServerNamesTheCause(t *testing.T) {
 	defer server.Stop()
 	err := errorOf(quorate.Connect(t.Context(), quorate.WithEndpoints(listener.Addr().String())))
 	wantText(t, wantError(t, err, quorate.ErrUnimplemented), "does not serve Quorate's API")
-	wantText(t, errorOf(quorate.Connect(t.Context(), quorate.WithEndpoints("https://"+shared.Endpoint))), "plain text")
+
+	// This failure could be temporary, so it comes after the timeout. A busy machine may need several tries to reach it.
+	ctx, _ := connect(t)
+	eventually(ctx, t, "an error names the missing TLS", func() bool {
+		err := errorOf(quorate.Connect(ctx, quorate.WithEndpoints("https://"+shared.Endpoint), quorate.WithTimeout(200*time.Millisecond)))
+		return strings.Contains(wantError(t, err).Error(), "plain text")
+	})
 }
 
 func TestWrongArgumentsNameTheCause(t *testing.T) {

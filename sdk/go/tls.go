@@ -90,5 +90,9 @@ func explainHandshake(e *Error, address string) *Error {
 			return unusable("", "%s: %s (%s)", address, each[1], strings.TrimPrefix(e.Message, "no answer from "+address+": "))
 		}
 	}
+	// A member without TLS just closes the connection. So does one that is stopping, so the error stays temporary.
+	if strings.Contains(e.Message, "authentication handshake failed") {
+		e.Message += "; if the member speaks plain text, connect without TLS"
+	}
 	return e
 }
