@@ -1,0 +1,103 @@
+# Builds and checks the Java library. All output goes to OUT, also Maven's repository, so ~/.m2 stays untouched.
+#
+# Maven and javac are slow to start. So each step leaves a stamp with the checksum of its inputs, and runs again only if
+# they differ. Times of files would not do, because several checkouts may share one OUT.
+
+OUT ?= $(abspath ../../target/sdk/java)
+QUORATE_BIN ?= $(abspath ../../target/debug/quorate)
+export QUORATE_BIN
+
+# Short programs use the least CPU time with the simple compiler and collector.
+QUICK = -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData
+MVN = MAVEN_OPTS="$(QUICK) $$MAVEN_OPTS" mvn --batch-mode --quiet -Dmaven.repo.local=$(OUT)/repository
+DEPENDENCY = org.apache.maven.plugins:maven-dependency-plugin:3.8.1
+JAVAC = javac $(addprefix -J,$(QUICK)) -encoding UTF-8 -g -proc:none
+
+# Error Prone and the formatter use the internals of javac.
+INTERNALS = $(foreach name,api code comp file main model parser processing tree util, \
+	--add-opens=jdk.compiler/com.sun.tools.javac.$(name)=ALL-UNNAMED)
+FORMAT = java $(QUICK) $(INTERNALS) -cp $$(cat $(OUT)/tools/classpath) com.palantir.javaformat.java.Main --palantir
+
+LIBRARY := $(sort $(shell find src/main -name '*.java'))
+SOURCES := $(LIBRARY) $(sort $(shell find src/test examples tools -name '*.java'))
+STUB_INPUTS := pom.xml $(sort $(wildcard ../../proto/quorate/v1/*.proto))
+
+stamp = $(OUT)/$(1)/stamp-$(shell sha256sum $(2) | sha256sum | cut -c1-16)
+TOOLS := $(call stamp,tools,tools/pom.xml)
+STUBS := $(call stamp,stubs,$(STUB_INPUTS))
+CLASSES := $(call stamp,classes,Makefile $(STUB_INPUTS) $(SOURCES))
+ARCHIVE := $(subst /classes/stamp,/archive/stamp,$(CLASSES))
+VERIFIED := $(call stamp,verified,Makefile tools/pom.xml $(STUB_INPUTS) $(SOURCES))
+PACKAGED := $(call stamp,packaged,Makefile ../../LICENSE $(STUB_INPUTS) $(LIBRARY))
+EMPTY = echo "java: making $(@D)" && rm -rf $(@D) && mkdir -p $(@D)
+
+DEPENDENCIES = $(OUT)/stubs/stubs.jar:$$(cat $(OUT)/stubs/classpath)
+CLASS_PATH = $(DEPENDENCIES):$(OUT)/classes/classes.jar
+# The archive has the classes that a client needs, parsed and verified. The JVM's own log must not go to stdout.
+SHARED = -XX:SharedArchiveFile=$(OUT)/archive/classes.jsa -Xlog:disable -Xlog:all=warning:stderr
+
+.PHONY: generate format verify test adapter package test-install bench
+
+generate: $(STUBS)
+
+format: $(TOOLS)
+	@$(FORMAT) --replace $(SOURCES)
+
+verify: $(VERIFIED)
+
+test: $(ARCHIVE)
+	@JAVA_TOOL_OPTIONS="$(QUICK) $(SHARED)" java -cp $(CLASS_PATH) org.junit.platform.console.ConsoleLauncher execute \
+		--disable-banner --disable-ansi-colors --fail-if-no-tests --select-package quorate $(JUNIT)
+
+adapter: $(ARCHIVE)
+	@printf '#!/bin/sh\nexec java %s -cp %s Adapter\n' "$(QUICK) $(SHARED)" "$(CLASS_PATH)" > $(OUT)/adapter.new
+	chmod +x $(OUT)/adapter.new && mv $(OUT)/adapter.new $(OUT)/adapter
+
+package: $(PACKAGED)
+	rm -rf $(OUT)/dist && mkdir $(OUT)/dist && cp $(OUT)/packaged/*.jar $(OUT)/dist
+
+test-install: package
+	MAVEN_OPTS="$(QUICK) $$MAVEN_OPTS" tools/test-install $(OUT)/dist $(OUT)/repository
+
+bench: $(CLASSES)
+	@java -cp $(CLASS_PATH) Bench
+
+$(TOOLS):
+	@$(EMPTY)
+	@$(MVN) -f tools/pom.xml $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
+	@touch $@
+
+$(STUBS):
+	@$(EMPTY)
+	@$(MVN) -Dquorate.target=$(@D) generate-sources $(DEPENDENCY):build-classpath -Dmdep.outputFile=$(@D)/classpath
+	@$(JAVAC) --release 17 -nowarn -cp $$(cat $(@D)/classpath) -d $(@D)/classes $$(find $(@D) -name '*.java')
+	@jar --create --no-compress --file $(@D)/stubs.jar -C $(@D)/classes .
+	@touch $@
+
+$(CLASSES): | $(STUBS)
+	@$(EMPTY)
+	@$(JAVAC) --release 17 -cp $(DEPENDENCIES) -d $(@D)/classes $(SOURCES)
+	@jar --create --no-compress --file $(@D)/classes.jar -C $(@D)/classes .
+	@touch $@
+
+$(ARCHIVE): | $(CLASSES)
+	@$(EMPTY)
+	@java $(QUICK) -XX:ArchiveClassesAtExit=$(@D)/classes.jsa -Xlog:disable -cp $(CLASS_PATH) WarmUp
+	@touch $@
+
+# doclint would also demand a tag for each parameter, so only its complaints about missing comments count.
+$(VERIFIED): | $(STUBS) $(TOOLS)
+	@$(EMPTY)
+	@$(FORMAT) --dry-run --set-exit-if-changed $(SOURCES) || { echo 'run "make format" for these files'; exit 1; }
+	@$(JAVAC) $(addprefix -J,$(INTERNALS)) --release 17 -Xlint:all -Werror -Xdoclint:all,-missing \
+		-XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath $$(cat $(OUT)/tools/classpath) \
+		'-Xplugin:ErrorProne -Xep:DefaultPackage:OFF' -cp $(DEPENDENCIES) -d $(@D)/classes $(SOURCES)
+	@$(JAVAC) -Xdoclint:missing/protected -Xmaxwarns 9999 -cp $(DEPENDENCIES) -d $(@D)/classes $(LIBRARY) 2> $(@D)/doclint
+	! grep 'no comment' $(@D)/doclint
+	@touch $@
+
+$(PACKAGED): | $(STUBS)
+	@$(EMPTY)
+	@$(MVN) -Dquorate.target=$(@D) -Dquorate.stubs=$(OUT)/stubs/classes -Dmaven.test.skip package
+	@jar --create --file $(@D)/$$(basename $(@D)/*.jar .jar)-sources.jar -C src/main/java .
+	@touch $@

@@ -1,0 +1,103 @@
+package quorate;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+
+/**
+ * The settings of a client. Each method replaces the variable that it names. Files with secrets and certificates are read
+ * again when they change. A builder is not safe for use by several threads.
+ */
+public final class ClientBuilder {
+    private static final String PREFIX = "QUORATE_";
+
+    private final Map<String, String> values = new HashMap<>();
+
+    ClientBuilder(Map<String, String> variables) {
+        variables.forEach((name, value) -> {
+            if (name.startsWith(PREFIX) && !value.isEmpty()) {
+                values.put(name.substring(PREFIX.length()), value);
+            }
+        });
+    }
+
+    /** Sets {@code QUORATE_ENDPOINTS}: the members as {@code host:port}. The default is {@code 127.0.0.1:2379}. */
+    public ClientBuilder endpoints(String... endpoints) {
+        return set("ENDPOINTS", String.join(",", endpoints));
+    }
+
+    /** Sets {@code QUORATE_TIMEOUT}: the limit of a call with its retries. The default is 5 s. Locks wait longer. */
+    public ClientBuilder timeout(Duration timeout) {
+        return set("TIMEOUT", Arguments.positiveMillis(timeout, "the timeout") + "ms");
+    }
+
+    /** Sets {@code QUORATE_USER} and {@code QUORATE_PASSWORD}, and removes other credentials. */
+    public ClientBuilder user(String name, String password) {
+        return withoutCredentials().set("USER", name).set("PASSWORD", password);
+    }
+
+    /** Sets {@code QUORATE_USER} and {@code QUORATE_PASSWORD_FILE}, and removes other credentials. */
+    public ClientBuilder user(String name, Path passwordFile) {
+        return withoutCredentials().set("USER", name).set("PASSWORD_FILE", passwordFile);
+    }
+
+    /** Sets {@code QUORATE_TOKEN} to an API token, and removes other credentials. */
+    public ClientBuilder token(String token) {
+        return withoutCredentials().set("TOKEN", token);
+    }
+
+    /** Sets {@code QUORATE_TOKEN_FILE}, and removes other credentials. */
+    public ClientBuilder tokenFile(Path file) {
+        return withoutCredentials().set("TOKEN_FILE", file);
+    }
+
+    /** Sets {@code QUORATE_TLS}: uses TLS with the CAs of the JVM. Each other TLS setting turns TLS on too. */
+    public ClientBuilder tls() {
+        return set("TLS", true);
+    }
+
+    /** Sets {@code QUORATE_TLS_DIR}: a folder with {@code ca.crt}, and perhaps {@code client.crt} and {@code client.key}. */
+    public ClientBuilder tlsDir(Path folder) {
+        return set("TLS_DIR", folder);
+    }
+
+    /** Sets {@code QUORATE_CA}: the PEM file of the CA that has signed the members' certificates. */
+    public ClientBuilder ca(Path file) {
+        return set("CA", file);
+    }
+
+    /** Sets {@code QUORATE_CERT} and {@code QUORATE_KEY}: the PEM files of the client's certificate and PKCS #8 key. */
+    public ClientBuilder certificate(Path certificate, Path key) {
+        return set("CERT", certificate).set("KEY", key);
+    }
+
+    /** Sets {@code QUORATE_SERVER_NAME}: the name in the members' certificates, if it is not that of the endpoints. */
+    public ClientBuilder serverName(String name) {
+        return set("SERVER_NAME", name);
+    }
+
+    /**
+     * Reaches a member, and logs in if there is a user.
+     *
+     * @throws QuorateException if a setting is wrong or no member answers. The message names the cause.
+     */
+    public Quorate connect() {
+        return Quorate.connect(settings());
+    }
+
+    Settings settings() {
+        return Settings.of(values);
+    }
+
+    private ClientBuilder withoutCredentials() {
+        List.of("USER", "PASSWORD", "PASSWORD_FILE", "TOKEN", "TOKEN_FILE").forEach(values::remove);
+        return this;
+    }
+
+    private ClientBuilder set(String name, Object value) {
+        values.put(name, value.toString());
+        return this;
+    }
+}

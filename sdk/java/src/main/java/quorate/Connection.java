@@ -1,0 +1,288 @@
+package quorate;
+
+import io.grpc.CallOptions;
+import io.grpc.ClientCall;
+import io.grpc.ClientStreamTracer;
+import io.grpc.Context;
+import io.grpc.Grpc;
+import io.grpc.InsecureChannelCredentials;
+import io.grpc.ManagedChannel;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import java.io.IOException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
+import quorate.QuorateException.Happened;
+import quorate.v1.AdminGrpc;
+import quorate.v1.StatusRequest;
+import quorate.v1.StatusResponse;
+
+/**
+ * One gRPC channel to one member. A channel that fails is replaced, so gRPC's long pause before a reconnect never
+ * applies. The listeners of its calls run on gRPC's threads, and must not block.
+ */
+final class Connection {
+    private static final int ANSWER_BYTES_MAX = 64 << 20;
+    private static final Metadata.Key<String> AUTHORIZATION =
+            Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+
+    final String address;
+    final long createdMs = Loop.nowMs();
+    private final Core core;
+
+    /** Null if the TLS files were unusable. {@link #broken} says why. */
+    private final ManagedChannel channel;
+
+    private final Failure broken;
+    private final AtomicReference<CompletableFuture<Void>> status = new AtomicReference<>();
+    private final AtomicReference<CompletableFuture<String>> login = new AtomicReference<>();
+
+    /** The member has answered, and is new enough. */
+    private volatile boolean verified;
+
+    private volatile long clusterId;
+    private int pins;
+    private boolean retired;
+
+    /** Observes one call below gRPC's API. */
+    static final class Traffic extends ClientStreamTracer.Factory {
+        /** The call has reached an open connection, so the member may have received it. */
+        volatile boolean sent;
+
+        /** Bytes have arrived since the reader cleared this. A large message counts before it is whole. */
+        volatile boolean heard;
+
+        @Override
+        public ClientStreamTracer newClientStreamTracer(ClientStreamTracer.StreamInfo info, Metadata headers) {
+            return new ClientStreamTracer() {
+                @Override
+                public void streamCreated(io.grpc.Attributes attributes, Metadata sentHeaders) {
+                    sent = true;
+                }
+
+                @Override
+                public void inboundWireSize(long bytes) {
+                    heard = true;
+                }
+            };
+        }
+    }
+
+    /** The answer to one request. */
+    static final class Exchange<A> extends CompletableFuture<A> {
+        private final ClientCall<?, A> call;
+
+        private Exchange(ClientCall<?, A> call) {
+            this.call = call;
+        }
+
+        void abandon() {
+            call.cancel("the caller has given up", null);
+        }
+    }
+
+    Connection(Core core, String address) {
+        this.core = core;
+        this.address = address;
+        Tls tls = core.settings.tls();
+        ManagedChannel built = null;
+        Failure failure = null;
+        try {
+            String target = "dns:///" + address.replace("[", "%5B").replace("]", "%5D");
+            built = (tls == null
+                            ? Grpc.newChannelBuilder(target, InsecureChannelCredentials.create())
+                            : tls.channel(target))
+                    .directExecutor()
+                    .disableRetry()
+                    .disableServiceConfigLookUp()
+                    .maxInboundMessageSize(ANSWER_BYTES_MAX)
+                    .userAgent("quorate-java/0.3.0")
+                    .build();
+        } catch (IOException | RuntimeException wrong) {
+            String what = "cannot connect to " + address + (tls == null ? "" : " with " + tls);
+            failure = Failure.unusable(null, Failure.withCauses(what, wrong), wrong);
+        }
+        channel = built;
+        broken = failure;
+    }
+
+    long clusterId() {
+        return clusterId;
+    }
+
+    /**
+     * Completes with the token for a request once the member is verified and the user has logged in. Concurrent callers
+     * share these steps. A failure here leaves no write in doubt.
+     */
+    CompletableFuture<String> prepare(boolean needsStatus) {
+        if (!verified || needsStatus) {
+            return shared(status, this::askStatus).thenCompose(answered -> token());
+        }
+        return token();
+    }
+
+    private CompletableFuture<String> token() {
+        Login credentials = core.settings.login();
+        String token = credentials.token();
+        if (token != null) {
+            return CompletableFuture.completedFuture(token);
+        }
+        return shared(login, () -> credentials.logIn(this, core.preparationMs()));
+    }
+
+    private CompletableFuture<Void> askStatus() {
+        if (broken != null) {
+            return CompletableFuture.failedFuture(broken.thrown());
+        }
+        return unary(AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance(), "", core.preparationMs())
+                .handle((answer, error) -> {
+                    if (error != null) {
+                        throw diagnose(Failure.of(error).with(Happened.NO)).thrown();
+                    }
+                    verify(answer);
+                    return null;
+                });
+    }
+
+    private void verify(StatusResponse answer) {
+        if (answer.getApiLevel() < 1) {
+            String text = "the member at %s has version %s, which would ignore fences; upgrade it to 0.3.0 or later";
+            throw Failure.unusable(Reason.UNIMPLEMENTED, text.formatted(address, answer.getVersion()), null)
+                    .thrown();
+        }
+        clusterId = answer.getHeader().getClusterId();
+        core.writeIds.sawStatus(clusterId, answer.getAppliedIndex());
+        verified = true;
+    }
+
+    /** Only a new channel has the present TLS files, so only its failure shows a wrong setting. */
+    private Failure diagnose(Failure failure) {
+        if (failure.reason() == Reason.UNIMPLEMENTED) {
+            String text = failure.message() + "; this is not the client address of a Quorate member";
+            return Failure.unusable(Reason.UNIMPLEMENTED, text, null);
+        }
+        if (verified || failure.reason() != null) {
+            return failure.isTemporary() ? failure : failure.with(Failure.Nature.FINAL);
+        }
+        boolean secure = core.settings.tls() != null;
+        String advice = secure ? Tls.advice(failure) : null;
+        if (advice != null) {
+            return Failure.unusable(null, advice + " (" + failure.message() + ")", failure.cause());
+        }
+        // A member that stops also drops its connections, so this failure stays temporary.
+        if (failure.message().matches("(?s).*([cC]losed|SETTINGS|reset|http2|pipe).*")) {
+            String hint = secure
+                    ? "if the member does not use TLS, remove https:// and the TLS settings"
+                    : "if the member requires TLS, set QUORATE_CA";
+            return failure.saying(failure.message() + "; " + hint);
+        }
+        return failure;
+    }
+
+    private static <T> CompletableFuture<T> shared(
+            AtomicReference<CompletableFuture<T>> slot, Supplier<CompletableFuture<T>> start) {
+        var own = new CompletableFuture<T>();
+        CompletableFuture<T> running = slot.compareAndExchange(null, own);
+        if (running != null) {
+            return running;
+        }
+        Core.when(start.get(), (value, error) -> {
+            slot.set(null);
+            Core.settle(own, value, error);
+        });
+        return own;
+    }
+
+    /** Sends one request. A timeout of 0 means none. */
+    <Q, A> Exchange<A> unary(MethodDescriptor<Q, A> method, Q request, String token, long timeoutMs) {
+        var traffic = new Traffic();
+        ClientCall<Q, A> call = newCall(method, traffic, timeoutMs);
+        var exchange = new Exchange<>(call);
+        call.start(
+                new ClientCall.Listener<>() {
+                    private A answer;
+
+                    @Override
+                    public void onMessage(A message) {
+                        answer = message;
+                    }
+
+                    @Override
+                    public void onClose(Status status, Metadata trailers) {
+                        if (answer != null && status.isOk()) {
+                            exchange.complete(answer);
+                        } else {
+                            exchange.completeExceptionally(Failure.of(status, trailers, address, traffic.sent)
+                                    .thrown());
+                        }
+                    }
+                },
+                headers(token));
+        call.request(1);
+        call.sendMessage(request);
+        call.halfClose();
+        return exchange;
+    }
+
+    <Q, A> ClientCall<Q, A> newCall(MethodDescriptor<Q, A> method, Traffic traffic, long timeoutMs) {
+        CallOptions options = CallOptions.DEFAULT.withStreamTracerFactory(traffic);
+        // The caller may be serving a gRPC request. Its end must not cancel a login that other callers share.
+        Context callers = Context.ROOT.attach();
+        try {
+            return channel.newCall(
+                    method, timeoutMs == 0 ? options : options.withDeadlineAfter(timeoutMs, TimeUnit.MILLISECONDS));
+        } finally {
+            Context.ROOT.detach(callers);
+        }
+    }
+
+    static Metadata headers(String token) {
+        var headers = new Metadata();
+        if (!token.isEmpty()) {
+            headers.put(AUTHORIZATION, "Bearer " + token);
+        }
+        return headers;
+    }
+
+    /** Lets a retired channel accept new calls until {@link #unpin}. */
+    synchronized void pin() {
+        pins++;
+    }
+
+    void unpin() {
+        synchronized (this) {
+            pins--;
+        }
+        shutDownIfUnused();
+    }
+
+    /** The running calls go on, and the channel closes after the last one. */
+    void retire() {
+        synchronized (this) {
+            retired = true;
+        }
+        shutDownIfUnused();
+    }
+
+    private void shutDownIfUnused() {
+        synchronized (this) {
+            if (!retired || pins > 0 || channel == null) {
+                return;
+            }
+        }
+        channel.shutdown();
+    }
+
+    boolean isTerminated() {
+        return channel == null || channel.isTerminated();
+    }
+
+    void close() {
+        if (channel != null) {
+            channel.shutdownNow();
+        }
+    }
+}

@@ -1,0 +1,246 @@
+package quorate;
+
+import java.security.SecureRandom;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.function.BiConsumer;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.function.Supplier;
+
+/**
+ * The parts that all objects of one client share, and the order in which they end.
+ *
+ * <p>The futures inside the library complete on any thread, and fail with {@link Failure.Thrown}. Users get only the
+ * futures of {@link #publish}.
+ */
+final class Core {
+    private static final SecureRandom RANDOM = new SecureRandom();
+
+    /** The pause between the calls of a clean-up in the background. */
+    private static final long CLEAN_UP_PAUSE_MS = 250;
+
+    /** Something that the client ends when it is closed. */
+    interface Resource {
+        /** Begins the end without blocking. Closing waits for the work that this passes to {@link #track}. */
+        void shutDown();
+    }
+
+    final Settings settings;
+    final Loop loop = new Loop();
+    final WriteIds writeIds = new WriteIds();
+    final Set<Call<?, ?>> calls = ConcurrentHashMap.newKeySet();
+    final Endpoints endpoints;
+    final Keeper keeper;
+    final Watches watches;
+    final Sentinels sentinels;
+
+    private final Set<Resource> resources = new HashSet<>();
+    private final Set<CompletableFuture<?>> tracked = ConcurrentHashMap.newKeySet();
+
+    /** Users can start nothing new. The clean-up still makes calls. */
+    private volatile boolean closing;
+
+    private volatile boolean closed;
+
+    Core(Settings settings) {
+        this.settings = settings;
+        endpoints = new Endpoints(this, settings.addresses());
+        keeper = new Keeper(this);
+        watches = new Watches(this);
+        sentinels = new Sentinels(this);
+    }
+
+    /** A positive random number. */
+    static long randomId() {
+        return RANDOM.nextLong(1, Long.MAX_VALUE);
+    }
+
+    long timeoutMs() {
+        return settings.timeoutMs();
+    }
+
+    /** An attempt leaves time for two other members. */
+    long attemptMs() {
+        return settings.addresses().size() == 1 ? timeoutMs() : Math.max(1, timeoutMs() * 2 / 5);
+    }
+
+    /** The limit of a handshake or login. It may outlast one caller, so that it succeeds for the next. */
+    long preparationMs() {
+        return Math.max(timeoutMs(), 5000);
+    }
+
+    boolean isClosed() {
+        return closed;
+    }
+
+    boolean isClosing() {
+        return closing;
+    }
+
+    /** Returns false if the client is closing. The caller must then end the resource itself. */
+    synchronized boolean adopt(Resource resource) {
+        return !closing && resources.add(resource);
+    }
+
+    synchronized void forget(Resource resource) {
+        resources.remove(resource);
+    }
+
+    /** Starts a resource on the loop, and waits until it is ready. After a failure, the resource is shut down. */
+    void open(Resource resource, Runnable start, CompletableFuture<?> ready, long limitMs, Supplier<Failure> last) {
+        synchronized (this) {
+            if (closing) {
+                throw Failure.CLOSED.exception();
+            }
+            resources.add(resource);
+            // Inside the lock, so that the start precedes a shut-down on the loop.
+            loop.run(start);
+        }
+        Future<?> timer = loop.after(
+                limitMs,
+                () -> ready.completeExceptionally(
+                        Failure.timedOut(limitMs, last.get()).thrown()));
+        try {
+            await(ready, failure -> ready.completeExceptionally(failure.thrown()));
+        } catch (QuorateException error) {
+            resource.shutDown();
+            throw error;
+        } finally {
+            timer.cancel(false);
+        }
+    }
+
+    /** Makes closing wait for this work. It fails if the client ends first. */
+    @SuppressWarnings("CollectionUndefinedEquality") // Futures are equal only to themselves.
+    void track(CompletableFuture<?> work) {
+        tracked.add(work);
+        when(work, (value, error) -> tracked.remove(work));
+        if (closed) {
+            work.completeExceptionally(Failure.CLOSED.thrown());
+        }
+    }
+
+    /** Repeats a clean-up in the background until the lease has expired, which has the same effect. */
+    void cleanUp(Supplier<Call<?, ?>> call, long ttlMs) {
+        var done = new CompletableFuture<Void>();
+        track(done);
+        cleanUp(call, Loop.nowMs() + ttlMs, done);
+    }
+
+    private void cleanUp(Supplier<Call<?, ?>> call, long untilMs, CompletableFuture<Void> done) {
+        when(call.get().start().result, (answer, error) -> {
+            if (error != null && Failure.of(error).isTemporary() && Loop.nowMs() < untilMs) {
+                var unused = loop.after(CLEAN_UP_PAUSE_MS, () -> cleanUp(call, untilMs, done));
+            } else {
+                done.complete(null);
+            }
+        });
+    }
+
+    /** Waits for a result. An interrupt calls {@code abort}, which must complete the future soon. */
+    static <T> T await(CompletableFuture<T> future, Consumer<Failure> abort) {
+        try {
+            return future.get();
+        } catch (ExecutionException failed) {
+            throw Failure.exception(failed.getCause());
+        } catch (InterruptedException interrupted) {
+            abort.accept(Failure.INTERRUPTED);
+            Thread.currentThread().interrupt();
+            return join(future);
+        }
+    }
+
+    /** Waits in spite of interrupts, so that an interrupted worker still releases its lock. */
+    static <T> T join(CompletableFuture<T> future) {
+        try {
+            return future.join();
+        } catch (CompletionException failed) {
+            throw Failure.exception(failed);
+        }
+    }
+
+    /**
+     * The future for a user, which completes on a callback thread. If the user completes it first, by a cancel or a
+     * timeout, {@code abort} stops the work, and {@code unclaimed} gets a result that came anyway.
+     */
+    <A, T> CompletableFuture<T> publish(
+            CompletableFuture<A> inner, Function<A, T> convert, Consumer<Failure> abort, Consumer<A> unclaimed) {
+        var outer = new CompletableFuture<T>();
+        when(outer, (value, error) -> {
+            if (!inner.isDone()) {
+                abort.accept(Failure.INTERRUPTED);
+            }
+        });
+        Runnable deliver = () -> {
+            try {
+                A answer = join(inner);
+                if (!outer.complete(convert.apply(answer))) {
+                    unclaimed.accept(answer);
+                }
+            } catch (RuntimeException error) {
+                outer.completeExceptionally(error);
+            }
+        };
+        when(inner, (value, error) -> loop.callback(deliver));
+        return outer;
+    }
+
+    /** Like {@code whenComplete}, but a bug in the action is logged instead of lost. */
+    static <T> void when(CompletableFuture<T> future, BiConsumer<T, Throwable> action) {
+        var unused = future.handle((value, error) -> {
+            try {
+                action.accept(value, error);
+            } catch (RuntimeException | Error bug) {
+                Loop.LOG.error("a task of the Quorate client has failed", bug);
+            }
+            return null;
+        });
+    }
+
+    /** Runs the action on the loop. */
+    <T> void then(CompletableFuture<T> future, BiConsumer<T, Throwable> action) {
+        when(future, (value, error) -> loop.run(() -> action.accept(value, error)));
+    }
+
+    static <T> void settle(CompletableFuture<T> future, T value, Throwable error) {
+        if (error == null) {
+            future.complete(value);
+        } else {
+            future.completeExceptionally(error);
+        }
+    }
+
+    /** Ends all resources at once, and gives their clean-up the time of one call. */
+    void close() {
+        List<Resource> open;
+        synchronized (this) {
+            if (closing) {
+                return;
+            }
+            closing = true;
+            open = List.copyOf(resources);
+        }
+        open.forEach(Resource::shutDown);
+        var timeUp = new CompletableFuture<Void>();
+        var unused = loop.after(timeoutMs(), () -> timeUp.complete(null));
+        do {
+            var all = CompletableFuture.allOf(tracked.toArray(CompletableFuture<?>[]::new));
+            // A task on the loop may track further work.
+            var settled = new CompletableFuture<Void>();
+            then(all, (value, error) -> settled.complete(null));
+            CompletableFuture.anyOf(settled, timeUp).join();
+        } while (!timeUp.isDone() && !tracked.isEmpty());
+        closed = true;
+        calls.forEach(call -> call.abort(Failure.CLOSED));
+        tracked.forEach(work -> work.completeExceptionally(Failure.CLOSED.thrown()));
+        endpoints.close();
+        loop.close();
+    }
+}

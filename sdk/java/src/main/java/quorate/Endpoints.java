@@ -1,0 +1,136 @@
+package quorate;
+
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.List;
+import java.util.concurrent.ThreadLocalRandom;
+import quorate.Failure.Nature;
+
+/** Chooses the member for each attempt. A client starts at a random one, and stays with it until it fails. */
+final class Endpoints {
+    /** A failed endpoint rests for up to this time, which doubles with each further failure. */
+    private static final long REST_MIN_MS = 200;
+
+    private static final long REST_MAX_MS = 5000;
+
+    /** A timeout replaces only a connection of this age. Otherwise short timeouts could prevent every handshake. */
+    private static final long REPLACE_AGE_MS = 2000;
+
+    private static final class Endpoint {
+        final String address;
+        Connection connection;
+        int failures;
+        long readyAtMs = Loop.nowMs();
+        boolean unusable;
+
+        Endpoint(String address) {
+            this.address = address;
+        }
+    }
+
+    private final Core core;
+    private final List<Endpoint> all;
+
+    /** Also the retired connections that still have calls. */
+    private final List<Connection> open = new ArrayList<>();
+
+    private int current;
+    private Connection afterClose;
+
+    Endpoints(Core core, List<String> addresses) {
+        this.core = core;
+        all = addresses.stream().map(Endpoint::new).toList();
+        current = ThreadLocalRandom.current().nextInt(all.size());
+    }
+
+    /** If all endpoints rest, this takes the one that is ready first. */
+    synchronized Connection pick() {
+        if (afterClose != null) {
+            return afterClose;
+        }
+        long now = Loop.nowMs();
+        for (int step = 0; step < all.size() && all.get(current).readyAtMs > now; step++) {
+            current = (current + 1) % all.size();
+        }
+        if (all.get(current).readyAtMs > now) {
+            current = all.indexOf(all.stream()
+                    .min(Comparator.comparingLong(each -> each.readyAtMs))
+                    .orElseThrow());
+        }
+        Endpoint endpoint = all.get(current);
+        if (endpoint.connection == null) {
+            open.removeIf(Connection::isTerminated);
+            endpoint.connection = new Connection(core, endpoint.address);
+            open.add(endpoint.connection);
+        }
+        return endpoint.connection;
+    }
+
+    synchronized void succeeded(Connection connection) {
+        Endpoint endpoint = endpointOf(connection);
+        if (endpoint != null) {
+            endpoint.failures = 0;
+            endpoint.unusable = false;
+        }
+    }
+
+    /** The endpoint has not answered in time. */
+    void late(Connection connection) {
+        rest(connection, false, Loop.nowMs() - connection.createdMs >= REPLACE_AGE_MS);
+    }
+
+    /** Leaves the endpoint if the failure is its own. It gets a new connection, which may lead to another member. */
+    void failed(Connection connection, Failure failure) {
+        if (failure.nature() == Nature.MEMBER || failure.nature() == Nature.UNUSABLE) {
+            Loop.LOG.debug("leaving {}: {}", connection.address, failure.message());
+            rest(connection, failure.nature() == Nature.UNUSABLE, true);
+        }
+    }
+
+    /** Whether another attempt may succeed without the help of people. */
+    synchronized boolean mayPass(Failure failure) {
+        return failure.isTemporary()
+                || (failure.nature() == Nature.UNUSABLE && !all.stream().allMatch(e -> e.unusable));
+    }
+
+    private void rest(Connection connection, boolean unusable, boolean replace) {
+        synchronized (this) {
+            Endpoint endpoint = endpointOf(connection);
+            if (endpoint == null) {
+                return;
+            }
+            long limit = Math.min(REST_MIN_MS << Math.min(endpoint.failures++, 16), REST_MAX_MS);
+            endpoint.readyAtMs = Loop.nowMs() + ThreadLocalRandom.current().nextLong(limit / 2, limit);
+            endpoint.unusable = unusable;
+            // The client moves on even if the rest is over before its next request.
+            if (all.get(current).equals(endpoint)) {
+                current = (current + 1) % all.size();
+            }
+            if (!replace) {
+                return;
+            }
+            endpoint.connection = null;
+        }
+        connection.retire();
+    }
+
+    /** Null for a connection that was replaced. Its fate says nothing about the present one. */
+    private Endpoint endpointOf(Connection connection) {
+        for (Endpoint endpoint : all) {
+            if (connection.equals(endpoint.connection)) {
+                return endpoint;
+            }
+        }
+        return null;
+    }
+
+    /** Later attempts get a closed connection, at which they fail. */
+    void close() {
+        List<Connection> connections;
+        synchronized (this) {
+            afterClose = open.isEmpty() ? pick() : open.get(0);
+            connections = List.copyOf(open);
+        }
+        connections.forEach(Connection::close);
+    }
+}

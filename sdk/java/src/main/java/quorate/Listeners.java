@@ -1,0 +1,84 @@
+package quorate;
+
+import java.util.ArrayDeque;
+import java.util.List;
+import java.util.Objects;
+import java.util.Queue;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
+
+/** Tells users of a value and its changes. The calls of one listener are in order, and do not delay other listeners. */
+final class Listeners<T> {
+    private final Loop loop;
+    private final Supplier<T> present;
+
+    /** A slow listener gets only the newest value, and the loop never computes one. */
+    private final boolean skips;
+
+    private final List<Listener> all = new CopyOnWriteArrayList<>();
+
+    Listeners(Loop loop, Supplier<T> present, boolean skips) {
+        this.loop = loop;
+        this.present = present;
+        this.skips = skips;
+    }
+
+    void add(Consumer<? super T> action) {
+        var listener = new Listener(Objects.requireNonNull(action));
+        all.add(listener);
+        listener.schedule();
+    }
+
+    void changed() {
+        all.forEach(Listener::schedule);
+    }
+
+    /** Calls that are already scheduled still run. */
+    void clear() {
+        all.clear();
+    }
+
+    private final class Listener {
+        private final Consumer<? super T> action;
+        private final Queue<Supplier<T>> pending = new ArrayDeque<>();
+        private boolean running;
+        private T last;
+
+        Listener(Consumer<? super T> action) {
+            this.action = action;
+        }
+
+        synchronized void schedule() {
+            if (!skips) {
+                T value = present.get();
+                pending.add(() -> value);
+            } else if (pending.isEmpty()) {
+                pending.add(present);
+            }
+            if (!running) {
+                running = true;
+                loop.callback(this::run);
+            }
+        }
+
+        private synchronized Supplier<T> next() {
+            running = !pending.isEmpty();
+            return pending.poll();
+        }
+
+        private void run() {
+            for (Supplier<T> next = next(); next != null; next = next()) {
+                T value = next.get();
+                if (!value.equals(last)) {
+                    last = value;
+                    try {
+                        action.accept(value);
+                    } catch (RuntimeException | Error error) {
+                        Loop.LOG.error("a listener has failed, and will be called again at the next change", error);
+                    }
+                }
+            }
+        }
+    }
+}

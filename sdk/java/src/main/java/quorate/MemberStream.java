@@ -1,0 +1,225 @@
+package quorate;
+
+import com.google.protobuf.MessageLite;
+import io.grpc.ClientCall;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import quorate.QuorateException.Happened;
+
+/** A stream that moves to another member when its member fails or is silent. Only the loop uses it. */
+abstract class MemberStream<Q, A extends MessageLite> {
+    /** The longest pause between attempts, unless leases depend on the stream. */
+    static final long PAUSE_MAX_DEFAULT_MS = 500;
+
+    private static final Metadata.Key<String> IDLE =
+            Metadata.Key.of("quorate-idle-ms", Metadata.ASCII_STRING_MARSHALLER);
+
+    /** Silence is counted in ticks of the loop, so that a pause of this process counts as a single one. */
+    private static final long TICK_MS = 250;
+
+    /** A member sends a message each second. It is silent after 2.5 s without one. */
+    private static final int SILENT_TICKS = 10;
+
+    /** The number of messages that may wait for the loop. */
+    private static final int READ_AHEAD = 16;
+
+    /** A stream that has lived this long resets the back-off. */
+    private static final long STABLE_MS = 1000;
+
+    final Core core;
+    private final MethodDescriptor<Q, A> method;
+    private final long pauseMaxMs;
+    private final Loop.Timer timer;
+    private boolean running;
+    private int failures;
+    private Failure lastFailure;
+
+    /** Null while the stream is stopped or pauses. */
+    private Attempt current;
+
+    MemberStream(Core core, MethodDescriptor<Q, A> method, long pauseMaxMs) {
+        this.core = core;
+        this.method = method;
+        this.pauseMaxMs = pauseMaxMs;
+        timer = core.loop.timer();
+    }
+
+    /** A call is open, and takes requests. */
+    abstract void opened(Connection connection);
+
+    abstract void received(A message);
+
+    /** The call is over. Another one follows, unless this method calls {@link #stop}. */
+    abstract void broke(Failure failure);
+
+    /** The next call begins to connect. */
+    void connecting() {}
+
+    Connection choose() {
+        return core.endpoints.pick();
+    }
+
+    /** The member has ended the call with OK. */
+    void completed() {
+        fail(Failure.unanswered(address() + ": the member has ended the stream"));
+    }
+
+    /** The member has sent nothing, not even an idle message. */
+    void silent() {
+        fail(Failure.unanswered(address() + ": the member is silent"));
+    }
+
+    final void start() {
+        if (!running) {
+            running = true;
+            connect();
+        }
+    }
+
+    final void stop() {
+        running = false;
+        disconnect();
+    }
+
+    final boolean isOpen() {
+        return current != null && current.call != null;
+    }
+
+    /** Why the last call broke. Null once a member has answered again. */
+    final Failure lastFailure() {
+        return lastFailure;
+    }
+
+    /** Whether no retry helps. A stream that has worked outlasts a wrong certificate, which an operator will replace. */
+    final boolean endsStream(Failure failure, boolean hasWorked) {
+        return !core.endpoints.mayPass(failure) && !(hasWorked && failure.nature() == Failure.Nature.UNUSABLE);
+    }
+
+    final void send(Q request) {
+        current.call.sendMessage(request);
+        if (method.getType().clientSendsOneMessage()) {
+            current.call.halfClose();
+        }
+    }
+
+    /** Gives up the call, because the member has not answered a request in time. */
+    final void late() {
+        if (current != null) {
+            core.endpoints.late(current.connection);
+            reconnect(Failure.unanswered(address() + ": no answer in time"));
+        }
+    }
+
+    final void fail(Failure failure) {
+        core.endpoints.failed(current.connection, failure);
+        reconnect(failure.with(Happened.NO));
+    }
+
+    private String address() {
+        return current.connection.address;
+    }
+
+    private void reconnect(Failure failure) {
+        if (Loop.nowMs() - current.sinceMs >= STABLE_MS) {
+            failures = 0;
+        }
+        disconnect();
+        lastFailure = failure;
+        broke(failure);
+        if (running) {
+            boolean mayPass = core.endpoints.mayPass(failure);
+            timer.set(mayPass ? Loop.pauseMs(failure, failures++, pauseMaxMs) : pauseMaxMs, this::connect);
+        }
+    }
+
+    private void connect() {
+        var attempt = new Attempt(choose());
+        current = attempt;
+        timer.set(TICK_MS, attempt::tick);
+        connecting();
+        core.then(attempt.connection.prepare(false), attempt::open);
+    }
+
+    private void disconnect() {
+        timer.cancel();
+        if (isOpen()) {
+            current.call.cancel("the stream is not needed any longer", null);
+        }
+        current = null;
+    }
+
+    /** One call at one member. Its events are ignored once it is not the current one. */
+    private final class Attempt extends ClientCall.Listener<A> {
+        final Connection connection;
+        final Connection.Traffic traffic = new Connection.Traffic();
+        final long sinceMs = Loop.nowMs();
+        ClientCall<Q, A> call;
+        String token;
+        int quietTicks;
+
+        Attempt(Connection connection) {
+            this.connection = connection;
+        }
+
+        void open(String preparedToken, Throwable error) {
+            if (!equals(current)) {
+                return;
+            }
+            if (error != null) {
+                fail(Failure.of(error));
+                return;
+            }
+            token = preparedToken;
+            quietTicks = 0;
+            Metadata headers = Connection.headers(token);
+            headers.put(IDLE, "1000");
+            call = connection.newCall(method, traffic, 0);
+            call.start(this, headers);
+            call.request(READ_AHEAD);
+            opened(connection);
+        }
+
+        void tick() {
+            if (traffic.heard) {
+                traffic.heard = false;
+                quietTicks = 0;
+            }
+            if (++quietTicks >= SILENT_TICKS) {
+                silent();
+            } else {
+                timer.set(TICK_MS, this::tick);
+            }
+        }
+
+        @Override
+        public void onMessage(A message) {
+            core.loop.run(() -> {
+                if (!equals(current)) {
+                    return;
+                }
+                quietTicks = 0;
+                call.request(1);
+                if (!message.equals(message.getDefaultInstanceForType())) {
+                    lastFailure = null;
+                    core.endpoints.succeeded(connection);
+                    received(message);
+                }
+            });
+        }
+
+        @Override
+        public void onClose(Status status, Metadata trailers) {
+            core.loop.run(() -> {
+                if (!equals(current)) {
+                    return;
+                }
+                if (status.isOk()) {
+                    completed();
+                } else {
+                    fail(core.settings.login().explain(Failure.of(status, trailers, connection.address, true), token));
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,157 @@
+package quorate;
+
+import io.grpc.NameResolverProvider;
+import io.grpc.NameResolverRegistry;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import quorate.v1.AdminGrpc;
+import quorate.v1.StatusRequest;
+import quorate.v1.WatchCreate;
+
+/**
+ * A client of one cluster. A program needs only one, which all its threads share.
+ *
+ * <p>Each call retries at other members until its timeout. Reads are linearizable. An interrupt ends a call with a
+ * {@link QuorateException}, and leaves the thread's interrupt status set.
+ */
+public final class Quorate extends Writes implements AutoCloseable {
+    private NameResolverProvider resolver;
+
+    private Quorate(Core core) {
+        super(core, null);
+    }
+
+    /** Connects with the {@code QUORATE_*} variables of the environment, like the command line. */
+    public static Quorate connect() {
+        return builder().connect();
+    }
+
+    /** Returns a builder whose defaults are the {@code QUORATE_*} variables of the environment. */
+    public static ClientBuilder builder() {
+        return builder(System.getenv());
+    }
+
+    /** Returns a builder that reads these variables instead of the environment. */
+    public static ClientBuilder builder(Map<String, String> variables) {
+        return new ClientBuilder(variables);
+    }
+
+    static Quorate connect(Settings settings) {
+        var core = new Core(settings);
+        try {
+            Call.read(core, AdminGrpc.getStatusMethod(), StatusRequest.getDefaultInstance())
+                    .await();
+            return new Quorate(core);
+        } catch (RuntimeException error) {
+            core.close();
+            throw error;
+        }
+    }
+
+    /** Reads one key. */
+    public Optional<KeyValue> get(String key) {
+        return Reads.found(Reads.get(core, key).await());
+    }
+
+    /** Like {@link #get}, without blocking. */
+    public CompletableFuture<Optional<KeyValue>> getAsync(String key) {
+        return Reads.get(core, key).async(Reads::found);
+    }
+
+    /** Reads all keys that start with the prefix, in byte order and at one revision. */
+    public List<KeyValue> range(String prefix) {
+        return Reads.range(core, prefix);
+    }
+
+    /** Lists the direct children of a path, or of {@code /}, in byte order and at one revision. */
+    public List<Child> list(String path) {
+        return Reads.list(core, path);
+    }
+
+    /**
+     * Creates a lease, and renews it until it is closed. After any failure it is safe to call this again, because an
+     * unused lease expires.
+     *
+     * @param ttl how long the lease outlives a dead program, at least 500 ms
+     */
+    public Lease lease(Duration ttl) {
+        return new Lease(core, ttl);
+    }
+
+    /** Prepares a watch of a key or a path. {@link WatchBuilder#open} starts it. */
+    public WatchBuilder watch(String key) {
+        return new WatchBuilder(core, WatchCreate.newBuilder().setKey(Arguments.utf8(key)));
+    }
+
+    /** Loads a path and all paths below it, and keeps the copy up to date. */
+    public Cache cache(String path) {
+        return new Cache(core, path);
+    }
+
+    /** Prepares a lock. {@link LockBuilder#acquire} takes it. The name must not be below another lock's name. */
+    public LockBuilder lock(String name) {
+        return new LockBuilder(core, name);
+    }
+
+    /** Returns an election, in which the caller can campaign or look for the leader. */
+    public Election election(String name) {
+        return new Election(core, Arguments.utf8(name), Claim.TTL_DEFAULT_MS, Claim.UNLIMITED);
+    }
+
+    /** Like {@link #register(Instance, Duration)}, with a TTL of 15 s. */
+    public Registration register(Instance instance) {
+        return register(instance, Duration.ofMillis(Registrar.TTL_DEFAULT_MS));
+    }
+
+    /**
+     * Registers an instance, and keeps it registered. If a predecessor still has the id, this waits up to the TTL and 5 s
+     * for its end.
+     *
+     * @param ttl how long the instance outlives a dead program, at least 1 s
+     */
+    public Registration register(Instance instance, Duration ttl) {
+        return new Registrar(core, instance, Arguments.positiveMillis(ttl, "the TTL")).open();
+    }
+
+    /** Loads the healthy instances of a service, and keeps the set up to date. */
+    public Service service(String name) {
+        return service(ServiceQuery.of(name));
+    }
+
+    /** Like {@link #service(String)}, with filters or a preferred zone. */
+    public Service service(ServiceQuery query) {
+        return new Service(core, query);
+    }
+
+    /**
+     * Returns the provider for gRPC targets such as {@code quorate:///orders?tag=v2&zone=east}. Their channels call the
+     * healthy instances in turn, without weights. {@link #close} removes the provider from the default registry.
+     *
+     * <pre>{@code
+     * NameResolverRegistry.getDefaultRegistry().register(q.nameResolver());
+     * }</pre>
+     */
+    public synchronized NameResolverProvider nameResolver() {
+        if (resolver == null) {
+            resolver = new ResolverProvider(core);
+        }
+        return resolver;
+    }
+
+    /**
+     * Ends all locks, leases, registrations, waits and watches, and then the connections and threads. If no member
+     * answers, this takes the timeout of one call, and the leases expire.
+     */
+    @Override
+    public void close() {
+        synchronized (this) {
+            if (resolver != null) {
+                NameResolverRegistry.getDefaultRegistry().deregister(resolver);
+            }
+        }
+        core.close();
+    }
+}

@@ -1,0 +1,63 @@
+package quorate;
+
+import io.grpc.NameResolver;
+import io.grpc.NameResolverProvider;
+import java.net.URI;
+import java.net.URLDecoder;
+import java.nio.charset.StandardCharsets;
+
+/** Makes {@code quorate:///orders?tag=v2&zone=east} a gRPC target. */
+final class ResolverProvider extends NameResolverProvider {
+    private static final String SCHEME = "quorate";
+
+    /** Below the 5 of DNS, so that a target without a scheme stays a host name. */
+    private static final int PRIORITY = 4;
+
+    private final Core core;
+
+    ResolverProvider(Core core) {
+        this.core = core;
+    }
+
+    @Override
+    public NameResolver newNameResolver(URI target, NameResolver.Args args) {
+        return SCHEME.equals(target.getScheme()) ? new Resolver(core, query(target), args) : null;
+    }
+
+    private static ServiceQuery query(URI target) {
+        String path = target.getPath();
+        if (target.getAuthority() != null || path == null || !path.matches("/[a-z0-9._-]+")) {
+            throw new IllegalArgumentException(
+                    target + " names no service; write it as quorate:///orders, with three slashes");
+        }
+        ServiceQuery query = ServiceQuery.of(path.substring(1));
+        for (String pair : target.getRawQuery() == null
+                ? new String[0]
+                : target.getRawQuery().split("&", -1)) {
+            int valueAt = pair.indexOf('=') + 1;
+            String value = URLDecoder.decode(pair.substring(valueAt), StandardCharsets.UTF_8);
+            query = switch (pair.substring(0, valueAt)) {
+                case "tag=" -> query.tagged(value);
+                case "zone=" -> query.inZone(value);
+                default ->
+                    throw new IllegalArgumentException(target + " has \"" + pair + "\"; only tag= and zone= exist");
+            };
+        }
+        return query;
+    }
+
+    @Override
+    public String getDefaultScheme() {
+        return SCHEME;
+    }
+
+    @Override
+    protected boolean isAvailable() {
+        return true;
+    }
+
+    @Override
+    protected int priority() {
+        return PRIORITY;
+    }
+}

@@ -1,0 +1,99 @@
+package quorate;
+
+import java.net.URI;
+import java.net.URISyntaxException;
+import java.nio.file.Path;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/**
+ * The checked settings of a client. They have the names of the command line's variables, without {@code QUORATE_}.
+ *
+ * @param addresses {@code host:port} of each member
+ * @param tls null for plain text
+ */
+record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
+    private static final int PORT_DEFAULT = 2379;
+    private static final long TIMEOUT_DEFAULT_MS = 5000;
+    private static final Pattern DURATION_PART = Pattern.compile("\\G(\\d+\\.?\\d*|\\.\\d+)(ms|s|m|h|d)");
+    private static final Map<String, Long> UNIT_MS =
+            Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
+
+    static Settings of(Map<String, String> values) {
+        if (values.containsKey("AT") && !values.containsKey("ENDPOINTS")) {
+            throw Failure.invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS to that cluster");
+        }
+        String list = values.getOrDefault("ENDPOINTS", "127.0.0.1");
+        List<String> given = Arrays.stream(list.split("[,\\s]+"))
+                .filter(each -> !each.isEmpty())
+                .toList();
+        if (given.isEmpty()) {
+            throw Failure.invalid("the list of endpoints is empty; write it as host:port,host:port");
+        }
+        boolean secure = asksForTls(values.getOrDefault("TLS", "off"))
+                || given.stream().anyMatch(each -> each.toLowerCase(Locale.ROOT).startsWith("https://"))
+                || List.of("TLS_DIR", "CA", "CERT", "KEY", "SERVER_NAME").stream()
+                        .anyMatch(values::containsKey);
+        return new Settings(
+                given.stream().map(Settings::address).distinct().toList(),
+                values.containsKey("TIMEOUT") ? millis(values.get("TIMEOUT").strip()) : TIMEOUT_DEFAULT_MS,
+                secure ? Tls.of(values) : null,
+                Login.of(values));
+    }
+
+    /** The file or folder of a setting, or null. No shell expands {@code ~} in a file of variables. */
+    static Path path(Map<String, String> values, String name) {
+        String path = values.get(name);
+        if (path == null) {
+            return null;
+        }
+        return path.startsWith("~/") ? Path.of(System.getProperty("user.home"), path.substring(2)) : Path.of(path);
+    }
+
+    /** A member reads the same variable, so its modes are accepted too. */
+    private static boolean asksForTls(String mode) {
+        return switch (mode.strip().toLowerCase(Locale.ROOT)) {
+            case "required", "true", "on", "yes", "1" -> true;
+            case "optional", "false", "off", "no", "0" -> false;
+            default -> throw Failure.invalid("QUORATE_TLS is \"" + mode + "\"; write true or false");
+        };
+    }
+
+    private static String address(String given) {
+        String bare = given.replaceFirst("(?i)^https?://", "").replaceFirst("/+$", "");
+        String wrong = "the endpoint \"" + given + "\" ";
+        if (bare.contains("://")) {
+            throw Failure.invalid(wrong + "has a scheme other than http and https; write it as host:port");
+        }
+        try {
+            URI uri = new URI("//" + bare).parseServerAuthority();
+            if (uri.getHost() == null || uri.getUserInfo() != null || !bare.equals(uri.getRawAuthority())) {
+                throw Failure.invalid(wrong + "has more than a host and a port; write it as host:port");
+            }
+            if (uri.getPort() == 0 || uri.getPort() > 65_535) {
+                throw Failure.invalid(wrong + "has a port outside 1 to 65535");
+            }
+            return uri.getHost() + ":" + (uri.getPort() < 0 ? PORT_DEFAULT : uri.getPort());
+        } catch (URISyntaxException malformed) {
+            throw Failure.invalid(wrong + "is malformed (" + malformed.getReason()
+                    + "); write it as host:port or [IPv6 address]:port");
+        }
+    }
+
+    private static long millis(String text) {
+        double total = 0;
+        int end = 0;
+        for (Matcher part = DURATION_PART.matcher(text); part.find(); end = part.end()) {
+            total += Double.parseDouble(part.group(1)) * UNIT_MS.get(part.group(2));
+        }
+        if (end < text.length() || total <= 0) {
+            throw Failure.invalid(
+                    "QUORATE_TIMEOUT is \"" + text + "\"; write a time above 0 with a unit, as in 5s or 500ms");
+        }
+        return Math.min((long) Math.ceil(total), Arguments.FOREVER.toMillis());
+    }
+}

@@ -1,0 +1,103 @@
+package quorate;
+
+import io.grpc.Grpc;
+import io.grpc.ManagedChannelBuilder;
+import io.grpc.TlsChannelCredentials;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.cert.CertificateException;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.stream.Stream;
+import javax.net.ssl.SSLException;
+
+/** The TLS settings. Each new connection reads the files again. Any field may be null. */
+record Tls(Path ca, Path certificate, Path key, String serverName) {
+    static Tls of(Map<String, String> values) {
+        Path dir = Settings.path(values, "TLS_DIR");
+        Path ca = Settings.path(values, "CA");
+        Path certificate = Settings.path(values, "CERT");
+        Path key = Settings.path(values, "KEY");
+        if (dir != null) {
+            ca = ca == null ? dir.resolve("ca.crt") : ca;
+            // The second name is that of cert-manager.
+            for (String name : List.of("client", "tls")) {
+                if (certificate == null && Files.exists(dir.resolve(name + ".crt"))) {
+                    certificate = dir.resolve(name + ".crt");
+                    key = key == null ? dir.resolve(name + ".key") : key;
+                }
+            }
+        }
+        if (certificate == null && key != null) {
+            throw Failure.invalid("QUORATE_KEY needs the certificate of the key; set QUORATE_CERT");
+        }
+        var tls = new Tls(ca, certificate, key == null ? certificate : key, values.get("SERVER_NAME"));
+        try {
+            tls.credentials();
+        } catch (IOException unreadable) {
+            throw Failure.invalid(unreadable.getMessage());
+        }
+        return tls;
+    }
+
+    ManagedChannelBuilder<?> channel(String target) throws IOException {
+        ManagedChannelBuilder<?> builder =
+                Grpc.newChannelBuilder(target, credentials().build());
+        return serverName == null ? builder : builder.overrideAuthority(serverName.strip());
+    }
+
+    private TlsChannelCredentials.Builder credentials() throws IOException {
+        var credentials = TlsChannelCredentials.newBuilder();
+        if (ca != null) {
+            credentials.trustManager(pem(ca, "CERTIFICATE", "QUORATE_CA must name a PEM file"));
+        }
+        if (certificate != null) {
+            credentials.keyManager(
+                    pem(certificate, "CERTIFICATE", "QUORATE_CERT must name a PEM file"),
+                    pem(
+                            key,
+                            "PRIVATE KEY",
+                            "set QUORATE_KEY, or convert the key with `openssl pkcs8 -topk8 -nocrypt`"));
+        }
+        return credentials;
+    }
+
+    private static InputStream pem(Path file, String label, String advice) throws IOException {
+        byte[] bytes;
+        try {
+            bytes = Files.readAllBytes(file);
+        } catch (IOException unreadable) {
+            throw new IOException("cannot read the TLS file " + file + " (" + unreadable + ")", unreadable);
+        }
+        if (!new String(bytes, StandardCharsets.ISO_8859_1).contains("-----BEGIN " + label + "-----")) {
+            throw new IOException(file + " has no \"BEGIN " + label + "\"; " + advice);
+        }
+        return new ByteArrayInputStream(bytes);
+    }
+
+    /** Says how to correct a failed handshake. Null if the failure may pass by itself. */
+    static String advice(Failure failure) {
+        List<Throwable> causes = Stream.iterate(failure.cause(), each -> each != null, Throwable::getCause)
+                .toList();
+        String text = failure.message().toLowerCase(Locale.ROOT).replace('_', ' ');
+        if (text.contains("subject alternative") || text.contains("no name matching")) {
+            return "the member's certificate is for another name; set QUORATE_SERVER_NAME";
+        }
+        if (causes.stream().anyMatch(CertificateException.class::isInstance)) {
+            return "the member's certificate is not trusted; set QUORATE_CA to the certificate of its CA";
+        }
+        if (text.contains("not an ssl/tls record") || text.contains("wrong version number")) {
+            return "the member does not use TLS; remove https:// and the TLS settings";
+        }
+        if (causes.stream().anyMatch(SSLException.class::isInstance) && text.matches("(?s).*(alert|certificate).*")) {
+            return "the member has refused the TLS handshake; check the client certificate in QUORATE_CERT and"
+                    + " QUORATE_KEY";
+        }
+        return null;
+    }
+}

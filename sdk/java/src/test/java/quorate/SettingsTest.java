@@ -1,0 +1,97 @@
+package quorate;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.api.io.TempDir;
+import quorate.QuorateException.Happened;
+import quorate.QuorateException.Kind;
+
+class SettingsTest {
+    private static void refused(String cause, Executable call) {
+        QuorateException error = assertThrows(QuorateException.class, call);
+        assertEquals(Kind.FIX_REQUEST, error.kind());
+        assertEquals(Happened.NO, error.happened());
+        assertTrue(error.getMessage().contains(cause), error.getMessage());
+    }
+
+    private static void refused(String cause, Map<String, String> variables) {
+        refused(cause, () -> Quorate.builder(variables).settings());
+    }
+
+    @Test
+    void readsTheVariablesOfTheCommandLine() {
+        var variables = Map.of(
+                "QUORATE_ENDPOINTS",
+                "http://a.invalid/, [::1]:7 b.invalid:9",
+                "QUORATE_TIMEOUT",
+                "1m2.5s",
+                "QUORATE_CA",
+                "");
+        Settings settings = Quorate.builder(variables).settings();
+        assertEquals(List.of("a.invalid:2379", "[::1]:7", "b.invalid:9"), settings.addresses());
+        assertEquals(62_500, settings.timeoutMs());
+        assertNull(settings.tls());
+    }
+
+    @Test
+    void credentialsOfTheBuilderReplaceThoseOfTheEnvironment() {
+        assertEquals(
+                "abc",
+                Quorate.builder(Map.of("QUORATE_USER", "alice:secret"))
+                        .token("abc\n")
+                        .settings()
+                        .login()
+                        .token());
+    }
+
+    @Test
+    void wrongSettingsNameTheirCause(@TempDir Path folder) throws IOException {
+        refused("scheme", Map.of("QUORATE_ENDPOINTS", "grpc://a.invalid"));
+        refused("a.invalid/path", Map.of("QUORATE_ENDPOINTS", "a.invalid/path"));
+        refused("empty", Map.of("QUORATE_ENDPOINTS", ","));
+        refused("unit", Map.of("QUORATE_TIMEOUT", "5"));
+        refused("QUORATE_PASSWORD", Map.of("QUORATE_USER", "alice"));
+        refused("a user and a token", Map.of("QUORATE_USER", "alice:secret", "QUORATE_TOKEN", "abc"));
+        refused("QUORATE_CERT", Map.of("QUORATE_KEY", "client.key"));
+        refused(
+                "missing",
+                Map.of("QUORATE_TOKEN_FILE", folder.resolve("missing").toString()));
+        refused(
+                "BEGIN CERTIFICATE",
+                Map.of(
+                        "QUORATE_CA",
+                        Files.writeString(folder.resolve("ca"), "text").toString()));
+    }
+
+    @Test
+    void wrongArgumentsNameTheirCause() {
+        refused("surrogate", () -> Put.of("/\ud800", ""));
+        refused("TTL", () -> Put.of("/k", "").ttl(Duration.ZERO));
+        refused("negative", () -> Put.of("/k", "").ttl(Duration.ofSeconds(-1)));
+        refused("port", () -> Instance.of("s", "i", "::1", -1));
+        refused("weight", () -> Instance.of("s", "i", "::1", 80).withWeight(0));
+        refused("on the transaction", () -> Txn.when().then(Put.of("/k", "").repeat(new WriteId(1, 1, 1))));
+    }
+
+    @Test
+    void extremeDurationsKeepTheirMeaning() {
+        assertEquals(1, Arguments.millis(Duration.ofNanos(1), "the wait"));
+        assertEquals(Arguments.FOREVER.toMillis(), Arguments.millis(Duration.ofSeconds(Long.MAX_VALUE), "the wait"));
+    }
+
+    @Test
+    void aSuspensionAgesALease() {
+        assertTrue(new Moment(Loop.nowMs(), System.currentTimeMillis() - 60_000).ageMs() >= 59_000);
+    }
+}

@@ -1,0 +1,38 @@
+package quorate;
+
+import java.time.Duration;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Timeout;
+
+/** Gives each class of tests a member, and each test a client. The timeout only ends a test that hangs. */
+@Timeout(value = 120, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+abstract class WithMember {
+    /** No lease expires during a test, however slow the machine is. */
+    static final Duration LONG = Duration.ofMinutes(10);
+
+    static TestMember member;
+    Quorate q;
+
+    @BeforeAll
+    static void startMember() {
+        member = TestMember.start();
+    }
+
+    @AfterAll
+    static void stopMember() {
+        member.close();
+    }
+
+    @BeforeEach
+    void connect() {
+        q = member.connect();
+    }
+
+    @AfterEach
+    void disconnect() {
+        q.close();
+    }
+}

@@ -1,0 +1,338 @@
+import com.google.gson.Gson;
+import com.google.gson.GsonBuilder;
+import com.google.gson.JsonParser;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.stream.Stream;
+import quorate.Cache;
+import quorate.Changes;
+import quorate.Child;
+import quorate.ClientBuilder;
+import quorate.Compare;
+import quorate.Delete;
+import quorate.Election;
+import quorate.Guard;
+import quorate.Health;
+import quorate.Instance;
+import quorate.Leadership;
+import quorate.Lease;
+import quorate.LockBuilder;
+import quorate.Op;
+import quorate.Put;
+import quorate.Quorate;
+import quorate.QuorateException;
+import quorate.Registration;
+import quorate.Service;
+import quorate.ServiceQuery;
+import quorate.Tree;
+import quorate.Txn;
+import quorate.Watch;
+import quorate.WatchBuilder;
+import quorate.WriteId;
+import quorate.Writes;
+
+/** Maps the protocol of sdk/conformance/README.md to the library's public API. */
+public final class Adapter {
+    private static final Gson GSON = new GsonBuilder().serializeNulls().create();
+
+    /** An answer with a handle. Its events begin after the answer is written. */
+    private record Opened(AutoCloseable handle, Json answer, Consumer<Consumer<Json>> events) {}
+
+    private final Map<Long, AutoCloseable> handles = new ConcurrentHashMap<>();
+    private final Map<Long, CompletableFuture<?>> waits = new ConcurrentHashMap<>();
+    private final Map<Long, WriteId> failedWrites = new ConcurrentHashMap<>();
+    private final AtomicLong lastHandle = new AtomicLong();
+    private volatile Quorate q;
+
+    public static void main(String[] arguments) throws IOException {
+        var adapter = new Adapter();
+        ExecutorService workers = Executors.newCachedThreadPool();
+        var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        for (String line = input.readLine(); line != null; line = input.readLine()) {
+            var request = new Request(JsonParser.parseString(line).getAsJsonObject());
+            workers.execute(() -> adapter.serve(request));
+        }
+        if (adapter.q != null) {
+            adapter.q.close();
+        }
+        workers.shutdown();
+    }
+
+    private static void write(Json message) {
+        byte[] line = (GSON.toJson(message.fields) + "\n").getBytes(StandardCharsets.UTF_8);
+        System.out.write(line, 0, line.length);
+        System.out.flush();
+    }
+
+    private void serve(Request request) {
+        long id = request.number("id");
+        try {
+            Object result = run(request);
+            if (result instanceof Opened opened) {
+                long handle = lastHandle.incrementAndGet();
+                handles.put(handle, opened.handle());
+                write(opened.answer().with("id", id).with("handle", handle));
+                opened.events().accept(event -> write(event.with("handle", handle)));
+            } else {
+                write(((Json) result).with("id", id));
+            }
+        } catch (CancellationException cancelled) {
+            write(Json.of("id", id).with("cancelled", true));
+        } catch (Exception thrown) {
+            if (unwrap(thrown) instanceof QuorateException error) {
+                error.writeId().ifPresent(writeId -> failedWrites.put(id, writeId));
+            }
+            write(Json.error(unwrap(thrown)).with("id", id));
+        }
+    }
+
+    private static Throwable unwrap(Throwable error) {
+        return error instanceof CompletionException ? error.getCause() : error;
+    }
+
+    private Object run(Request r) throws Exception {
+        return switch (r.text("op")) {
+            case "connect" -> {
+                ClientBuilder builder = Quorate.builder();
+                q = r.millis("timeout_ms").map(builder::timeout).orElse(builder).connect();
+                yield new Json();
+            }
+            case "disconnect" -> {
+                q.close();
+                Stream<String> threads =
+                        Thread.getAllStackTraces().keySet().stream().map(Thread::getName);
+                yield Json.of(
+                        "leftovers",
+                        threads.filter(name -> name.startsWith("quorate")).toList());
+            }
+            case "get" -> Json.of("kv", Json.kv(q.get(r.text("key"))));
+            case "put" -> new Json().withLong("revision", writes(r).put(put(r)).revision());
+            case "delete" -> Json.of("deleted", writes(r).delete(delete(r)).deleted());
+            case "range" -> Json.of("kvs", Json.kvs(q.range(r.text("prefix"))));
+            case "list" ->
+                Json.of(
+                        "names",
+                        q.list(r.text("path")).stream().map(Child::name).toList());
+            case "txn" -> txn(r);
+            case "lease" -> {
+                Lease lease = q.lease(r.millis("ttl_ms").orElseThrow());
+                yield new Opened(lease, new Json().withLong("lease_id", lease.id()), lossEvent(lease.lost()));
+            }
+            case "lock" -> held(r, lock(r).acquireAsync());
+            case "campaign" -> held(r, election(r).campaignAsync(r.bytes("value")));
+            case "leader" -> Json.leader(election(r).leader());
+            case "observe" ->
+                watched(election(r).observe(), leader -> Json.leader(leader).with("event", "leader"));
+            case "watch" -> watch(r);
+            case "cache" -> cache(q.cache(r.text("path")));
+            case "register" -> register(r);
+            case "service" -> {
+                var query = ServiceQuery.of(r.text("service")).tagged(r.texts("tags"));
+                yield new Opened(
+                        q.service(
+                                r.optional("prefer_zone").map(query::preferZone).orElse(query)),
+                        new Json(),
+                        events -> {});
+            }
+            case "cancel" -> {
+                waitOf(r.number("call")).cancel(false);
+                yield new Json();
+            }
+            default -> runOnHandle(r, handles.get(r.number("handle")));
+        };
+    }
+
+    private static Json runOnHandle(Request r, AutoCloseable handle) throws Exception {
+        switch (r.text("op")) {
+            case "close" -> handle.close();
+            case "check" -> {
+                if (handle instanceof Lease lease) {
+                    lease.check();
+                } else {
+                    ((Guard) handle).check();
+                }
+            }
+            case "proclaim" -> ((Leadership) handle).proclaim(r.bytes("value"));
+            case "report" -> ((Registration) handle).report(r.constant("health", Health.class));
+            case "snapshot" -> {
+                Tree tree = r.has("min_revision")
+                        ? ((Cache) handle).awaitRevision(r.number("min_revision"))
+                        : ((Cache) handle).snapshot();
+                return Json.of("kvs", Json.kvs(tree.all())).withLong("revision", tree.revision());
+            }
+            case "instances" -> {
+                boolean following = ((Service) handle).isFollowing();
+                return Json.of(
+                                "ids",
+                                ((Service) handle)
+                                        .instances().stream().map(Instance::id).toList())
+                        .with("following", following);
+            }
+            case "pick" -> {
+                return Json.of(
+                        "ids",
+                        Stream.generate(((Service) handle)::pick)
+                                .limit(r.number("count"))
+                                .map(Instance::id)
+                                .toList());
+            }
+            default -> throw new IllegalArgumentException("unknown op " + r.text("op"));
+        }
+        return new Json();
+    }
+
+    private Writes writes(Request r) {
+        return r.has("guard") ? (Guard) handles.get(r.number("guard")) : q;
+    }
+
+    private Put put(Request r) {
+        Put put = Put.of(r.text("key"), r.bytes("value"));
+        put = r.millis("ttl_ms").map(put::ttl).orElse(put);
+        put = r.has("lease") ? put.lease((Lease) handles.get(r.number("lease"))) : put;
+        put = r.has("repeat") ? put.repeat(failedWrites.get(r.number("repeat"))) : put;
+        return switch (r.optional("expect").orElse("")) {
+            case "" -> put;
+            case "absent" -> put.ifAbsent();
+            case "present" -> put.ifPresent();
+            default -> put.ifModRevision(r.number("expect"));
+        };
+    }
+
+    private static Delete delete(Request r) {
+        return r.isTrue("subtree") ? Delete.subtree(r.text("key")) : Delete.key(r.text("key"));
+    }
+
+    private Json txn(Request r) {
+        Txn txn = Txn.when(r.objects("compares").map(Adapter::compare).toArray(Compare[]::new))
+                .then(r.objects("then").map(this::operation).toArray(Op[]::new))
+                .otherwise(r.objects("otherwise").map(this::operation).toArray(Op[]::new));
+        Txn.Result result = writes(r).txn(txn);
+        return Json.of("succeeded", result.succeeded())
+                .withLong("revision", result.revision())
+                .with("replayed", result.replayed())
+                .with("kvs", result.reads().stream().map(Json::kv).toList());
+    }
+
+    private Op operation(Request r) {
+        return switch (r.text("op")) {
+            case "get" -> Op.get(r.text("key"));
+            case "put" -> put(r);
+            default -> delete(r);
+        };
+    }
+
+    private static Compare compare(Request r) {
+        var relation =
+                switch (r.text("relation")) {
+                    case "=" -> Compare.Relation.EQUAL;
+                    case "!=" -> Compare.Relation.NOT_EQUAL;
+                    case ">" -> Compare.Relation.GREATER;
+                    default -> Compare.Relation.LESS;
+                };
+        return switch (r.text("target")) {
+            case "value" -> Compare.value(r.text("key"), relation, r.bytes("operand"));
+            case "version" -> Compare.version(r.text("key"), relation, r.number("operand"));
+            case "create_revision" -> Compare.createRevision(r.text("key"), relation, r.number("operand"));
+            default -> Compare.modRevision(r.text("key"), relation, r.number("operand"));
+        };
+    }
+
+    private LockBuilder lock(Request r) {
+        LockBuilder lock = q.lock(r.text("name"));
+        lock = r.millis("ttl_ms").map(lock::ttl).orElse(lock);
+        lock = r.millis("wait_ms").map(lock::waitFor).orElse(lock);
+        return switch (r.optional("mode").orElse("exclusive")) {
+            case "shared" -> lock.shared();
+            case "permit" -> lock.permits((int) r.number("permits"));
+            default -> lock;
+        };
+    }
+
+    private Election election(Request r) {
+        Election election = q.election(r.text("name"));
+        election = r.millis("ttl_ms").map(election::ttl).orElse(election);
+        return r.millis("wait_ms").map(election::waitFor).orElse(election);
+    }
+
+    /** A cancel of this future cancels the call. It may come before the call has started. */
+    private CompletableFuture<?> waitOf(long call) {
+        return waits.computeIfAbsent(call, id -> new CompletableFuture<>());
+    }
+
+    private Opened held(Request r, CompletableFuture<? extends Guard> wait) {
+        var unused = waitOf(r.number("id")).whenComplete((value, cancelled) -> wait.cancel(false));
+        Guard guard = wait.join();
+        return new Opened(guard, Json.of("key", guard.key()).withLong("token", guard.token()), lossEvent(guard.lost()));
+    }
+
+    private static Consumer<Consumer<Json>> lossEvent(CompletableFuture<?> lost) {
+        return events -> {
+            var unused = lost.thenRun(() -> events.accept(Json.of("event", "lost")));
+        };
+    }
+
+    private static void errorEvent(CompletableFuture<Void> end, Consumer<Json> events) {
+        var unused = end.exceptionally(error -> {
+            events.accept(Json.error(unwrap(error)).with("event", "error"));
+            return null;
+        });
+    }
+
+    private static <T> Opened watched(Watch<T> watch, Function<T, Json> event) {
+        return new Opened(
+                watch,
+                new Json(),
+                events -> errorEvent(watch.forEachAsync(entry -> events.accept(event.apply(entry))), events));
+    }
+
+    private Opened watch(Request r) {
+        WatchBuilder builder = q.watch(r.text("key"));
+        builder = r.has("start_revision") ? builder.from(r.number("start_revision")) : builder;
+        builder = switch (r.text("scope")) {
+            case "children" -> builder.children();
+            case "subtree" -> builder.subtree();
+            default -> builder;
+        };
+        Watch<Changes> watch = builder.open();
+        return r.isTrue("unread") ? new Opened(watch, new Json(), events -> {}) : watched(watch, Json::changes);
+    }
+
+    private static Opened cache(Cache cache) {
+        var generation = new AtomicLong(cache.snapshot().generation());
+        return new Opened(cache, new Json(), events -> {
+            cache.onChange(tree -> events.accept(Json.of("event", "changed")
+                    .withLong("revision", tree.revision())
+                    .with("reset", generation.getAndSet(tree.generation()) != tree.generation())));
+            errorEvent(cache.ended(), events);
+        });
+    }
+
+    private Opened register(Request r) {
+        Instance instance = Instance.of(
+                        r.text("service"), r.text("instance"), r.text("address"), (int) r.number("port"))
+                .withTags(r.texts("tags"))
+                .withZone(r.optional("zone").orElse(""));
+        instance = r.has("weight") ? instance.withWeight((int) r.number("weight")) : instance;
+        Optional<Duration> ttl = r.millis("ttl_ms");
+        Registration registration = ttl.isPresent() ? q.register(instance, ttl.get()) : q.register(instance);
+        return new Opened(
+                registration,
+                new Json(),
+                events -> registration.onState(
+                        state -> events.accept(Json.of("event", "state").with("state", Json.name(state)))));
+    }
+}
