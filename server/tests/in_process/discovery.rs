@@ -152,7 +152,7 @@ async fn the_id_of_a_live_instance_is_refused_to_other_registrations() {
 }
 
 async fn deregister(server: &TestServer, service: &str, id: &str) -> v1::DeregisterResponse {
-    let request = v1::DeregisterRequest { service: service.into(), id: id.into() };
+    let request = v1::DeregisterRequest { service: service.into(), id: id.into(), lease_id: 0 };
     discovery_support::client(server).deregister(request).await.unwrap().into_inner()
 }
 
@@ -505,6 +505,68 @@ async fn the_protection_of_expired_instances_has_a_time_limit() {
     assert_eq!(late.until(|_, _| true).await, known);
     for watch in [&mut watch, &mut late] {
         assert!(watch.until(|_, protected| !protected).await.is_empty());
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_own_leave_or_lease_ends_an_explicit_registration() {
+    let server = TestServer::single().await;
+    let explicit =
+        |lease_id| v1::RegisterInstance { explicit_leave: true, lease_id, ..registration_of(instance("web", "a")) };
+    let mut stream = Registration::open(&server).await;
+    stream.register(explicit(7)).await;
+    stream.end().await;
+    assert_eq!(server.version_of("/services/web/a"), 1, "a half-close leaves it");
+    let mut stream = Registration::open(&server).await;
+    assert!(!stream.register(explicit(7)).await.renewed);
+    stream.leave().await;
+    assert_eq!(server.version_of("/services/web/a"), 0);
+
+    let (mut old, mut successor) = (Registration::open(&server).await, Registration::open(&server).await);
+    let deregister = async |lease_id| {
+        let request = v1::DeregisterRequest { service: "web".into(), id: "a".into(), lease_id };
+        discovery_support::client(&server).deregister(request).await.unwrap().into_inner().deregistered
+    };
+    old.register(explicit(8)).await;
+    assert!(deregister(8).await);
+    successor.register(explicit(9)).await;
+    old.leave().await;
+    assert!(!deregister(8).await);
+    assert_eq!(server.version_of("/services/web/a"), 1, "the successor stays");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_put_over_http_renews_the_instance_with_the_same_address() {
+    let server = TestServer::single().await;
+    let web = quorate_tests::web::Web::new(&server.client_port.address().to_string());
+    let put = |rest: &str| format!("PUT /v1/services/web/a?ttl=1h&address=10.0.0.7&{rest}");
+    let lease = web.ok(&put("port=80"), "").await["lease_id"].clone();
+    let remaining = async || {
+        let line = format!("GET /v1/leases/{}", lease.as_str().unwrap());
+        web.ok(&line, "").await["remaining_ms"].as_u64().unwrap()
+    };
+    let has_aged = async || Some(remaining().await).filter(|ms| *ms < 3_598_000).ok_or("a young lease");
+    let before = quorate_tests::wait::until("the lease has aged", has_aged).await;
+    assert_eq!(web.ok(&put("port=80"), "").await["lease_id"], lease);
+    assert!(remaining().await > before);
+    assert_eq!(server.version_of("/services/web/a"), 1, "a renewal writes nothing");
+    assert_eq!(web.ok(&put("port=80&tag=v2"), "").await["instance"]["tags"][0], "v2");
+    for other in ["port=81", "port=80&permanent", "port=80&adopt=false"] {
+        assert_eq!(web.json(&put(other), "").await.1["kind"], "instance_exists", "{other}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_of_another_cluster_begins_with_a_snapshot() {
+    let server = TestServer::single().await;
+    discovery_support::register_permanently(&server, instance("web", "a")).await;
+    for (cluster_id, is_snapshot) in [(0xc1, false), (0xc2, true)] {
+        let request =
+            v1::WatchServiceRequest { service: "web".into(), after_revision: 1, cluster_id, ..Default::default() };
+        assert_eq!(ServiceWatch::ask(&server, request).await.next().await.snapshot, is_snapshot);
     }
     server.stop().await;
 }

@@ -252,7 +252,7 @@ async fn names_with_subdomains_exist() {
     assert_eq!(dig(at, "deep.service.q.example A").await.status, "NXDOMAIN");
     register_permanently(&server, instance("very.deep", "a")).await;
     assert_eq!(dig(at, "deep.service.q.example A").await.status, "NOERROR");
-    let request = v1::DeregisterRequest { service: "very.deep".into(), id: "a".into() };
+    let request = v1::DeregisterRequest { service: "very.deep".into(), id: "a".into(), lease_id: 0 };
     client(&server).deregister(request).await.unwrap();
     assert_eq!(dig(at, "deep.service.q.example A").await.status, "NXDOMAIN");
     server.stop().await;

@@ -342,7 +342,7 @@ async fn services_need_rights_on_their_instances_and_are_listed_for_those_who_ma
     let report = v1::ReportHealthRequest { service: service.clone(), id: id.clone(), health, note: String::new() };
     let maintain =
         v1::SetMaintenanceRequest { service: service.clone(), id: id.clone(), on: true, note: String::new() };
-    let deregister = v1::DeregisterRequest { service, id };
+    let deregister = v1::DeregisterRequest { service, id, lease_id: 0 };
 
     first(DiscoveryClient::new(secured.services(ROOT)).register(registration("db")).await).await.unwrap();
     let call =
@@ -484,6 +484,27 @@ async fn a_watch_reports_nothing_that_was_written_after_its_right_ended() {
         assert!(seen.iter().all(|revision| *revision <= revoked_at), "{seen:?} after {revoked_at}");
         secured.change(grant(ALICE, below("/app"))).await;
     }
+    secured.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_and_a_fence_show_only_keys_that_their_caller_may_read() {
+    let secured = Secured::start().await;
+    let token = secured.put("/app/a", "1").await;
+    for (user, key, may) in [(ALICE, "/app", true), (ALICE, "/", false), (BOB, "/app", false)] {
+        let scope = v1::watch_create::Scope::Subtree.into();
+        let create = v1::WatchCreate { watch_id: 1, scope, key: key.into(), snapshot: true, ..Default::default() };
+        let request = v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) };
+        let answer = first(WatchClient::new(secured.services(user)).watch(open(request)).await).await.unwrap();
+        let expected = if may { (1, None) } else { (0, Some(v1::watch_end::Reason::PermissionDenied)) };
+        assert_eq!((answer.events.len(), answer.end.map(|end| end.reason())), expected, "{user} {key}");
+    }
+    let fenced = |key: &'static str| {
+        let request = v1::PutRequest { fence: Some(v1::Fence { key: key.into(), token }), ..put("/app/b") };
+        async move |services| KvClient::new(services).put(request.clone()).await
+    };
+    secured.only(ALICE, "a fenced put", fenced("/app/a")).await;
+    secured.nobody("a fence on a foreign key", fenced("/other")).await;
     secured.server.stop().await;
 }
 

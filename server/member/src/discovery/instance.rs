@@ -29,6 +29,8 @@ pub struct Registration {
     /// `None`: the instance is permanent.
     pub ttl_ms: Option<u64>,
     pub lease: Option<LeaseId>,
+    /// Continue the registration of another lease that has the same address and port.
+    pub adopts: bool,
 }
 
 /// The document at the key of an instance.
@@ -41,7 +43,7 @@ pub struct StoredInstance {
 
 impl Registration {
     pub fn new(request: v1::RegisterInstance) -> Result<Self, DiscoveryError> {
-        let v1::RegisterInstance { instance, ttl_ms, lease_id, permanent } = request;
+        let v1::RegisterInstance { instance, ttl_ms, lease_id, permanent, adopt, .. } = request;
         let instance = instance.ok_or_else(|| DiscoveryError::invalid("register.instance is missing"))?;
         let ttl_ms = match ttl_ms {
             _ if permanent => None,
@@ -60,7 +62,16 @@ impl Registration {
         let reports = instance.health() != v1::Health::Unspecified;
         let document = document(instance)?;
         document.write().map_err(DiscoveryError::TooLarge)?;
-        Ok(Self { name, document, reports, ttl_ms, lease: LeaseId::new(lease_id) })
+        Ok(Self { name, document, reports, ttl_ms, lease: LeaseId::new(lease_id), adopts: adopt })
+    }
+
+    /// The lease of `stored`, if this registration may continue with it.
+    pub(super) fn adopted_lease(&self, stored: &StoredInstance) -> Option<LeaseId> {
+        let is_same = |old: &Document| (&old.address, old.port) == (&self.document.address, self.document.port);
+        stored
+            .meta
+            .lease
+            .filter(|_| self.adopts && self.ttl_ms.is_some() && stored.document.as_ref().is_ok_and(is_same))
     }
 
     /// The document that replaces `old`, which the same registration wrote. Maintenance, reported health and the

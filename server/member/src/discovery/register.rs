@@ -4,7 +4,7 @@
 //! with the same lease keeps its registration. If it asks for the same document, nothing is written.
 //!
 //! Invariants:
-//! - A registration never overwrites the document of another live lease.
+//! - A registration never overwrites the document of another live lease, unless it adopts that lease.
 //! - Every write compares that the keys are as they were read.
 //! - An instance in maintenance is registered in maintenance, even if its earlier registration has ended.
 
@@ -43,12 +43,17 @@ impl Services {
     pub async fn register(
         &self,
         asked: &Registration,
-        held: Option<LeaseId>,
+        mut held: Option<LeaseId>,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
         for _ in 0..ATTEMPTS_MAX {
             let alive = self.keep_alive(held).await? > 0;
             self.call.barrier().await?;
             let found = self.find(&asked.name, held).await?;
+            let adopted = found.stored.as_ref().and_then(|stored| asked.adopted_lease(stored));
+            if adopted.is_some() && adopted != held {
+                held = adopted;
+                continue;
+            }
             let Some(PlannedWrite { owner, lease, document, renewed }) = plan(asked, held, alive, &found)? else {
                 let Some(stored) = &found.stored else { continue };
                 let ttl_ms = found.lease.map_or(0, |lease| lease.ttl_ms);

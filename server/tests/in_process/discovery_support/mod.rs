@@ -120,6 +120,11 @@ impl Registration {
         self.try_heartbeat().await.unwrap()
     }
 
+    /// Sends `leave`, and waits until the member has ended the stream without an error.
+    pub async fn leave(mut self) {
+        assert_eq!(self.ask(Message::Leave(v1::Leave {})).await.unwrap_err().message(), "the stream ended");
+    }
+
     /// Closes the client's half of the stream, and waits until the member has closed the other half.
     pub async fn end(mut self) {
         self.requests = None;

@@ -10,7 +10,7 @@ use quorate_base::error::{ConsensusError, Happened, LimitReached, RequestError};
 use quorate_member::discovery::DiscoveryError;
 use quorate_member::locks::LockError;
 use quorate_member::{SnapshotError, UNEXPECTED};
-use quorate_proto::v1::error_detail::Kind;
+use quorate_proto::v1::error_detail::{Action, Kind};
 use quorate_proto::v1::{BatchError, ErrorDetail};
 use quorate_proto::{KeyError, PathError};
 use quorate_state::outcome::{AccessError, Done, Rejection};
@@ -84,13 +84,53 @@ impl Refusal {
 
     /// The refusal as an answer in a batch stream.
     pub fn into_batch_error(self) -> BatchError {
-        BatchError { code: self.code.into(), message: self.message, detail: Some(self.detail) }
+        BatchError { code: self.code.into(), message: self.message, detail: Some(with_action(self.detail)) }
     }
+}
+
+/// Adds what the caller should do. This comes last, because it depends on whether the write has happened.
+fn with_action(detail: ErrorDetail) -> ErrorDetail {
+    let may_have_happened = detail.happened() != Happened::No;
+    let action = match detail.kind() {
+        // An earlier attempt had other credentials.
+        Kind::Unauthenticated if may_have_happened => Action::RetrySameId,
+        Kind::InvalidArgument
+        | Kind::FutureRevision
+        | Kind::Compacted
+        | Kind::LeaseExists
+        | Kind::KeyNotFound
+        | Kind::Precondition
+        | Kind::TooLarge
+        | Kind::Membership
+        | Kind::StateVersion
+        | Kind::LockConflict
+        | Kind::InstanceExists
+        | Kind::Unauthenticated
+        | Kind::PermissionDenied
+        | Kind::AccountNotFound
+        | Kind::AccountExists => Action::FixRequest,
+        Kind::LeaseNotFound | Kind::LockLost | Kind::InstanceNotFound => Action::Reacquire,
+        Kind::LockBusy
+        | Kind::NoQuorum
+        | Kind::Overloaded
+        | Kind::DiskSpace
+        | Kind::Deadline
+        | Kind::ShuttingDown
+        | Kind::MemberFailed => {
+            if may_have_happened {
+                Action::RetrySameId
+            } else {
+                Action::Retry
+            }
+        }
+        Kind::RequestExpired | Kind::Internal | Kind::Unimplemented | Kind::Unspecified => Action::GiveUp,
+    };
+    ErrorDetail { action: action.into(), ..detail }
 }
 
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
-        let details = refusal.detail.to_status_details(refusal.code.into(), &refusal.message);
+        let details = with_action(refusal.detail).to_status_details(refusal.code.into(), &refusal.message);
         Self::with_details(refusal.code, refusal.message, details.into())
     }
 }
@@ -233,7 +273,7 @@ impl From<LockError> for Refusal {
             LockError::Request(error) => return error.into(),
             LockError::Busy { .. } => (Code::FailedPrecondition, Kind::LockBusy),
             LockError::Conflict(_) => (Code::FailedPrecondition, Kind::LockConflict),
-            LockError::Lost { .. } => (Code::Aborted, Kind::LockLost),
+            LockError::Lost { .. } | LockError::Fenced { .. } => (Code::Aborted, Kind::LockLost),
         };
         Self::new(code, kind, Happened::No, error.to_string())
     }
@@ -278,7 +318,15 @@ mod tests {
         assert_eq!(status.code(), Code::FailedPrecondition);
         let detail = ErrorDetail::from_status_details(status.details()).unwrap();
         assert_eq!((detail.kind(), detail.happened()), (Kind::Precondition, Happened::No));
-        assert_eq!(detail.current_mod_revision, 7);
+        assert_eq!((detail.current_mod_revision, detail.action()), (7, Action::FixRequest));
+    }
+
+    #[test]
+    fn the_action_never_invites_a_second_write() {
+        let action = |refusal: Refusal| refusal.into_batch_error().detail.unwrap().action();
+        assert_eq!(action(ConsensusError::ShuttingDown { happened: Happened::No }.into()), Action::Retry);
+        assert_eq!(action(ConsensusError::ShuttingDown { happened: Happened::Unknown }.into()), Action::RetrySameId);
+        assert_eq!(action(Rejection::RequestExpired.into()), Action::GiveUp);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 
 use super::json::{self, Style};
 use super::status::failure;
-use super::transcoder::{first, lines, only};
+use super::transcoder::{lines, only};
 use super::{Gateway, not_allowed, query, response, whole};
 use crate::answers::errors::Refusal;
 use routes::{ROUTES, Route, Shape};
@@ -147,9 +147,6 @@ impl Asked {
                 let answers = answers.map(|answers| answers.map(|answer| end_as_refusal(answer?)).boxed());
                 return Ok(lines(answers, Style::Native).await);
             }
-            Shape::LeftOpen => {
-                first(&mut gateway.call(&method, head, requests.chain(stream::pending())).await?).await?
-            }
             _ => only(gateway.call(&method, head, requests).await?).await?,
         };
         match self.route.shape {
@@ -234,7 +231,7 @@ fn end_as_refusal(answer: DynamicMessage) -> Result<DynamicMessage, Status> {
     };
     let (code, kind) = match end.reason() {
         Reason::Compacted => (Code::OutOfRange, Kind::Compacted),
-        Reason::Invalid => (Code::InvalidArgument, Kind::InvalidArgument),
+        Reason::Invalid | Reason::OtherCluster => (Code::InvalidArgument, Kind::InvalidArgument),
         Reason::PermissionDenied => (Code::PermissionDenied, Kind::PermissionDenied),
         Reason::Unavailable | Reason::Cancelled | Reason::Unspecified => (Code::Unavailable, Kind::MemberFailed),
     };

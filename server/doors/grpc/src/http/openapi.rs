@@ -103,6 +103,14 @@ fn short_path(routes: &[Route]) -> Option<Json> {
 fn query_parameters(top: &MessageDescriptor, message: &MessageDescriptor, parameters: &mut BTreeMap<String, Json>) {
     for field in message.fields() {
         match field.kind() {
+            Kind::Message(nested) if nested.name() == "Fence" => {
+                let (about, schema) =
+                    ("KEY:TOKEN of a lock. If it is lost, the status is 409.", json!({"type": "string"}));
+                parameters.insert(
+                    "fence".to_owned(),
+                    json!({"name": "fence", "in": "query", "description": about, "schema": schema}),
+                );
+            }
             Kind::Message(nested) if !field.is_list() && !field.is_map() => query_parameters(top, &nested, parameters),
             Kind::Message(_) => {}
             _ if locate(top, field.name()).is_ok_and(|(path, _)| path.last() == Some(&field)) => {
@@ -149,7 +157,8 @@ fn field_schema(field: &FieldDescriptor) -> Json {
 fn error_schema() -> Json {
     let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
     let properties = json!({
-        "error": text, "code": number, "kind": text, "happened": {"type": "string", "enum": ["no", "yes", "unknown"]},
+        "error": text, "code": number, "kind": text, "action": text,
+        "happened": {"type": "string", "enum": ["no", "yes", "unknown"]},
         "retry_after_ms": number, "compact_revision": number, "current_mod_revision": number,
     });
     json!({"type": "object", "required": ["error", "code"], "properties": properties})

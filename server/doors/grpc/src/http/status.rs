@@ -43,6 +43,7 @@ pub fn error_body(status: &Status, style: Style) -> Json {
     if let Some(detail) = ErrorDetail::from_status_details(status.details()) {
         body["kind"] = detail.kind().as_str_name().to_ascii_lowercase().into();
         body["happened"] = detail.happened().as_str_name().to_ascii_lowercase().into();
+        body["action"] = detail.action().as_str_name().to_ascii_lowercase().into();
         match detail.kind() {
             Kind::Overloaded => body["retry_after_ms"] = detail.retry_after_ms.into(),
             Kind::Compacted => body["compact_revision"] = detail.compact_revision.into(),

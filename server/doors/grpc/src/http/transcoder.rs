@@ -178,14 +178,9 @@ fn message(descriptor: MessageDescriptor, json: &Json, style: Style) -> Result<D
     Ok(message)
 }
 
-/// The first answer of a call.
-pub async fn first(answers: &mut Answers) -> Result<DynamicMessage, Status> {
-    answers.next().await.unwrap_or_else(|| Err(Refusal::internal("the call has ended without an answer").into()))
-}
-
 /// The answer of a call that ends after it.
 pub async fn only(mut answers: Answers) -> Result<DynamicMessage, Status> {
-    let answer = first(&mut answers).await?;
+    let answer = answers.next().await.ok_or_else(|| Refusal::internal("the call has ended without an answer"))??;
     // Without its end, the metrics would count the call as cancelled.
     answers.next().await;
     Ok(answer)

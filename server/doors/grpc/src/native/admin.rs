@@ -20,6 +20,9 @@ use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result};
 use crate::{Reply, ReplyStream};
 
+/// `StatusResponse.api_level` says what each level has.
+const API_LEVEL: u32 = 1;
+
 pub struct AdminService;
 
 async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> {
@@ -57,6 +60,7 @@ async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> 
         quota_bytes: status.quota_bytes.unwrap_or(0),
         voters: status.voters(),
         recent_leader_changes: tasks.metrics.leader_changes.recent(),
+        api_level: API_LEVEL,
     })
 }
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_base::runtime::due;
 use quorate_member::discovery::{Filter, InstanceName, Watching, maintenance, reported};
 use quorate_member::{Call, Member};
-use quorate_proto::v1;
 use quorate_proto::v1::discovery_server::Discovery as Wire;
+use quorate_proto::{LeaseId, Revision, v1};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{register_stream, unary};
@@ -26,7 +26,10 @@ pub struct DiscoveryService;
 
 async fn deregister(call: Call, request: v1::DeregisterRequest) -> Result<v1::DeregisterResponse> {
     let name = InstanceName::new(request.service, request.id)?;
-    let (header, deregistered) = call.services().deregister(&name).await?;
+    let (header, deregistered) = match LeaseId::new(request.lease_id) {
+        Some(lease) => call.services().leave(&name, lease).await?,
+        None => call.services().deregister(&name).await?,
+    };
     Ok(v1::DeregisterResponse { header: Some(header), deregistered })
 }
 
@@ -66,7 +69,8 @@ async fn maintain(call: Call, request: v1::SetMaintenanceRequest) -> Result<v1::
 
 async fn watch(call: Call, request: v1::WatchServiceRequest) -> Result<WatchAnswers> {
     let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
-    let after = validate::at_revision(request.after_revision)?;
+    let is_this_cluster = [0, call.header(Revision::ZERO).cluster_id].contains(&request.cluster_id);
+    let after = validate::at_revision(request.after_revision)?.filter(|_| is_this_cluster);
     let watching = call.services().watch(filter, after).await?;
     Ok(answers(call.member(), watching))
 }

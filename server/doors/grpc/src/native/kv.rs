@@ -5,10 +5,12 @@
 //! - An answer is marked as `replayed` if it is remembered from an earlier attempt. It then lacks the values that were
 //!   asked for.
 
-use quorate_member::{Call, Freshness};
+use futures::future::BoxFuture;
+use quorate_member::locks::Fence;
+use quorate_member::{Call, Freshness, Written};
 use quorate_proto::v1;
 use quorate_proto::v1::kv_server::Kv;
-use quorate_state::command::{Command, RequestId};
+use quorate_state::command::{Command, RequestId, TxnOp};
 use quorate_state::outcome::Done;
 use tonic::Request;
 
@@ -20,35 +22,52 @@ use crate::requests::{validate, validate_txn};
 
 pub struct KvService;
 
-pub async fn put(call: Call, request: v1::PutRequest) -> Result<v1::PutResponse> {
+pub async fn put(call: Call, mut request: v1::PutRequest) -> Result<v1::PutResponse> {
     let id = validate::request_id(request.id.as_ref())?;
+    let fence = validate::fence(request.fence.take())?;
     let put = validate::put(request)?;
-    let written = call.write(id, Command::Put(put)).await?;
+    let written = match fence {
+        None => call.write(id, Command::Put(put)).await?,
+        Some(fence) => write_fenced(&call, id, fence, TxnOp::Put(put)).await?,
+    };
     let Done::Put(done) = written.done else { return Err(unexpected_outcome(&written.done)) };
     let response = convert::put(done, Some(written.header), written.log_index);
     Ok(v1::PutResponse { replayed: written.replayed, ..response })
 }
 
-pub async fn delete(call: Call, request: v1::DeleteRequest) -> Result<v1::DeleteResponse> {
+pub async fn delete(call: Call, mut request: v1::DeleteRequest) -> Result<v1::DeleteResponse> {
     let id = validate::request_id(request.id.as_ref())?;
+    let fence = validate::fence(request.fence.take())?;
     let delete = validate::delete(request)?;
-    let written = call.write(id, Command::Delete(delete)).await?;
+    let written = match fence {
+        None => call.write(id, Command::Delete(delete)).await?,
+        Some(fence) => write_fenced(&call, id, fence, TxnOp::Delete(delete)).await?,
+    };
     let Done::Delete(done) = written.done else { return Err(unexpected_outcome(&written.done)) };
     let response = convert::delete(done, Some(written.header), written.log_index);
     Ok(v1::DeleteResponse { replayed: written.replayed, ..response })
 }
 
 /// A transaction that only reads also goes through the log. This makes it linearizable.
-pub async fn txn(call: Call, request: v1::TxnRequest) -> Result<v1::TxnResponse> {
+pub async fn txn(call: Call, mut request: v1::TxnRequest) -> Result<v1::TxnResponse> {
     let id = validate::request_id(request.id.as_ref())?;
     if let Some(read) = request.read.filter(|read| read.min_revision != 0) {
         call.wait_until_fresh(Freshness { min_revision: read.min_revision, ..Freshness::LOCAL }).await?;
     }
+    let fence = validate::fence(request.fence.take())?;
     let txn = validate_txn::txn(request, call.member().limits())?;
-    let written = call.write(id, Command::Txn(txn.clone())).await?;
+    let written = match fence {
+        None => call.write(id, Command::Txn(txn.clone())).await?,
+        Some(fence) => write_fenced(&call, id, fence, TxnOp::Txn(txn.clone())).await?,
+    };
     let Done::Txn(done) = written.done else { return Err(unexpected_outcome(&written.done)) };
     let response = convert::txn(done, &txn, Some(written.header), written.log_index);
     Ok(v1::TxnResponse { replayed: written.replayed, ..response })
+}
+
+/// Boxed, so that the futures of writes without a fence do not grow.
+fn write_fenced(call: &Call, id: Option<RequestId>, fence: Fence, op: TxnOp) -> BoxFuture<'_, Result<Written>> {
+    Box::pin(async move { Ok(call.write_fenced(id, fence, op).await?) })
 }
 
 async fn copy(call: Call, request: v1::CopyRequest) -> Result<v1::CopyResponse> {

@@ -21,6 +21,7 @@ mod lock;
 mod reads;
 mod register_stream;
 mod watch;
+mod watch_snapshots;
 
 use std::sync::Arc;
 

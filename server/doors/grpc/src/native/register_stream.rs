@@ -4,9 +4,9 @@
 //!
 //! Invariants:
 //! - Only a heartbeat renews the lease. If a host vanishes, its instance is gone after its time to live.
-//! - A client that ends its side properly is deregistered. If the stream breaks or this member stops, the instance
-//!   stays until its time to live is over. The client can meanwhile continue at another member (see
-//!   [`super::broken_streams`]).
+//! - A client that sends `leave` is deregistered. Without `explicit_leave`, so is one that ends its side properly.
+//! - If the stream breaks or this member stops, the instance stays until its time to live is over. The client can
+//!   meanwhile continue at another member (see [`super::broken_streams`]).
 
 use futures::stream::Stream;
 use quorate_base::runtime::due;
@@ -31,7 +31,7 @@ pub fn serve(
 ) -> impl Stream<Item = Result<v1::RegisterResponse, Status>> + Send + use<> {
     let (answers, received) = mpsc::channel(ANSWERS_MAX);
     let tasks = call.member().tasks().clone();
-    let stream = RegisterStream { call, registration: None, lease: None };
+    let stream = RegisterStream { call, registration: None, lease: None, explicit_leave: false };
     tasks.spawn(Task::Stream, &Handle::current(), stream.run(requests, answers));
     ReceiverStream::new(received)
 }
@@ -40,6 +40,7 @@ struct RegisterStream {
     call: Call,
     registration: Option<Registration>,
     lease: Option<LeaseId>,
+    explicit_leave: bool,
 }
 
 impl RegisterStream {
@@ -64,8 +65,12 @@ impl RegisterStream {
                 }
                 () = answers.closed() => return Ok(()),
             };
-            let Some(message) = message else { return self.leave().await };
-            let answer = self.answer(message).await;
+            let answer = match message {
+                None if self.explicit_leave => return Ok(()),
+                None => self.leave().await,
+                Some(message) => self.answer(message).await,
+            };
+            let Some(answer) = answer.transpose() else { return Ok(()) };
             let is_over = answer.is_err();
             if answers.send(answer.map_err(Status::from)).await.is_err() || is_over {
                 return Ok(());
@@ -73,10 +78,12 @@ impl RegisterStream {
         }
     }
 
-    async fn answer(&mut self, request: v1::RegisterRequest) -> Result<v1::RegisterResponse, Refusal> {
+    /// `None`: the instance has left, and the stream ends.
+    async fn answer(&mut self, request: v1::RegisterRequest) -> Result<Option<v1::RegisterResponse>, Refusal> {
         let services = self.call.clone().until(due::default()).with_current_rights().await?.services();
         let response = match (request.message, &self.registration) {
             (Some(Message::Register(register)), before) => {
+                self.explicit_leave = register.explicit_leave;
                 let asked = Registration::new(register)?;
                 if before.as_ref().is_some_and(|before| before.name != asked.name) {
                     return Err(Refusal::invalid(
@@ -90,23 +97,22 @@ impl RegisterStream {
                 v1::RegisterResponse { warnings, ..registered }
             }
             (Some(Message::Heartbeat(_)), Some(asked)) => services.heartbeat(asked, self.lease).await?,
-            (Some(Message::Heartbeat(_)), None) => {
+            (Some(Message::Leave(_)), Some(_)) => return self.leave().await,
+            (Some(Message::Heartbeat(_) | Message::Leave(_)), None) => {
                 return Err(Refusal::invalid("nothing is registered in this stream yet; send register first"));
             }
-            (None, _) => return Err(Refusal::invalid("the message is empty; send register or heartbeat")),
+            (None, _) => return Err(Refusal::invalid("the message is empty; send register, heartbeat or leave")),
         };
         self.lease = LeaseId::new(response.lease_id);
-        Ok(response)
+        Ok(Some(response))
     }
 
-    /// The client has ended its side properly. A permanent registration stays.
-    async fn leave(self) -> Result<(), Status> {
-        if let (Some(registration), Some(lease)) = (self.registration, self.lease) {
-            let call = self.call.until(due::default()).with_current_rights().await.map_err(Refusal::from)?;
-            let left = call.services().leave(&registration.name, lease).await;
-            // If this fails, the instance is removed when its time to live is over.
-            left.map_err(Refusal::from)?;
+    /// A permanent registration stays. After an error, the instance is removed when its time to live is over.
+    async fn leave(&self) -> Result<Option<v1::RegisterResponse>, Refusal> {
+        if let (Some(registration), Some(lease)) = (&self.registration, self.lease) {
+            let call = self.call.clone().until(due::default()).with_current_rights().await?;
+            call.services().leave(&registration.name, lease).await?;
         }
-        Ok(())
+        Ok(None)
     }
 }

@@ -6,11 +6,14 @@
 //! - The events of one transaction come in one message, or in fragments that are marked as such.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use quorate_base::error::RequestError;
 use quorate_base::runtime::due;
 use quorate_member::watch::{self, Interest, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
 use quorate_member::{Call, Member, Watches};
+use quorate_proto::v1::watch_end::Reason;
 use quorate_proto::v1::watch_request::Request as Wire;
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::command::Span;
@@ -18,6 +21,7 @@ use quorate_state::outcome::{Change, KeyValue, Rejection};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use super::watch_snapshots::{SnapshotWatches, StatePage};
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::limits::{PROGRESS_INTERVAL_MIN, WATCHES_MAX};
@@ -27,6 +31,7 @@ use crate::watches::{Frames, OpenedStream, WatchApi, field_of_messages, frame, p
 /// The watches of one stream. The session's tag of a watch is its id.
 pub struct NativeWatches {
     member: Arc<Member>,
+    snapshots: SnapshotWatches,
 }
 
 impl WatchApi for NativeWatches {
@@ -40,7 +45,7 @@ impl WatchApi for NativeWatches {
     fn open(call: &Call, _: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
         let closing = call.member().until_closing();
         Ok(OpenedStream {
-            api: Self { member: Arc::clone(call.member()) },
+            api: Self { member: Arc::clone(call.member()), snapshots: SnapshotWatches::new(call.clone()) },
             session: call.watches(OnContactLoss::End),
             over: Box::pin(async move {
                 closing.await;
@@ -51,21 +56,12 @@ impl WatchApi for NativeWatches {
 
     fn request(&mut self, request: v1::WatchRequest, session: &mut Watches, frames: &mut Frames) {
         match request.request {
-            Some(Wire::Create(create)) => {
-                let tag = create.watch_id;
-                let refused = match checked(create, session) {
-                    Ok(spec) => match session.create(tag, spec) {
-                        Ok(()) => return,
-                        // Another member may have room for the watch.
-                        Err(reached) => (v1::watch_end::Reason::Unavailable, reached.to_string()),
-                    },
-                    Err(refusal) => (v1::watch_end::Reason::Invalid, refusal.message),
-                };
-                frames.push_back(frame(&self.end(tag, refused.0, refused.1, Revision::ZERO)));
-            }
+            Some(Wire::Create(create)) => self.create(create, session, frames),
             Some(Wire::Cancel(cancel)) if !session.cancel(cancel.watch_id) => {
-                let message = "there is no such watch in this stream (any more)".to_owned();
-                let end = self.end(cancel.watch_id, v1::watch_end::Reason::Cancelled, message, Revision::ZERO);
+                let exists = self.snapshots.contains(cancel.watch_id);
+                self.snapshots.remove(cancel.watch_id);
+                let message = if exists { "" } else { "there is no such watch in this stream (any more)" };
+                let end = self.end(cancel.watch_id, Reason::Cancelled, message.to_owned(), Revision::ZERO);
                 frames.push_back(frame(&end));
             }
             Some(Wire::Progress(_)) => session.ask_marks(),
@@ -76,6 +72,9 @@ impl WatchApi for NativeWatches {
     fn notice(&mut self, notice: WatchNotice, _: &Watches, frames: &mut Frames) -> Result<(), Status> {
         let response = match notice {
             WatchNotice::Created { tag, revision } => {
+                if self.snapshots.get(tag).is_some_and(|watch| std::mem::replace(&mut watch.is_announced, true)) {
+                    return Ok(());
+                }
                 v1::WatchResponse { created: true, ..self.head(tag, revision, false) }
             }
             WatchNotice::Mark { tag, revision } => {
@@ -87,25 +86,34 @@ impl WatchApi for NativeWatches {
                 pack(self, tag, items, true, frames);
                 return Ok(());
             }
-            WatchNotice::Ended { tag, over } => match over {
-                WatchOver::Cancelled => self.end(tag, v1::watch_end::Reason::Cancelled, String::new(), Revision::ZERO),
-                WatchOver::Compacted { compacted } => {
-                    let message = format!("the next revision wanted is compacted; history begins at {compacted}");
-                    self.end(tag, v1::watch_end::Reason::Compacted, message, compacted)
+            WatchNotice::Ended { tag, over } => {
+                if matches!(over, WatchOver::Compacted { .. }) && self.snapshots.read(tag) {
+                    return Ok(());
                 }
-                WatchOver::Refused(error) if error.asks_for_login() => {
-                    return Err(Refusal::from(Rejection::from(error)).into());
-                }
-                WatchOver::Refused(error) => {
-                    self.end(tag, v1::watch_end::Reason::PermissionDenied, error.to_string(), Revision::ZERO)
-                }
-                WatchOver::Unavailable(message) => {
-                    self.end(tag, v1::watch_end::Reason::Unavailable, message, Revision::ZERO)
-                }
-            },
+                self.snapshots.remove(tag);
+                self.ended(tag, over)?
+            }
         };
         frames.push_back(frame(&response));
         Ok(())
+    }
+
+    fn poll_others(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Watches,
+        frames: &mut Frames,
+    ) -> Poll<Result<(), Status>> {
+        let (tag, page) = ready!(self.snapshots.poll_page(cx));
+        if let Err(error) = page.and_then(|page| self.send_page(tag, page, session, frames)) {
+            self.snapshots.remove(tag);
+            frames.push_back(frame(&self.ended(tag, error.into())?));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn has_others(&self) -> bool {
+        self.snapshots.reading() > 0
     }
 
     fn header_revision(&mut self, _: u64, last: Revision) -> Revision {
@@ -123,24 +131,91 @@ impl WatchApi for NativeWatches {
 }
 
 impl NativeWatches {
-    fn end(&self, tag: u64, reason: v1::watch_end::Reason, message: String, compacted: Revision) -> v1::WatchResponse {
+    fn create(&mut self, create: v1::WatchCreate, session: &mut Watches, frames: &mut Frames) {
+        let (tag, snapshot) = (create.watch_id, create.snapshot);
+        let is_other_cluster = ![0, self.member.header(Revision::ZERO).cluster_id].contains(&create.cluster_id);
+        let (reason, message) = match self.check_tag(tag, session).and_then(|()| spec(create)) {
+            Ok(spec) if snapshot && (is_other_cluster || spec.start.is_none()) => {
+                self.snapshots.insert(tag, spec);
+                self.snapshots.read(tag);
+                return;
+            }
+            Ok(_) if is_other_cluster => {
+                let message =
+                    "this is another cluster than the one that was watched, or it was restored; read the keys again";
+                (Reason::OtherCluster, message.to_owned())
+            }
+            Ok(spec) => {
+                let kept = snapshot.then(|| spec.clone());
+                match session.create(tag, spec) {
+                    Ok(()) => return kept.into_iter().for_each(|spec| self.snapshots.insert(tag, spec)),
+                    // Another member may have room for the watch.
+                    Err(reached) => (Reason::Unavailable, reached.to_string()),
+                }
+            }
+            Err(refusal) => (Reason::Invalid, refusal.message),
+        };
+        frames.push_back(frame(&self.end(tag, reason, message, Revision::ZERO)));
+    }
+
+    /// Checks whether the stream may have a new watch with this id.
+    fn check_tag(&self, tag: u64, session: &Watches) -> Result<()> {
+        if tag == 0 {
+            return Err(Refusal::invalid("watch_id is 0; choose another"));
+        }
+        if session.contains(tag) || self.snapshots.contains(tag) {
+            return Err(Refusal::invalid(format!("watch_id {tag} is in use in this stream")));
+        }
+        if session.len() + self.snapshots.reading() >= WATCHES_MAX {
+            return Err(Refusal::invalid(format!("a stream has at most {WATCHES_MAX} watches; open another")));
+        }
+        Ok(())
+    }
+
+    /// Sends a part of the state. After the last one, the session goes on with the next revision.
+    fn send_page(
+        &mut self,
+        tag: u64,
+        page: StatePage,
+        session: &mut Watches,
+        frames: &mut Frames,
+    ) -> Result<(), RequestError> {
+        let head = self.head(tag, page.revision, !page.is_last);
+        let Some(watch) = self.snapshots.get(tag) else { return Ok(()) };
+        if page.is_last {
+            let start = Some(page.revision.next());
+            session.create(tag, WatchSpec { start, min_revision: None, ..watch.spec.clone() })?;
+        }
+        let put = |kv| v1::Event { kv: Some(convert::key_value(kv)), ..v1::Event::default() };
+        frames.push_back(frame(&v1::WatchResponse {
+            created: !std::mem::replace(&mut watch.is_announced, true),
+            snapshot: page.is_first,
+            events: page.kvs.into_iter().map(put).collect(),
+            ..head
+        }));
+        Ok(())
+    }
+
+    /// The last message of a watch. An error ends the whole stream.
+    fn ended(&self, tag: u64, over: WatchOver) -> Result<v1::WatchResponse, Status> {
+        Ok(match over {
+            WatchOver::Cancelled => self.end(tag, Reason::Cancelled, String::new(), Revision::ZERO),
+            WatchOver::Compacted { compacted } => {
+                let message = format!("the next revision wanted is compacted; history begins at {compacted}");
+                self.end(tag, Reason::Compacted, message, compacted)
+            }
+            WatchOver::Refused(error) if error.asks_for_login() => {
+                return Err(Refusal::from(Rejection::from(error)).into());
+            }
+            WatchOver::Refused(error) => self.end(tag, Reason::PermissionDenied, error.to_string(), Revision::ZERO),
+            WatchOver::Unavailable(message) => self.end(tag, Reason::Unavailable, message, Revision::ZERO),
+        })
+    }
+
+    fn end(&self, tag: u64, reason: Reason, message: String, compacted: Revision) -> v1::WatchResponse {
         let end = v1::WatchEnd { reason: reason.into(), message, compact_revision: compacted.get() };
         v1::WatchResponse { end: Some(end), ..self.head(tag, self.member.revision(), false) }
     }
-}
-
-/// Checks a new watch, and whether the stream may have another.
-fn checked(create: v1::WatchCreate, session: &Watches) -> Result<WatchSpec> {
-    if create.watch_id == 0 {
-        return Err(Refusal::invalid("watch_id is 0; choose another"));
-    }
-    if session.contains(create.watch_id) {
-        return Err(Refusal::invalid(format!("watch_id {} is in use in this stream", create.watch_id)));
-    }
-    if session.len() >= WATCHES_MAX {
-        return Err(Refusal::invalid(format!("a stream has at most {WATCHES_MAX} watches; open another")));
-    }
-    spec(create)
 }
 
 /// Checks what a watch is to do.

@@ -26,6 +26,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::Service;
 
+use super::idle::{self, NeverSilent};
 use super::methods::Methods;
 use super::token::token;
 
@@ -79,12 +80,20 @@ where
             let Some(meter) = call.meter().cloned() else {
                 return Ok(Status::internal("the request was not counted").into_http());
             };
+            let idle_max = if meter.is_stream() { idle::asked(&head.headers) } else { Ok(None) };
+            let idle_max = match idle_max {
+                Ok(idle_max) => idle_max.filter(|_| meter.path().starts_with("/quorate.v1.")),
+                Err(refusal) => return Ok(noted(meter, Status::from(refusal).into_http())),
+            };
             head.extensions.insert(call.clone());
             let rules = ClientRules { call, meter: Arc::clone(&meter), buffer: OnceLock::new() };
             // The routes are always ready.
             let response = routes.call(GuardedBody::around(Request::from_parts(head, body), rules)).await?;
             meter.answered();
-            Ok(noted(meter, response))
+            Ok(noted(meter, response).map(|body| match idle_max {
+                Some(idle_max) => NeverSilent::around(body, idle_max),
+                None => body,
+            }))
         })
     }
 }

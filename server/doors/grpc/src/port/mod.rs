@@ -15,6 +15,7 @@ pub mod admission;
 mod authority;
 pub mod compatible_errors;
 pub mod heads;
+mod idle;
 pub mod methods;
 pub mod token;
 

@@ -5,6 +5,7 @@
 //! - Every refusal says what is wrong, and what to do instead.
 
 use bytes::Bytes;
+use quorate_member::locks::Fence;
 use quorate_member::new_lease_id;
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision, v1};
 use quorate_state::command::{Command, CopyTree, Delete, Expect, Owner, Put, RangeQuery, Refine, RequestId, Span};
@@ -88,6 +89,17 @@ pub fn bounds(start: Bytes, end: Bytes) -> Result<Span> {
         return Err(Refusal::invalid("the range ends before it starts; end is exclusive, empty for no end"));
     }
     Ok(Span::Range { start, end: (!end.is_empty()).then_some(end) })
+}
+
+pub fn fence(fence: Option<v1::Fence>) -> Result<Option<Fence>> {
+    let Some(v1::Fence { key, token }) = fence else { return Ok(None) };
+    // A token of 0 would match a key that does not exist.
+    if key.is_empty() || token < 1 {
+        return Err(Refusal::invalid(
+            "a fence needs the key and the token that the lock or election has answered with",
+        ));
+    }
+    Ok(Some(Fence { key: Key::new(key)?, token: Revision(token) }))
 }
 
 pub fn put(request: v1::PutRequest) -> Result<Put> {

@@ -57,6 +57,14 @@ pub trait WatchApi: Send + Sized + Unpin + 'static {
     fn request(&mut self, request: Self::Request, session: &mut Watches, frames: &mut Frames);
     /// Encodes a notice of the session. An error ends the stream.
     fn notice(&mut self, notice: WatchNotice, session: &Watches, frames: &mut Frames) -> Result<(), Status>;
+    /// Goes on with watches that are not in the session. An error ends the stream.
+    fn poll_others(&mut self, _: &mut Context<'_>, _: &mut Watches, _: &mut Frames) -> Poll<Result<(), Status>> {
+        Poll::Pending
+    }
+    /// Whether there are such watches.
+    fn has_others(&self) -> bool {
+        false
+    }
 
     /// The revision for the header of the watch's next message, whose last event is of revision `last`.
     fn header_revision(&mut self, tag: u64, last: Revision) -> Revision;

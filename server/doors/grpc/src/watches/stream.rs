@@ -60,13 +60,14 @@ impl<D: WatchApi> WatchStream<D> {
                 return Poll::Ready(Ok(Some(frame)));
             }
             let input = self.inputs.poll_next_unpin(cx)?;
-            let had_input = matches!(input, Poll::Ready(Some(_)));
+            let mut had_input = matches!(input, Poll::Ready(Some(_)));
             match input {
                 Poll::Ready(Some(Some(request))) => self.api.request(request, &mut self.session, &mut self.frames),
                 Poll::Ready(Some(None)) => self.has_requests = false,
                 Poll::Ready(None) | Poll::Pending => {}
             }
-            if !self.has_requests && self.session.is_empty() && self.frames.is_empty() {
+            had_input |= self.api.poll_others(cx, &mut self.session, &mut self.frames)?.is_ready();
+            if !self.has_requests && self.session.is_empty() && self.frames.is_empty() && !self.api.has_others() {
                 return Poll::Ready(Ok(None));
             }
             match self.session.poll_next(cx) {

@@ -161,6 +161,15 @@ fn put(message: &mut DynamicMessage, path: &[FieldDescriptor], value: Value) -> 
 fn single(field: &FieldDescriptor, json: &Json, spelling: Spelling, style: Style) -> Result<Value> {
     let (name, text, is_native) = (field.name(), json.as_str(), style == Style::Native);
     let (value, expected) = match field.kind() {
+        Kind::Message(descriptor) if descriptor.name() == "Fence" && text.is_some() => {
+            let parts = text.and_then(|text| text.rsplit_once(':'));
+            let (key, token) =
+                parts.ok_or_else(|| Refusal::invalid("fence is KEY:TOKEN, from the answer of the lock"))?;
+            let mut fence = DynamicMessage::new(descriptor);
+            assign(&mut fence, "key", key)?;
+            assign(&mut fence, "token", token)?;
+            return Ok(Value::Message(fence));
+        }
         Kind::Message(descriptor) => {
             let mut nested = DynamicMessage::new(descriptor);
             read_fields(&mut nested, json, style, 1)?;

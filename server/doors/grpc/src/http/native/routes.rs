@@ -34,8 +34,6 @@ pub enum Shape {
     Below,
     /// The call gets a random `acquire_id`, unless the request has one, or has a lease.
     Acquire,
-    /// The call is left open after the first answer, because its end would undo it.
-    LeftOpen,
     Stream,
 }
 
@@ -86,7 +84,8 @@ pub const ROUTES: &[Route] = &[
     route("GET", "services", "Discovery/Services", Shape::Plain, "List the services"),
     route("GET", SERVICE, "Discovery/Watch", Shape::Stream, "Follow the instances of a service").when("watch"),
     route("GET", SERVICE, "Discovery/Resolve", Shape::Plain, "Read the instances of a service, with their health"),
-    route("PUT", INSTANCE, "Discovery/Register", Shape::LeftOpen, "Register an instance; renew its lease to keep it"),
+    route("PUT", INSTANCE, "Discovery/Register", Shape::Plain, "Register an instance; repeat this to keep it")
+        .with(&[("explicit_leave", "true"), ("adopt", "true")]),
     route("DELETE", INSTANCE, "Discovery/Deregister", Shape::Plain, "Deregister an instance"),
     route("PUT", HEALTH, "Discovery/ReportHealth", Shape::Plain, "Report the health of an instance"),
     route("PUT", MAINTENANCE, "Discovery/SetMaintenance", Shape::Plain, "Take an instance out of service")
