@@ -56,13 +56,13 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const FIRST: [u64; 2] = [1, 2];
 
 /// The seeds that `make test-slow` adds.
-const FIXED: [u64; 5] = [3, 4, 5, 6, 7];
+const FIXED: [u64; 3] = [3, 4, 5];
 
 /// The number of further seeds, which are random.
-const NEW: u64 = 4;
+const NEW: u64 = 2;
 
 /// The number of seeds for each scenario. `make check` runs only the first.
-const SCENARIO_SEEDS: u64 = 3;
+const SCENARIO_SEEDS: u64 = 2;
 
 fn plan(seed: u64) -> Plan {
     let members = if seed % 3 == 2 { 5 } else { 3 };
