@@ -71,3 +71,11 @@ func TestReleasedGuardWritesNothing(t *testing.T) {
 	wantError(t, guard.Put(ctx, "/released", ""), quorate.ErrLockLost)
 	wantError(t, errorOf(q.Get(ctx, "/released")), quorate.ErrKeyNotFound)
 }
+
+func TestShortestWaitWinsAFreeElection(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	leadership := must(q.Campaign(ctx, "free", "first", quorate.Wait(0), quorate.TTL(patience)))
+	wantError(t, errorOf(q.Campaign(ctx, "free", "second", quorate.Wait(0))), quorate.ErrLockBusy)
+	wantEqual(t, "the leader", *must(q.Leader(ctx, "free")), quorate.Leader{Term: leadership.Token(), Value: "first"})
+}

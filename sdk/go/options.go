@@ -208,7 +208,8 @@ func TTL(ttl time.Duration) interface {
 	})
 }
 
-// Wait fails with [ErrLockBusy] after this time in the queue. Wait(0) only tries. By default the context ends the wait.
+// Wait fails with [ErrLockBusy] after this time in the queue. By default the context ends the wait.
+// Wait(0) only tries a lock. Every other wait, and that of any campaign, lasts at least 100 ms.
 func Wait(limit time.Duration) interface {
 	LockOption
 	CampaignOption
