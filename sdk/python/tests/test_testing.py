@@ -1,6 +1,9 @@
+from unittest import mock
+
 import pytest
 
 import quorate
+from quorate._calls import Caller
 from quorate.testing import Member
 from support import PATIENCE, eventually
 
@@ -15,6 +18,17 @@ def test_the_fixtures_serve_a_plain_connect_and_an_outage(
             quorate.connect(timeout=0.2)
         quorate_member.start()
         assert [kv.text for kv in q.scan()] == ["1"]
+
+
+def test_a_member_is_checked_again_after_an_idle_connection_broke(
+    quorate_member: Member, quorate_client: quorate.Client
+) -> None:
+    """Another member, which would ignore a fence, may have the address now."""
+    quorate_member.kill()
+    quorate_member.start()
+    with mock.patch.object(Caller, "_check_member", autospec=True, side_effect=Caller._check_member) as check:
+        quorate_client.get("/a")
+    assert check.called
 
 
 def test_a_member_that_cannot_start_says_why() -> None:

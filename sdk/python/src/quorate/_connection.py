@@ -34,6 +34,7 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.enable_http_proxy", 0),
     ("grpc.primary_user_agent", "quorate-python/0.3.0"),
 ]
+_READY = grpc.ChannelConnectivity.READY.value[0]
 _SERIALIZE = methodcaller("SerializeToString")
 _TEMPORARY = {"NO_QUORUM", "DEADLINE", "SHUTTING_DOWN", "MEMBER_FAILED", "OVERLOADED"}
 # Refusals without details, which come from a proxy or from the member's gRPC layer.
@@ -101,6 +102,20 @@ class Connection:
             target, credentials, _OPTIONS + [("grpc.ssl_target_name_override", name)] * bool(name)
         )
 
+    def has_dropped(self) -> bool:
+        """Says whether gRPC would connect again by itself: with old certificates, and perhaps to an unchecked member.
+
+        gRPC's public way to ask this needs a polling thread for each channel, and its answer is late.
+        """
+        inner = getattr(self._channel, "_channel", None)
+        if not self._answered or inner is None:
+            return False
+        try:
+            with gate:
+                return bool(inner.check_connectivity_state(False) != _READY)
+        except ValueError:
+            return True
+
     def close(self) -> None:
         """Ends all calls and streams of the connection with an error."""
         with gate:
@@ -116,30 +131,33 @@ class Connection:
 
     async def send(self, io: Io, method: Method[M], request: Message, metadata: Metadata, timeout: float | None) -> M:
         """Makes one attempt of a unary call."""
-        response: M
+        response: M | None
         try:
             with gate:
                 unary = self._unary.get(method.name)
                 if not unary:
                     unary = self._unary[method.name] = self._stub(self._open().unary_unary, method)
-                if io.blocks:
-                    response = unary(request, timeout, metadata)
-                    return response
-                call = unary.future(request, timeout, metadata)
-            waker = io.waker()
-            call.add_done_callback(waker)
-            try:
-                await waker.wait(None)
-            except BaseException:
-                self.cancel(call)
-                raise
-            response = call.result()
+                outcome = (unary if io.blocks else unary.future)(request, timeout, metadata)
+            response = outcome if io.blocks else await self._result(io, outcome)
         except grpc.RpcError as error:
             raise self.failure_of(error) from None
         except ValueError:
             raise self._closed_failure() from None
+        if response is None:
+            # gRPC can drop the answer and still report success, if the channel is closed at that moment.
+            raise Failure(f"the answer from {self.address} was lost", happened=Happened.UNKNOWN)
         self._answered = True
         return response
+
+    async def _result(self, io: Io, call: Any) -> Any:
+        waker = io.waker()
+        call.add_done_callback(waker)
+        try:
+            await waker.wait(None)
+        except BaseException:
+            self.cancel(call)
+            raise
+        return call.result()
 
     def start_stream(self, method: Method[M], requests: Message | Iterator[Message], metadata: Metadata) -> Any:
         try:

@@ -55,7 +55,11 @@ class Endpoints:
                 at = self._order.index(endpoint)
                 self._order = self._order[at:] + self._order[:at]
             connection = endpoint.connection
-            if not connection or connection.closed:
+            if connection and connection.has_dropped():
+                connection.retired = True
+                if not connection.users:
+                    connection.close()
+            if not connection or connection.closed or connection.retired:
                 connection = endpoint.connection = Connection(endpoint.address, self._tls)
                 self._open = {connection, *(each for each in self._open if not each.closed)}
             connection.users += 1
