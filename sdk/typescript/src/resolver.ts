@@ -58,8 +58,9 @@ class QuorateResolver implements experimental.Resolver {
 
   #update(instances: readonly Instance[]): void {
     const endpoints = instances.map(({ address, port }) => ({ addresses: [{ host: address, port }] }));
-    const note = `quorate:///${this.#path} has ${instances.length} healthy instances`;
-    this.#listener(experimental.statusOrFromValue(endpoints), {}, null, note);
+    this.#listener(experimental.statusOrFromValue(endpoints), {}, null, "");
+    // After an empty list alone, `round_robin` of grpc-js is idle, and lets all calls wait until their deadlines.
+    if (instances.length === 0) this.#fail("the service has no healthy instance that matches");
   }
 
   #fail(why: string): void {

@@ -1,6 +1,9 @@
 // The outcome of writes at a scripted member, and errors that name what is wrong with an endpoint.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
@@ -10,29 +13,32 @@ import { connect } from "quorate";
 
 import { encode } from "../src/connection.js";
 import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
-import { type PutRequest, PutRequestSchema, PutResponseSchema } from "../src/gen/quorate/v1/kv_pb.js";
+import { CampaignRequestSchema } from "../src/gen/quorate/v1/election_pb.js";
+import { PutRequestSchema, PutResponseSchema } from "../src/gen/quorate/v1/kv_pb.js";
 import { deferred } from "../src/time.js";
 import { failureOf, PATIENT } from "./support.js";
 
 type Script = (reply: grpc.sendUnaryData<Buffer>) => void;
 
-/** Serves `Admin.Status`, and gives each put to the next script. Without scripts, it is some other gRPC server. */
+/** Serves `Admin.Status`, and gives each write to the next script. Without scripts, it is some other gRPC server. */
 async function startServer(...scripts: Script[]) {
   const server = new grpc.Server();
   const same = (bytes: Buffer): Buffer => bytes;
   const serve = (method: string, handler: grpc.handleUnaryCall<Buffer, Buffer>): unknown =>
     server.register(`/quorate.v1.${method}`, handler, same, same, "unary");
-  const puts: PutRequest[] = [];
+  const requests: Buffer[] = [];
   if (scripts.length > 0) {
     serve("Admin/Status", (_, reply) => reply(null, encode(StatusResponseSchema, { apiLevel: 1, appliedIndex: 1n })));
-    serve("Kv/Put", ({ request }, reply) => {
-      puts.push(fromBinary(PutRequestSchema, request));
-      scripts.shift()?.(reply);
-    });
+    for (const method of ["Kv/Put", "Election/Campaign"]) {
+      serve(method, ({ request }, reply) => {
+        requests.push(request);
+        scripts.shift()?.(reply);
+      });
+    }
   }
   const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
   const options = { ...PATIENT, env: {}, endpoints: `127.0.0.1:${port}` };
-  return { options, puts, [Symbol.dispose]: () => server.forceShutdown() };
+  return { options, requests, [Symbol.dispose]: () => server.forceShutdown() };
 }
 
 const succeed: Script = (reply) => reply(null, encode(PutResponseSchema, { header: { revision: 7n } }));
@@ -46,15 +52,20 @@ test("the abort of a sent write gives an id with which the caller can repeat it"
   const { kind, happened, cause, writeId } = await failureOf(q.put("/k", "v", { signal: stop.signal }));
   assert.deepEqual([kind, happened, cause], ["retry_same_id", "unknown", stop.signal.reason]);
   assert.equal((await q.put("/k", "v", { writeId })).revision, 7n);
-  assert.deepEqual(server.puts[1], server.puts[0]);
+  const [sent, repeated] = server.requests.map((bytes) => fromBinary(PutRequestSchema, bytes));
+  assert.equal(sent?.id?.sequence, writeId?.sequence);
+  assert.deepEqual(repeated, sent);
 });
 
 test("a right that ends between two attempts leaves the outcome unknown", async () => {
   using server = await startServer(deny, breakOff, deny);
   await using q = await connect(server.options);
-  const [once, twice] = [await failureOf(q.put("/k", "v")), await failureOf(q.put("/k", "v"))];
-  assert.deepEqual([once.reason, once.kind, once.happened], ["PERMISSION_DENIED", "fix_request", "no"]);
-  assert.deepEqual([twice.reason, twice.kind, twice.happened], ["PERMISSION_DENIED", "retry_same_id", "unknown"]);
+  const [direct, repeated] = [await failureOf(q.put("/k", "v")), await failureOf(q.put("/k", "v"))];
+  assert.deepEqual([direct.reason, direct.kind, direct.happened], ["PERMISSION_DENIED", "fix_request", "no"]);
+  assert.deepEqual(
+    [repeated.reason, repeated.kind, repeated.happened],
+    ["PERMISSION_DENIED", "retry_same_id", "unknown"],
+  );
 });
 
 test("closing the client leaves the outcome of a sent write unknown", async () => {
@@ -66,6 +77,21 @@ test("closing the client leaves the outcome of a sent write unknown", async () =
   await q.close();
   const { kind, happened } = await put;
   assert.deepEqual([kind, happened], ["give_up", "unknown"]);
+});
+
+test("each attempt of a short campaign gives the member more time to write the candidate", async () => {
+  using server = await startServer(breakOff, breakOff, deny);
+  await using q = await connect(server.options);
+  await failureOf(q.campaign("election", "", { waitMs: 0 }));
+  const waits = server.requests.map((bytes) => fromBinary(CampaignRequestSchema, bytes).waitMs);
+  assert.deepEqual(waits, [100n, 200n, 400n]);
+});
+
+test("TLS to a server that speaks plain text is named as the cause", async () => {
+  await using server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const endpoints = `https://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  assert.match((await failureOf(connect({ ...PATIENT, env: {}, endpoints }))).message, /speaks plain text/);
 });
 
 test("another gRPC server is named as the wrong endpoint", async () => {

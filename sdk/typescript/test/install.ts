@@ -5,7 +5,7 @@ import { cp, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { after, test } from "node:test";
+import { after, describe, test } from "node:test";
 import { pathToFileURL } from "node:url";
 
 import { startMember } from "quorate/testing";
@@ -57,22 +57,23 @@ async function runJobs(project: string): Promise<void> {
   assert.equal((await q.get("/backup/last"))?.text, "today");
 }
 
-test("the tarball installs, has complete types, and runs the examples of the README", async () => {
-  const project = await install("tarball", TARBALL);
-  await compile(project, "--skipDefaultLibCheck");
-  await runJobs(project);
-  const output = await run(process.execPath, ["--test-reporter=tap", "helper.js"], { QUORATE_BIN }, project);
-  assert.match(output, /^ok 1 - a value is stored$/m);
-});
+describe("an empty project runs the README", { concurrency: true }, () => {
+  test("with the tarball, whose types are complete", async () => {
+    const project = await install("tarball", TARBALL);
+    await compile(project, "--skipDefaultLibCheck");
+    await runJobs(project);
+    const output = await run(process.execPath, ["--test-reporter=tap", "helper.js"], { QUORATE_BIN }, project);
+    assert.match(output, /^ok 1 - a value is stored$/m);
+  });
 
-test("a git URL installs, and runs the example of the README", async () => {
-  const repository = join(root, "repository");
-  await cp(SOURCE, join(repository, "sdk/typescript"), { recursive: true });
-  const author = ["-c", "user.name=test", "-c", "user.email=test@quorate.invalid", "-c", "commit.gpgsign=false"];
-  for (const command of [["init"], ["add", "."], [...author, "commit", "--message", "sources"]]) {
-    await run("git", command, {}, repository);
-  }
-  const project = await install("git", `git+${pathToFileURL(repository).href}#path:sdk/typescript`);
-  await compile(project, "--noCheck");
-  await runJobs(project);
+  test("with a git URL", async () => {
+    const repository = join(root, "repository");
+    await cp(SOURCE, join(repository, "sdk/typescript"), { recursive: true });
+    const author = ["-c", "user.name=test", "-c", "user.email=test@quorate.invalid", "-c", "commit.gpgsign=false"];
+    const commands = ["init", "add .", "commit --message sources", /^git (subtree .*?) +#/m.exec(readme)?.[1] ?? ""];
+    for (const command of commands) await run("git", [...author, ...command.split(" ")], {}, repository);
+    const project = await install("git", `git+${pathToFileURL(repository).href}#typescript`);
+    await compile(project, "--noCheck", "--noResolve");
+    await runJobs(project);
+  });
 });

@@ -1,7 +1,6 @@
 // The scopes and signals of locks, leases and elections.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -54,19 +53,6 @@ test("both scoped forms report a loss that the work has not noticed", async () =
   }, LockLostError);
 });
 
-test("a lost lease is revoked at its release, and not while its holder may still work", async () => {
-  await using client = await member.connect(PATIENT);
-  const guard = await client.lock("stopping", HELD);
-  const lease = (await q.get(guard.key))?.leaseId;
-  using watch = await q.watch("/stopping");
-  const lost = once(guard.signal, "abort");
-  await q.delete(guard.key);
-  await lost;
-  await client.put("/stopping", "the lease exists", { lease });
-  await assert.rejects(guard.release(), LockLostError);
-  await first(watch, ({ changes }) => changes.some((change) => change.leaseEnded));
-});
-
 test("check counts the time of a suspended machine, which only the wall clock shows", async (t) => {
   const [guard, lease] = [await q.lock("suspended", HELD), await q.lease(HELD.ttlMs)];
   const later = Date.now() + HELD.ttlMs;
@@ -76,6 +62,12 @@ test("check counts the time of a suspended machine, which only the wall clock sh
   clock.mock.restore();
   assert.throws(() => guard.check(), LockLostError, "a loss is final");
   assert.ok(guard.signal.aborted && lease.signal.aborted);
+
+  // The lease stays while its holder may still work. The release then spares the next holder the TTL.
+  await q.put("/round-trip", "");
+  await assert.rejects(q.lock("suspended", TRY), LockBusyError);
+  await assert.rejects(guard.release(), LockLostError);
+  assert.ok((await q.withLock("suspended", ({ token }) => token)) > guard.token);
 });
 
 test("one signal ends many waits without a warning, and has no effect on a granted lock", async (t) => {
@@ -93,10 +85,10 @@ test("one signal ends many waits without a warning, and has no effect on a grant
   assert.equal(warnings.mock.callCount(), 0);
 });
 
-test("a campaign that does not wait wins only a free election", async () => {
+test("a campaign with a limit loses against the leader, whom an observer reports", async () => {
   using observer = await q.observe("election");
   assert.equal((await observer.next()).value, undefined);
-  await using leadership = await q.campaign("election", "first", TRY);
+  await using leadership = await q.campaign("election", "first", HELD);
   await assert.rejects(q.campaign("election", "second", TRY), LockBusyError);
   const leader = (await observer.next()).value;
   assert.deepEqual([leader?.term, leader?.text], [leadership.token, "first"]);

@@ -9,7 +9,7 @@ import { fileURLToPath } from "node:url";
 import { startMember } from "quorate/testing";
 
 import { member, q } from "./shared.js";
-import { failureOf, PATIENT, run, variablesFor } from "./support.js";
+import { PATIENT, run, variablesFor } from "./support.js";
 
 function runExample(name: string): Promise<string> {
   const file = fileURLToPath(new URL(`../examples/${name}.js`, import.meta.url));
@@ -70,10 +70,6 @@ test("a program ends after an aborted connect, although the TLS handshake hangs"
     ${PRINT_LEFTOVERS}`;
   const output = await runCode(code, `https://127.0.0.1:${(mute.address() as AddressInfo).port}`);
   assert.equal(output, "TimeoutError\n[]\n");
-});
-
-test("TLS to a member without TLS is named as the cause", async () => {
-  assert.match((await failureOf(member.connect({ ...PATIENT, tls: true }))).message, /plain text/);
 });
 
 test("the test helper ends its member and its clients", async () => {

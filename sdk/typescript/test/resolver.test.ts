@@ -28,7 +28,7 @@ function channelTo(target: string, options: grpc.ChannelOptions = q.channelOptio
   const call = (waitForReady = false): Promise<string> =>
     new Promise((resolve, reject) => {
       const [metadata, deadline] = [new grpc.Metadata({ waitForReady }), Date.now() + PATIENT.timeoutMs];
-      client.makeUnaryRequest(PATH, encode, decode, "", metadata, { deadline }, (error, id) =>
+      client.makeUnaryRequest(PATH, encode, decode, "who?", metadata, { deadline }, (error, id) =>
         error ? reject(error) : resolve(id ?? ""),
       );
     });
@@ -57,10 +57,14 @@ test("calls go in turn to the instances with the tag, and follow their changes",
 
 test("a call to an empty service fails or waits, as its caller chooses", async () => {
   using channel = channelTo("quorate:///empty");
-  await assert.rejects(channel.call(), /quorate:\/\/\/empty has 0 healthy instances/);
+  await assert.rejects(channel.call(), /quorate:\/\/\/empty: the service has no healthy instance/);
   const waiting = channel.call(true);
   await using late = await startInstance("empty", "late", []);
   assert.equal(await waiting, "late");
+  await late.registration.close();
+  await assert.rejects(async () => {
+    for (;;) await channel.call();
+  }, /no healthy instance/);
 });
 
 test("a wrong target or missing options fail the call with the cause", async () => {
