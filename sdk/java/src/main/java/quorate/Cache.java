@@ -1,9 +1,6 @@
 package quorate;
 
-import com.google.protobuf.ByteString;
 import java.util.List;
-import java.util.NavigableMap;
-import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import quorate.QuorateException.Kind;
@@ -24,21 +21,14 @@ public final class Cache implements AutoCloseable {
     private final Listeners<Tree> listeners;
     private final CompletableFuture<Void> loaded = new CompletableFuture<>();
     private final CompletableFuture<Void> ended = new CompletableFuture<>();
-    private NavigableMap<ByteString, KeyValue> keys = new TreeMap<>(ByteString.unsignedLexicographicalComparator());
-    private long revision;
-    private long generation;
-    private Failure failure;
-
-    /** A tree shares {@link #keys}, so the next change must copy them. */
-    private boolean shared;
-
-    /** Null if the state has changed since the last snapshot. */
-    private Tree tree;
+    private final Trees trees;
+    private volatile Failure failure;
 
     Cache(Core core, String path) {
         this.core = core;
         this.path = path;
-        listeners = new Listeners<>(core.loop, this::tree, true);
+        trees = new Trees(core.loop);
+        listeners = new Listeners<>(core.loop, trees::current, true);
         var create = WatchCreate.newBuilder()
                 .setKey(Arguments.utf8(path))
                 .setScope(WatchCreate.Scope.SUBTREE)
@@ -58,21 +48,27 @@ public final class Cache implements AutoCloseable {
      *
      * @throws QuorateException if the cache is closed, or has ended because the caller's rights are gone
      */
-    public synchronized Tree snapshot() {
+    public Tree snapshot() {
         if (failure != null) {
             throw failure.exception();
         }
-        return tree();
+        return trees.current();
     }
 
     /** Returns a state of at least this revision, such as that of the caller's own write. It waits as long as a call. */
-    public synchronized Tree awaitRevision(long wanted) {
+    public Tree awaitRevision(long wanted) {
+        await(wanted);
+        return snapshot();
+    }
+
+    private synchronized void await(long wanted) {
         long untilMs = Loop.nowMs() + core.timeoutMs();
         long askAtMs = Loop.nowMs();
-        while (revision < wanted && failure == null) {
+        while (trees.revision() < wanted && failure == null) {
             if (Loop.nowMs() >= untilMs) {
                 String text = "the cache of %s is at revision %d, and has not reached %d in time";
-                throw Failure.unanswered(text.formatted(path, revision, wanted)).exception();
+                throw Failure.unanswered(text.formatted(path, trees.revision(), wanted))
+                        .exception();
             }
             if (Loop.nowMs() >= askAtMs) {
                 askAtMs = Loop.nowMs() + ASK_MS;
@@ -85,7 +81,6 @@ public final class Cache implements AutoCloseable {
                 throw Failure.INTERRUPTED.exception();
             }
         }
-        return snapshot();
     }
 
     /** Calls the listener with the present state, and again after changes. A slow listener skips to the newest state. */
@@ -106,14 +101,6 @@ public final class Cache implements AutoCloseable {
         }
     }
 
-    private synchronized Tree tree() {
-        if (tree == null) {
-            tree = new Tree(keys, revision, generation);
-            shared = true;
-        }
-        return tree;
-    }
-
     private boolean end(Failure why) {
         synchronized (this) {
             if (failure != null) {
@@ -129,24 +116,7 @@ public final class Cache implements AutoCloseable {
         return true;
     }
 
-    private synchronized void apply(long newRevision, List<Event> events, boolean isState) {
-        if (isState) {
-            generation++;
-            keys = new TreeMap<>(keys.comparator());
-            shared = false;
-        } else if (shared && !events.isEmpty()) {
-            keys = new TreeMap<>(keys);
-            shared = false;
-        }
-        for (Event event : events) {
-            if (event.getKind() == Event.Kind.DELETE) {
-                keys.remove(event.getKv().getKey());
-            } else {
-                keys.put(event.getKv().getKey(), new KeyValue(event.getKv()));
-            }
-        }
-        revision = newRevision;
-        tree = null;
+    private synchronized void wake() {
         notifyAll();
     }
 
@@ -156,20 +126,23 @@ public final class Cache implements AutoCloseable {
 
         @Override
         public void state(long newRevision, List<Event> events) {
-            apply(newRevision, events, true);
+            trees.replace(newRevision, events);
+            wake();
             listeners.changed();
             loaded.complete(null);
         }
 
         @Override
         public void changes(long newRevision, List<Event> events) {
-            apply(newRevision, events, false);
+            trees.change(newRevision, events);
+            wake();
             listeners.changed();
         }
 
         @Override
         public void progress(long newRevision) {
-            apply(newRevision, List.of(), false);
+            trees.change(newRevision, List.of());
+            wake();
         }
 
         @Override

@@ -1,5 +1,6 @@
 package quorate;
 
+import io.grpc.Attributes;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
 import io.grpc.ClientStreamTracer;
@@ -37,6 +38,7 @@ final class Connection {
     private final ManagedChannel channel;
 
     private final Failure broken;
+    private final CallOptions defaults = CallOptions.DEFAULT.withCallCredentials(new FirstTransport());
     private final AtomicReference<CompletableFuture<Void>> status = new AtomicReference<>();
     private final AtomicReference<CompletableFuture<String>> login = new AtomicReference<>();
 
@@ -59,7 +61,7 @@ final class Connection {
         public ClientStreamTracer newClientStreamTracer(ClientStreamTracer.StreamInfo info, Metadata headers) {
             return new ClientStreamTracer() {
                 @Override
-                public void streamCreated(io.grpc.Attributes attributes, Metadata sentHeaders) {
+                public void streamCreated(Attributes attributes, Metadata sentHeaders) {
                     sent = true;
                 }
 
@@ -228,7 +230,7 @@ final class Connection {
     }
 
     <Q, A> ClientCall<Q, A> newCall(MethodDescriptor<Q, A> method, Traffic traffic, long timeoutMs) {
-        CallOptions options = CallOptions.DEFAULT.withStreamTracerFactory(traffic);
+        CallOptions options = defaults.withStreamTracerFactory(traffic);
         // The caller may be serving a gRPC request. Its end must not cancel a login that other callers share.
         Context callers = Context.ROOT.attach();
         try {

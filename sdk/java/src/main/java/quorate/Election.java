@@ -31,9 +31,9 @@ public final class Election {
         return new Election(core, name, Arguments.positiveMillis(ttl, "the TTL"), waitMs);
     }
 
-    /** Limits a campaign, which has no limit by default. Zero only tries. */
+    /** Limits a campaign, which has no limit by default. A limit below 100 ms counts as 100 ms. */
     public Election waitFor(Duration limit) {
-        return new Election(core, name, ttlMs, Arguments.millis(limit, "the wait"));
+        return new Election(core, name, ttlMs, Math.max(1, Arguments.millis(limit, "the wait")));
     }
 
     /**
@@ -92,10 +92,7 @@ public final class Election {
         var protocol = new Claim.Protocol<>(
                 "the leadership of " + name.toStringUtf8(),
                 ElectionGrpc.getCampaignMethod(),
-                // A campaign cannot only try, and 0 would wait for ever.
-                leftMs -> request.toBuilder()
-                        .setWaitMs(leftMs == Claim.UNLIMITED ? 0 : Math.max(1, leftMs))
-                        .build(),
+                leftMs -> request.toBuilder().setWaitMs(Math.max(0, leftMs)).build(),
                 grant -> AcquireResponse.newBuilder()
                         .setHeader(grant.getHeader())
                         .setKey(grant.getKey())

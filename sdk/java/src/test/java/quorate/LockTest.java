@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -88,6 +89,15 @@ class LockTest extends WithMember {
         guard.lost().join();
         assertEquals(revision, guard.put(put).revision());
         assertEquals(1, q.get("/repeated").orElseThrow().version());
+    }
+
+    @Test
+    void aCampaignWithoutAWaitWinsOnlyAFreeElection() {
+        Election election = q.election("hurried").ttl(LONG).waitFor(Duration.ZERO);
+        try (Leadership leadership = election.campaign("first")) {
+            assertThrows(LockBusyException.class, () -> election.campaign("second"));
+            assertEquals(leadership.token(), election.leader().orElseThrow().term());
+        }
     }
 
     @Test

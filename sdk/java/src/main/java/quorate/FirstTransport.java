@@ -1,0 +1,26 @@
+package quorate;
+
+import io.grpc.Attributes;
+import io.grpc.CallCredentials;
+import io.grpc.Metadata;
+import io.grpc.Status;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicReference;
+
+/**
+ * Lets calls use only the first TCP connection of a channel. gRPC reconnects without notice, with the old certificates
+ * and perhaps to a member that ignores fences. Such a call fails before it is sent, and the client makes a new channel.
+ */
+final class FirstTransport extends CallCredentials {
+    private final AtomicReference<Attributes> first = new AtomicReference<>();
+
+    @Override
+    public void applyRequestMetadata(RequestInfo request, Executor executor, MetadataApplier applier) {
+        Attributes known = first.compareAndExchange(null, request.getTransportAttrs());
+        if (known == null || known.equals(request.getTransportAttrs())) {
+            applier.apply(new Metadata());
+        } else {
+            applier.fail(Status.UNAVAILABLE.withDescription("the connection has ended"));
+        }
+    }
+}
