@@ -23,7 +23,7 @@ mod session;
 mod waiting;
 mod watch;
 
-pub(crate) use held::Held;
+pub(crate) use held::{Held, HoldStatus};
 pub(crate) use session::{Session, TTL_DEFAULT};
 pub(crate) use waiting::{ClaimRequest, WaitLimit, wait};
 pub(crate) use watch::HoldWatch;

@@ -17,6 +17,8 @@ use crate::login::{Credentials, Login};
 use crate::tls::{Tls, TlsClient};
 use crate::write_id::WriteIds;
 
+mod environment;
+
 /// The shortest accepted deadline and timeout.
 const DEADLINE_MIN: Duration = Duration::from_millis(1);
 

@@ -7,7 +7,7 @@
 //! - Registrations and watches survive the loss of any member, including the leader, without a gap.
 //! - While the cluster is unreachable, callers keep the last known instances.
 
-use quorate_proto::v1;
+use quorate_proto::{LeaseId, v1};
 
 use crate::call::CallOptions;
 use crate::client::Client;
@@ -79,7 +79,12 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn deregister(&self, service: impl Into<String>, id: impl Into<String>) -> Result<bool> {
-        let request = v1::DeregisterRequest { service: service.into(), id: id.into(), lease_id: 0 };
+        self.deregister_lease(service.into(), id.into(), None).await
+    }
+
+    /// With a lease, a successor with the same id stays. Members of 0.2.0 ignore the lease.
+    async fn deregister_lease(&self, service: String, id: String, lease: Option<LeaseId>) -> Result<bool> {
+        let request = v1::DeregisterRequest { service, id, lease_id: LeaseId::wire(lease) };
         Ok(self.run(request, CallOptions::default()).await?.deregistered)
     }
 

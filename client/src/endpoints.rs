@@ -78,8 +78,8 @@ impl Endpoint {
             // By default, the library counts frames that arrive for cancelled calls, and closes the connection after 1
             // 024.
             .http2_max_local_error_reset_streams(None);
-        let (plain_channel, login) = (transport::channel(&endpoint, config), Arc::clone(&config.login));
-        let channel = MemberChannel::new(plain_channel.clone(), &login);
+        let (channel, login) = (transport::channel(&endpoint, config), Arc::clone(&config.login));
+        let (plain_channel, channel) = (channel.plain.clone(), MemberChannel::new(channel, &login));
         let (batch_stream, runtime, created) = (Mutex::default(), runtime.clone(), Instant::now());
         Ok(Self { address, plain_channel, channel, login, batch_stream, runtime, created })
     }

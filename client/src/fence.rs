@@ -41,7 +41,7 @@ pub struct Fenced {
 /// have no particular order. The gate keeps its state in memory. If the resource outlives the process, store
 /// [`highest`](Self::highest) **in the same write as the resource's data**, and start with
 /// [`starting_at`](Self::starting_at). A gate that forgets admits late writes. Data in Quorate itself needs no gate:
-/// use [`LockGuard::txn`](crate::LockGuard::txn).
+/// use a [`Fence`](crate::Fence).
 ///
 /// ```
 /// use quorate::{FenceGate, Token};

@@ -30,10 +30,13 @@
 //! | let keys disappear when this process ends | [`Client::lease`] |
 //! | run a task in one process at a time, or in at most N | [`Client::lock`], [`Client::with_lock`], [`Client::multi_lock`] |
 //! | elect a leader | [`Client::election`] |
+//! | write only while a lock is held | [`LockGuard::put`], [`LockGuard::delete`], or a [`Fence`] on any write |
 //! | refuse late writes to a resource outside the cluster | [`FenceGate`], with a lock's token |
 //! | wait for others, count, hand over work | [`Client::barrier`], [`Client::double_barrier`], [`Client::counter`], [`Client::queue`] |
 //! | register an instance of a service | [`Client::register`] |
 //! | find and call the instances of a service | [`Client::service`] |
+//!
+//! [`ClientBuilder::from_env`] takes endpoints, TLS and credentials from the variables of the command line.
 //!
 //! # TLS
 //!
@@ -72,6 +75,7 @@ mod election;
 mod endpoints;
 mod error;
 mod fence;
+mod fenced_write;
 mod kv;
 mod lease;
 mod lock;
@@ -104,6 +108,7 @@ pub use discovery::{
 pub use election::{Election, Leader, Leaders, Leadership};
 pub use error::{Error, ErrorKind, Happened, Lost, Reason, Refusal, Result};
 pub use fence::{FenceGate, FenceGates, Fenced};
+pub use fenced_write::Fence;
 pub use kv::{
     Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete, DeleteResponse, Directory, Get,
     GetResponse, KeyValues, List, ListChildren, ListResponse, Put, PutResponse, Range, RangeResponse, Stat,

@@ -212,11 +212,10 @@ impl Lock {
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-    /// use quorate::Op;
     /// let written = client
     ///     .lock("jobs/nightly")
     ///     .wait(std::time::Duration::from_secs(5))
-    ///     .with(async |guard| client.txn(guard.txn().then(Op::put("/jobs/nightly/last", "today"))).await)
+    ///     .with(async |guard| guard.put("/jobs/nightly/last", "today").await)
     ///     .await??;
     /// # Ok(()) }
     /// ```

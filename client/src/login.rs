@@ -25,12 +25,12 @@ use quorate_proto::v1::auth_client::AuthClient;
 use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind};
 use tokio::time::Instant;
 use tonic::body::Body;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::{BoxError, Service};
 
 use self::sources::Source;
 use crate::error::{Error, Happened, Reason, Result};
+use crate::transport::ExplainedChannel;
 
 /// The longest wait for a session. A member checks the passwords of many clients one after another.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
@@ -249,7 +249,7 @@ fn unsent(status: Status) -> Status {
 /// The channel to a member. It adds the credentials of the client to each request.
 #[derive(Clone)]
 pub(crate) struct MemberChannel {
-    channel: Channel,
+    channel: ExplainedChannel,
     login: Arc<Login>,
     /// The last login at this member.
     last_login: Arc<Mutex<Option<SharedLogin>>>,
@@ -258,7 +258,7 @@ pub(crate) struct MemberChannel {
 type SharedLogin = Shared<BoxFuture<'static, Result<Session, Status>>>;
 
 impl MemberChannel {
-    pub(crate) fn new(channel: Channel, login: &Arc<Login>) -> Self {
+    pub(crate) fn new(channel: ExplainedChannel, login: &Arc<Login>) -> Self {
         Self { channel, login: Arc::clone(login), last_login: Arc::default() }
     }
 
@@ -272,7 +272,7 @@ impl MemberChannel {
     }
 }
 
-async fn log_in(channel: Channel, login: Arc<Login>) -> Result<Session, Status> {
+async fn log_in(channel: ExplainedChannel, login: Arc<Login>) -> Result<Session, Status> {
     // Another request may have completed a login meanwhile.
     let known = login.session();
     if !matches!(known, Session::Missing) {
@@ -291,15 +291,14 @@ impl Service<http::Request<Body>> for MemberChannel {
     type Future = BoxFuture<'static, Result<http::Response<Body>, BoxError>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.channel.poll_ready(context).map_err(Into::into)
+        self.channel.poll_ready(context)
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let session = self.login.session();
         if !matches!(session, Session::Missing) || NEED_NO_LOGIN.contains(&request.uri().path()) {
             session.add_to(&mut request);
-            let answer = self.channel.call(request);
-            return Box::pin(async move { Ok(answer.await?) });
+            return self.channel.call(request);
         }
         let login = self.log_in();
         // The channel that is ready must take the request.
@@ -307,7 +306,7 @@ impl Service<http::Request<Body>> for MemberChannel {
         let mut ready = std::mem::replace(&mut self.channel, next);
         Box::pin(async move {
             login.await?.add_to(&mut request);
-            Ok(ready.call(request).await?)
+            ready.call(request).await
         })
     }
 }

@@ -130,6 +130,12 @@ impl Reflector {
         self.mirror.tree().revision
     }
 
+    /// How often the whole subtree was read again, after a compaction or a restore. Each time, [`Changes`] has one
+    /// difference instead of the single changes.
+    pub fn reloads(&self) -> u64 {
+        self.mirror.state().borrow().reloads
+    }
+
     /// The changes from now on, with the tree to which they apply.
     ///
     /// ```no_run

@@ -7,9 +7,9 @@ use quorate_proto::{Key, LeaseId, Revision, v1};
 
 use crate::call::CallOptions;
 use crate::client::Client;
-use crate::kv::{
-    Delete, DeleteResponse, Get, Put, PutResponse, Range, RangeResponse, fresh, repeatable, single_request,
-};
+use crate::error::Result;
+use crate::fenced_write::{Fence, fenceable, refuse_fenced_operations, unexpected_result};
+use crate::kv::{Delete, DeleteResponse, Get, Put, PutResponse, Range, RangeResponse, awaited, fresh, repeatable};
 use crate::types::{Header, IntoBytes, KeyValue};
 
 /// The relation between a key's property and the value in a [`Compare`].
@@ -141,7 +141,7 @@ impl From<Compare> for Vec<Compare> {
 /// One operation of a [`Txn`]. It sees the effects of the operations before it.
 ///
 /// A [`Put`](crate::Put), [`Delete`](crate::Delete), [`Get`](crate::Get) or [`Range`](crate::Range) of a client can be
-/// used as an operation too, with its options.
+/// used as an operation too, with its options. A fence belongs to the whole transaction: see [`TxnCall::fence`].
 ///
 /// ```no_run
 /// # fn example(client: quorate::Client) {
@@ -281,12 +281,27 @@ impl Txn {
 pub struct TxnCall {
     client: Client,
     request: v1::TxnRequest,
+    fences: Vec<Fence>,
     options: CallOptions,
 }
 
-single_request!(TxnCall => TxnResponse);
+awaited!(TxnCall => TxnResponse);
 repeatable!(TxnCall);
+fenceable!(TxnCall);
 fresh!(TxnCall);
+
+impl TxnCall {
+    async fn run(self) -> Result<TxnResponse> {
+        refuse_fenced_operations(&self.request)?;
+        if self.fences.is_empty() {
+            return Ok(self.client.run(self.request, self.options).await?.into());
+        }
+        match Box::pin(self.client.run_fenced(v1::txn_op::Op::Txn(self.request), &self.fences, self.options)).await? {
+            OpResult::Txn(txn) => Ok(txn),
+            _ => Err(unexpected_result()),
+        }
+    }
+}
 
 impl Client {
     /// Runs a transaction.
@@ -298,7 +313,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn txn(&self, txn: Txn) -> TxnCall {
-        TxnCall { client: self.clone(), request: txn.0, options: CallOptions::default() }
+        TxnCall { client: self.clone(), request: txn.0, fences: Vec::new(), options: CallOptions::default() }
     }
 }
 
@@ -367,7 +382,8 @@ impl From<v1::txn_op_response::Response> for OpResult {
     }
 }
 
-// A request keeps its options. Deadline, freshness and write id belong to the whole transaction.
+// A request keeps its options. Deadline, freshness and write id belong to the whole transaction. So does a fence, but
+// dropping it would be unsafe: the transaction is refused instead.
 
 impl From<Get> for Op {
     fn from(get: Get) -> Self {
@@ -383,12 +399,12 @@ impl From<Range> for Op {
 
 impl From<Put> for Op {
     fn from(put: Put) -> Self {
-        v1::txn_op::Op::Put(put.request).into()
+        v1::txn_op::Op::Put(v1::PutRequest { fence: Fence::mark(&put.fences), ..put.request }).into()
     }
 }
 
 impl From<Delete> for Op {
     fn from(delete: Delete) -> Self {
-        v1::txn_op::Op::Delete(delete.request).into()
+        v1::txn_op::Op::Delete(v1::DeleteRequest { fence: Fence::mark(&delete.fences), ..delete.request }).into()
     }
 }

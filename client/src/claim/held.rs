@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::{Revision, Token, v1};
+use quorate_proto::{LeaseId, Revision, Token, v1};
 use tokio::sync::SetOnce;
 
 use super::{Claim, Released};
 use crate::call::backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Lost, Result};
+use crate::fenced_write::Fence;
 use crate::lease::{LeaseGuard, LeaseState};
 use crate::tasks::{self, Task};
 use crate::txn::{Compare, Relation};
@@ -24,19 +25,45 @@ use crate::types::Header;
 /// The longest pause between attempts to release a claim.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// Says whether a claim is lost. A guard shares it with its fenced writes.
+#[derive(Clone)]
+pub(crate) struct HoldStatus {
+    label: Arc<str>,
+    lease: Arc<LeaseState>,
+    /// Set when the key of the claim is deleted. The first reason counts.
+    lost: Arc<SetOnce<Lost>>,
+}
+
+impl HoldStatus {
+    /// Returns an error if the claim is lost, according to the cluster or to the clock.
+    pub(crate) fn check(&self) -> Result<()> {
+        match self.lost.get().copied().or_else(|| self.lease.lost()) {
+            Some(reason) => Err(self.lost_by(reason)),
+            None => Ok(()),
+        }
+    }
+
+    /// Records that a member no longer knows the claim.
+    pub(crate) fn set_gone(&self) {
+        let _ = self.lost.set(Lost::Gone);
+    }
+
+    fn lost_by(&self, reason: Lost) -> Error {
+        Error::HoldLost { name: self.label.to_string(), reason }
+    }
+}
+
 /// A held lock or leadership. Dropping it releases the claim in the background.
 pub(crate) struct Held {
     pub(crate) client: Client,
     pub(crate) claim: Claim,
     pub(crate) key: Bytes,
     pub(crate) token: Token,
-    pub(crate) lease: Arc<LeaseState>,
+    status: HoldStatus,
     /// The guard of the lease, if the lease belongs to this claim alone.
     own_session: Option<LeaseGuard>,
     /// Keeps the lease of a lock delay alive. Dropping this stops the renewal, so that the lease expires.
     delay: Option<LeaseGuard>,
-    /// Set when the key of the claim is deleted. The first reason counts.
-    lost: Arc<SetOnce<Lost>>,
     released: bool,
 }
 
@@ -51,29 +78,34 @@ impl Held {
         let delay = delay.map(|lease| lease.revoke_on_drop(false));
         let (key, token, header) = (granted.key, Token(granted.token), Header::from(granted.header));
         let lost = client.state().hold_watch.watch(client.state(), key.clone(), token, &header);
-        Self { client: client.clone(), claim, key, token, lease, own_session, delay, lost, released: false }
+        let status = HoldStatus { label: claim.label().into(), lease, lost };
+        Self { client: client.clone(), claim, key, token, status, own_session, delay, released: false }
     }
 
-    /// Returns an error if the claim is lost, according to the cluster or to the clock.
+    pub(crate) fn lease(&self) -> LeaseId {
+        self.status.lease.id
+    }
+
     pub(crate) fn check(&self) -> Result<()> {
-        match self.lost.get().copied().or_else(|| self.lease.lost()) {
-            Some(reason) => Err(self.lost_by(reason)),
-            None => Ok(()),
-        }
+        self.status.check()
+    }
+
+    pub(crate) fn write_fence(&self) -> Fence {
+        Fence::of_guard(self.key.clone(), self.token, self.status.clone())
     }
 
     /// Completes when the claim is lost.
     pub(crate) async fn until_lost(&self) -> Lost {
         tokio::select! {
             biased;
-            reason = self.lost.wait() => *reason,
-            reason = self.lease.until_lost() => reason,
+            reason = self.status.lost.wait() => *reason,
+            reason = self.status.lease.until_lost() => reason,
         }
     }
 
     /// Records that a member no longer knows the claim, and returns the resulting error.
     pub(crate) fn gone(&self) -> Result<()> {
-        let _ = self.lost.set(Lost::Gone);
+        self.status.set_gone();
         self.check()
     }
 
@@ -104,8 +136,8 @@ impl Held {
         };
         let lost = match released {
             Released::Now => None,
-            Released::Earlier => Some(self.lost.get().copied().unwrap_or(Lost::Gone)),
-            Released::NowOrEarlier => self.lease.lost(),
+            Released::Earlier => Some(self.status.lost.get().copied().unwrap_or(Lost::Gone)),
+            Released::NowOrEarlier => self.status.lease.lost(),
         };
         if released == Released::Now {
             end_delay(self.delay.take());
@@ -114,16 +146,12 @@ impl Held {
         if let Some(revoked) = self.own_session.take().filter(|_| !self.claim.delayed) {
             revoked.leave();
         }
-        lost.map_or(Ok(()), |reason| Err(self.lost_by(reason)))
+        lost.map_or(Ok(()), |reason| Err(self.status.lost_by(reason)))
     }
 
     /// The session was already revoked, and the claim with it: nothing is left to release.
     pub(crate) fn ended(mut self) {
         self.released = true;
-    }
-
-    fn lost_by(&self, reason: Lost) -> Error {
-        Error::HoldLost { name: self.claim.label(), reason }
     }
 }
 
@@ -132,7 +160,7 @@ impl Drop for Held {
         // After a loss, a release would also end the lock delay.
         let stays_delayed = self.claim.delayed && self.check().is_err();
         if !self.released && !stays_delayed {
-            let lease = self.lease.clone();
+            let lease = self.status.lease.clone();
             let over = async move {
                 lease.until_lost().await;
             };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::Revision;
+use rand::seq::IndexedRandom as _;
 use tokio::sync::watch;
 
 use super::instance::Instance;
@@ -60,6 +61,8 @@ pub struct LiveSet {
 #[derive(Debug, Clone)]
 pub struct Instances {
     service: Arc<str>,
+    /// The zone of the caller; empty if it has none.
+    zone: Arc<str>,
     receiver: watch::Receiver<Arc<LiveSet>>,
     failure: watch::Receiver<Option<Error>>,
     _task: Arc<TaskGuard>,
@@ -67,12 +70,12 @@ pub struct Instances {
 
 impl Instances {
     /// Starts to follow the service, without waiting for the first set.
-    pub(super) fn begin(client: &Client, service: &str, follower: ServiceFollower) -> Self {
+    pub(super) fn begin(client: &Client, service: &str, zone: &str, follower: ServiceFollower) -> Self {
         let (sender, receiver) = watch::channel(Arc::new(LiveSet::default()));
         let (failures, failure) = watch::channel(None);
         let task = InstancesTask { follower, instances: BTreeMap::new(), sender, failures };
         let task = tasks::spawn(&client.state().runtime, Task::ServiceWatch, task.run());
-        Self { service: service.into(), receiver, failure, _task: Arc::new(task) }
+        Self { service: service.into(), zone: zone.into(), receiver, failure, _task: Arc::new(task) }
     }
 
     /// The name of the service.
@@ -83,6 +86,23 @@ impl Instances {
     /// The current set.
     pub fn now(&self) -> Arc<LiveSet> {
         self.receiver.borrow().clone()
+    }
+
+    /// Draws one instance at random, by weight; `None` if there is none. Instances of the caller's
+    /// [`zone`](crate::Service::zone) come first, unless they have expired.
+    ///
+    /// ```no_run
+    /// # fn example(orders: quorate::Instances) {
+    /// if let Some(instance) = orders.pick() { println!("http://{}/orders", instance.authority()); }
+    /// # }
+    /// ```
+    pub fn pick(&self) -> Option<Instance> {
+        let set = self.now();
+        let is_near = |instance: &Instance| !self.zone.is_empty() && *instance.zone == *self.zone && !instance.expired;
+        let only_near = set.instances.iter().any(is_near);
+        let weight =
+            |instance: &Instance| if only_near && !is_near(instance) { 0 } else { u64::from(instance.weight.max(1)) };
+        set.instances.choose_weighted(&mut rand::rng(), weight).ok().cloned()
     }
 
     /// Follows the changes of the set. A slow reader only sees the latest set.

@@ -274,10 +274,9 @@ impl Registration {
     /// Removes the instance. Returns whether it was still registered. If this future is dropped, the removal continues
     /// in the background.
     pub async fn deregister(mut self) -> Result<bool> {
-        let (service, id) = self.names();
         let may_own_id = stop(&self.commands).await;
         self.permanent = false;
-        let was_there = may_own_id && self.client.deregister(service, id).await?;
+        let was_there = may_own_id && remove(&self.client, &self.status).await?;
         self.released = true;
         Ok(was_there)
     }
@@ -295,11 +294,11 @@ impl Drop for Registration {
         }
         let (service, id) = self.names();
         let (client, commands, task) = (self.client.clone(), self.commands.clone(), self.task.take());
-        let runtime = client.state().runtime.clone();
+        let (status, runtime) = (self.status.clone(), client.state().runtime.clone());
         tasks::spawn_detached(&runtime, Task::Deregister, async move {
             let may_own_id = stop(&commands).await;
             drop(task);
-            if may_own_id && let Err(error) = client.deregister(&service, &id).await {
+            if may_own_id && let Err(error) = remove(&client, &status).await {
                 tracing::debug!(service, id, %error, "a dropped registration was not removed; its lease will expire");
             }
         });
@@ -313,6 +312,12 @@ impl std::fmt::Debug for Registration {
         shown.field("service", &status.instance.service).field("id", &status.instance.id);
         shown.field("state", &status.state).finish_non_exhaustive()
     }
+}
+
+/// Removes the instance of a stopped registration, but not a successor that the registration has not noticed.
+async fn remove(client: &Client, status: &watch::Receiver<RegistrationStatus>) -> Result<bool> {
+    let RegistrationStatus { instance, lease, .. } = status.borrow().clone();
+    client.deregister_lease(instance.service, instance.id, lease).await
 }
 
 /// Stops the task and its stream, so that no heartbeat is in flight afterwards.

@@ -216,7 +216,7 @@ impl Service {
     }
 
     fn live(&self) -> Instances {
-        Instances::begin(&self.client, &self.name, self.follower())
+        Instances::begin(&self.client, &self.name, &self.own_zone, self.follower())
     }
 
     fn follower(&self) -> ServiceFollower {

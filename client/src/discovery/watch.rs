@@ -113,7 +113,7 @@ impl ServiceFollower {
     async fn receive(&mut self) -> Result<v1::WatchServiceResponse> {
         let endpoints = &self.client.state().endpoints;
         if !self.stream.is_open() {
-            let request = self.request.clone();
+            let request = v1::WatchServiceRequest { cluster_id: self.stream.cluster_id, ..self.request.clone() };
             let watch = |endpoint: Arc<Endpoint>| async move { endpoint.discovery().watch(request).await };
             self.stream.open(endpoints, OPEN_WITHIN, watch).await?;
         }

@@ -7,13 +7,15 @@ use quorate_proto::{LeaseId, Token};
 
 use crate::claim::Held;
 use crate::error::{Lost, Result};
+use crate::fenced_write::Fence;
+use crate::kv::{Delete, Put};
 use crate::txn::{Compare, Txn};
 use crate::types::IntoBytes;
 
 /// A leadership; made by [`Election::campaign`](crate::Election::campaign).
 ///
 /// It has the guarantees and the limit of a [`LockGuard`](crate::LockGuard). Only the [`term`](Self::term) or a
-/// [`txn`](Self::txn) keeps out late writes of a leader that was paused.
+/// fenced write, such as [`put`](Self::put), keeps out late writes of a leader that was paused.
 ///
 /// After an error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) this process no longer leads: stop the
 /// protected work and campaign again. For other errors, see [`ErrorKind`](crate::ErrorKind).
@@ -43,7 +45,7 @@ impl Leadership {
 
     /// The lease of the session.
     pub fn lease(&self) -> LeaseId {
-        self.held.lease.id
+        self.held.lease()
     }
 
     /// Changes the value that other clients read. An error of the kind
@@ -67,6 +69,23 @@ impl Leadership {
     /// process.
     pub fn check(&self) -> Result<()> {
         self.held.check()
+    }
+
+    /// Writes one key if this candidate still leads when the cluster applies the write. Otherwise nothing is written, and the
+    /// error has [`Reason::LockLost`](crate::Reason::LockLost).
+    ///
+    /// ```no_run
+    /// # async fn example(leadership: quorate::Leadership) -> quorate::Result<()> {
+    /// leadership.put("/jobs/last", "today").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Put {
+        self.held.client.put(key, value).fence(self)
+    }
+
+    /// Deletes one key, with the same condition as [`put`](Self::put). For other writes, see [`Fence`].
+    pub fn delete(&self, key: impl IntoBytes) -> Delete {
+        self.held.client.delete(key).fence(self)
     }
 
     /// Starts a transaction that succeeds only if this candidate still leads when the cluster applies it.
@@ -98,6 +117,12 @@ impl Leadership {
     /// continues in the background.
     pub async fn resign(self) -> Result<()> {
         self.held.release().await
+    }
+}
+
+impl From<&Leadership> for Fence {
+    fn from(leadership: &Leadership) -> Self {
+        leadership.held.write_fence()
     }
 }
 

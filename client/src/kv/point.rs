@@ -8,9 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::{LeaseId, Revision, v1};
 
-use super::{conditional, fresh, repeatable, single_request};
+use super::{awaited, conditional, fresh, repeatable, single_request};
 use crate::call::CallOptions;
 use crate::client::Client;
+use crate::error::Result;
+use crate::fenced_write::{Fence, fenceable, unexpected_result};
+use crate::txn::OpResult;
 use crate::types::{Header, KeyValue, milliseconds};
 
 /// A read of one key; made by [`Client::get`]. For errors, see [`ErrorKind`](crate::ErrorKind).
@@ -92,14 +95,27 @@ impl From<v1::GetResponse> for GetResponse {
 pub struct Put {
     pub(super) client: Client,
     pub(crate) request: v1::PutRequest,
+    pub(crate) fences: Vec<Fence>,
     pub(super) options: CallOptions,
 }
 
-single_request!(Put => PutResponse);
+awaited!(Put => PutResponse);
 conditional!(Put);
 repeatable!(Put);
+fenceable!(Put);
 
 impl Put {
+    async fn run(self) -> Result<PutResponse> {
+        if self.fences.is_empty() {
+            return Ok(self.client.run(self.request, self.options).await?.into());
+        }
+        // Boxed, so that the future of a write without a fence stays small.
+        match Box::pin(self.client.run_fenced(v1::txn_op::Op::Put(self.request), &self.fences, self.options)).await? {
+            OpResult::Put(put) => Ok(put),
+            _ => Err(unexpected_result()),
+        }
+    }
+
     /// Attaches the key to this lease: the key is deleted when the lease ends.
     pub fn lease(mut self, lease: impl Into<LeaseId>) -> Self {
         self.request.owner = Some(v1::put_request::Owner::LeaseId(lease.into().get()));
@@ -197,14 +213,28 @@ impl From<v1::PutResponse> for PutResponse {
 pub struct Delete {
     pub(super) client: Client,
     pub(crate) request: v1::DeleteRequest,
+    pub(crate) fences: Vec<Fence>,
     pub(super) options: CallOptions,
 }
 
-single_request!(Delete => DeleteResponse);
+awaited!(Delete => DeleteResponse);
 conditional!(Delete);
 repeatable!(Delete);
+fenceable!(Delete);
 
 impl Delete {
+    async fn run(self) -> Result<DeleteResponse> {
+        if self.fences.is_empty() {
+            return Ok(self.client.run(self.request, self.options).await?.into());
+        }
+        // Boxed, so that the future of a write without a fence stays small.
+        match Box::pin(self.client.run_fenced(v1::txn_op::Op::Delete(self.request), &self.fences, self.options)).await?
+        {
+            OpResult::Delete(delete) => Ok(delete),
+            _ => Err(unexpected_result()),
+        }
+    }
+
     /// Deletes only if the path has no children.
     pub fn must_be_empty(mut self) -> Self {
         self.request.must_be_empty = true;

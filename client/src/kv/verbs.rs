@@ -32,7 +32,7 @@ impl Client {
     /// ```
     pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Put {
         let request = v1::PutRequest { key: key.into_bytes(), value: value.into_bytes(), ..Default::default() };
-        Put { client: self.clone(), request, options: CallOptions::default() }
+        Put { client: self.clone(), request, fences: Vec::new(), options: CallOptions::default() }
     }
 
     /// Deletes one key.
@@ -159,7 +159,7 @@ impl Client {
     }
 
     fn delete_of(&self, request: v1::DeleteRequest) -> Delete {
-        Delete { client: self.clone(), request, options: CallOptions::default() }
+        Delete { client: self.clone(), request, fences: Vec::new(), options: CallOptions::default() }
     }
 
     fn copy_tree(&self, from: String, to: String, remove_source: bool) -> CopyTree {

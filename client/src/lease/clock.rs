@@ -34,6 +34,11 @@ impl BootInstant {
     pub(crate) fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration))
     }
+
+    #[cfg(test)]
+    pub(crate) fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration))
+    }
 }
 
 /// The moment until which a lease is certainly alive, if the request that granted or renewed it was sent at `sent`. A

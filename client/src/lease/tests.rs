@@ -44,16 +44,26 @@ async fn it_is_lost_when_the_cluster_says_so() {
 #[tokio::test]
 async fn it_is_lost_before_its_time_when_nothing_is_confirmed() {
     let fake = Script::default().on_keep_alive(|_, _| None).start();
-    let before = Instant::now();
+    let before = BootInstant::now();
     let guard = fake.client().lease(TTL).grant().await.unwrap();
+    let after = BootInstant::now();
     assert_eq!(guard.lost().await, Lost::NotConfirmed);
-    let elapsed = before.elapsed();
-    assert!(elapsed < TTL, "{elapsed:?} counted from before the grant was sent");
-    assert!(elapsed >= TTL * 8 / 10, "{elapsed:?}");
-    let sent = keep_alives(&fake);
-    assert!(sent >= 2, "it tried again");
-    tokio::time::sleep(TTL).await;
-    assert!(keep_alives(&fake) <= sent + 1, "and stopped when it was lost");
+    // A busy machine wakes this task late. So the test compares the deadline, and not the moment of waking.
+    let (deadline, sure_for) = (guard.state().until(), TTL * 9 / 10);
+    assert!((before.after(sure_for)..=after.after(sure_for)).contains(&deadline), "{before:?} {deadline:?} {after:?}");
+    assert_eq!(deadline.left(), Duration::ZERO, "it is not lost earlier");
+}
+
+#[tokio::test]
+async fn an_unanswered_keep_alive_is_sent_again_unless_the_lease_is_lost() {
+    let fake = Script::default().on_keep_alive(|_, _| None).start();
+    let (client, ttl) = (fake.client(), Duration::from_mins(1));
+    let guard = |id, age| LeaseGuard::new(&client, LeaseId::new(id).unwrap(), ttl, BootInstant::now().before(age));
+    // Both leases are due for a keep-alive at once.
+    let (lost, _alive) = (guard(1, ttl), guard(2, ttl / 3));
+    until(|| keep_alives(&fake) >= 2).await;
+    assert_eq!(lost.lost().await, Lost::NotConfirmed);
+    assert_eq!(fake.script.seen.lock().keep_alives[..2], [2, 2]);
 }
 
 #[tokio::test]

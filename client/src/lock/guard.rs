@@ -9,7 +9,10 @@ use super::LockMode;
 use crate::call::CallOptions;
 use crate::claim::{Claim, Held};
 use crate::error::{Lost, Reason, Result};
+use crate::fenced_write::Fence;
+use crate::kv::{Delete, Put};
 use crate::txn::{Compare, Txn};
+use crate::types::IntoBytes;
 
 /// A held lock; made by [`Lock::acquire`](crate::Lock::acquire).
 ///
@@ -19,7 +22,7 @@ use crate::txn::{Compare, Txn};
 /// to another client because the session ended. After a forced release, it completes soon.
 ///
 /// **What no lock can guarantee.** After a pause of the process, the machine or the network, running code cannot know
-/// that it has lost the lock. So let the resource decide. Write to the cluster with [`txn`](Self::txn). For other
+/// that it has lost the lock. So let the resource decide. Write to the cluster with [`put`](Self::put). For other
 /// resources, send the [`token`](Self::token) along and let a [`FenceGate`](crate::FenceGate) refuse older tokens.
 ///
 /// **Errors.** After an error of the kind [`ErrorKind::Reacquire`](crate::ErrorKind::Reacquire) the lock is lost: stop
@@ -27,14 +30,12 @@ use crate::txn::{Compare, Txn};
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
-/// use quorate::Op;
 /// let guard = client.lock("jobs/nightly").acquire().await?;
 /// tokio::select! {
 ///     _ = guard.lost() => return guard.check(),
 ///     () = async { /* work */ } => {}
 /// }
-/// let written = client.txn(guard.txn().then(Op::put("/jobs/nightly/last", "today"))).await?;
-/// println!("{}", if written.succeeded { "written" } else { "not written: the lock was lost" });
+/// guard.put("/jobs/nightly/last", "today").await?; // fails if the lock was lost
 /// guard.release().await?;
 /// # Ok(()) }
 /// ```
@@ -63,7 +64,7 @@ impl LockGuard {
     /// The lease of the session. If the session belongs to this lock alone, attach no other keys to it: use
     /// [`Lock::session`](crate::Lock::session) for that.
     pub fn lease(&self) -> LeaseId {
-        self.held.lease.id
+        self.held.lease()
     }
 
     /// The mode in which the lock is held.
@@ -79,6 +80,23 @@ impl LockGuard {
     /// Returns an error if the lock is lost. This reads the clock, so it is also right after a pause of the process.
     pub fn check(&self) -> Result<()> {
         self.held.check()
+    }
+
+    /// Writes one key if the lock is still held when the cluster applies the write. Otherwise nothing is written, and the
+    /// error has [`Reason::LockLost`].
+    ///
+    /// ```no_run
+    /// # async fn example(guard: quorate::LockGuard) -> quorate::Result<()> {
+    /// guard.put("/jobs/last", "today").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Put {
+        self.held.client.put(key, value).fence(self)
+    }
+
+    /// Deletes one key, with the same condition as [`put`](Self::put). For other writes, see [`Fence`].
+    pub fn delete(&self, key: impl IntoBytes) -> Delete {
+        self.held.client.delete(key).fence(self)
     }
 
     /// Starts a transaction that succeeds only if the lock is still held when the cluster applies it. Otherwise it
@@ -138,6 +156,12 @@ impl LockGuard {
     /// The session was already revoked, and the lock with it: nothing is left to release.
     pub(crate) fn ended(self) {
         self.held.ended();
+    }
+}
+
+impl From<&LockGuard> for Fence {
+    fn from(guard: &LockGuard) -> Self {
+        guard.held.write_fence()
     }
 }
 

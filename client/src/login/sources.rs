@@ -4,7 +4,8 @@
 //! - A source is never called with a lock held.
 
 use std::io;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 
 use super::Credentials;
 use crate::config::ClientBuilder;
@@ -44,5 +45,41 @@ impl ClientBuilder {
     pub fn token_with(mut self, token: impl Fn() -> io::Result<String> + Send + Sync + 'static) -> Self {
         self.credentials = Credentials::Read { user: None, source: Arc::new(token) };
         self
+    }
+
+    /// Like [`Self::user_with`], with the first line of a file as the password.
+    ///
+    /// ```no_run
+    /// let builder = quorate::Client::builder().endpoints(["https://n1"]).user_with_file("alice", "/run/secrets/password");
+    /// ```
+    #[must_use]
+    pub fn user_with_file(self, name: impl Into<String>, file: impl Into<PathBuf>) -> Self {
+        self.user_with(name, first_line(file.into()))
+    }
+
+    /// Like [`Self::token_with`], with the first line of a file as the token.
+    #[must_use]
+    pub fn token_file(self, file: impl Into<PathBuf>) -> Self {
+        let read = first_line(file.into());
+        self.token_with(move || Ok(read()?.trim().to_owned()))
+    }
+}
+
+/// Returns a function that reads the first line of a file, without the byte order mark of some editors.
+fn first_line(file: PathBuf) -> impl Fn() -> io::Result<String> + Send + Sync + 'static {
+    // A pipe gives its secret only once, and a second read might block.
+    let of_pipe = OnceLock::<String>::new();
+    move || {
+        if let Some(line) = of_pipe.get() {
+            return Ok(line.clone());
+        }
+        let failed = |cause: &str| io::Error::other(format!("{}: {cause}", file.display()));
+        let text = std::fs::read_to_string(&file).map_err(|error| failed(&error.to_string()))?;
+        let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
+        let line = line.ok_or_else(|| failed("its first line is empty"))?.to_owned();
+        if std::fs::metadata(&file).is_ok_and(|metadata| !metadata.is_file()) {
+            let _ = of_pipe.set(line.clone());
+        }
+        Ok(line)
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct MirrorState {
     pub(super) failure: Option<Error>,
     /// How often the revisions started again, because the cluster was emptied or restored.
     pub(super) restarts: u32,
+    /// How often the whole subtree was read again.
+    pub(super) reloads: u64,
     /// `None` once the reflector has failed.
     listeners: Option<broadcast::Sender<Arc<WatchEvents>>>,
     requester: ProgressRequester,
@@ -34,7 +36,7 @@ pub(super) struct MirrorState {
 impl Mirror {
     pub(super) fn new(tree: Tree, requester: ProgressRequester) -> Self {
         let listeners = Some(broadcast::Sender::new(BEHIND_MAX));
-        Self(watch::Sender::new(MirrorState { tree, failure: None, restarts: 0, listeners, requester }))
+        Self(watch::Sender::new(MirrorState { tree, failure: None, restarts: 0, reloads: 0, listeners, requester }))
     }
 
     pub(super) fn tree(&self) -> Tree {
@@ -88,6 +90,7 @@ impl Mirror {
             let events = difference(&state.tree.kvs, &tree.kvs, tree.revision);
             // After the cluster was emptied, the new revision may be lower.
             state.restarts += u32::from(tree.revision < state.tree.revision);
+            state.reloads += 1;
             state.requester = requester;
             state.publish(WatchEvents { revision: tree.revision, events });
             state.tree = tree;

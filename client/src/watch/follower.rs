@@ -156,6 +156,8 @@ impl WatchFollower {
         let create = v1::WatchCreate {
             start_revision: self.assembler.next(),
             min_revision: self.create.min_revision.max(self.seen),
+            // Another cluster then answers at once. A member of 0.2.0 ignores this, and the stream asks for its status.
+            cluster_id: self.stream.cluster_id,
             ..self.create.clone()
         };
         let create = v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) };
@@ -163,13 +165,13 @@ impl WatchFollower {
         let _ = requests.try_send(create);
         let endpoints = &self.client.state().endpoints;
         let first = self.stream.open_watch(endpoints, queue).await?;
+        self.stream.check_history(first.header.as_ref()).await?;
         if !first.created {
             let address = self.stream.address();
             let early = || Error::protocol(address, "a watch message before its creation");
             return Err(first.end.map_or_else(early, |end| ended(&end, address)));
         }
         self.stream.succeeded(endpoints);
-        self.stream.check_history(first.header.as_ref()).await?;
         let revision = first.header.as_ref().map_or(0, |header| header.revision);
         if self.assembler.next() == 0 {
             self.assembler.begin_after(revision);

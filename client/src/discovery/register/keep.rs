@@ -5,7 +5,7 @@
 //! - Each stream starts with the whole instance, and with the lease of the stream before.
 //! - The task chooses the lease id. So if the answer to the first message is lost, the repeated message finds its own
 //!   lease.
-//! - The stream is cut instead of closed, because a member removes the instance when the stream is closed.
+//! - The stream is cut instead of closed, because a member of 0.2.0 removes the instance when the stream is closed.
 //! - A refusal is returned to the caller of the refused update. The registration continues with the previous instance.
 
 use std::collections::VecDeque;
@@ -101,7 +101,9 @@ impl RegistrationTask {
                 command = self.queue.recv() => match command {
                     Some(Command::Stop(done)) => {
                         self.close().await;
-                        self.status.send_modify(|status| status.state = RegistrationState::Ended);
+                        // An unconfirmed message may have registered the instance with a newer lease.
+                        let ended = (RegistrationState::Ended, LeaseId::new(self.lease_id));
+                        self.status.send_modify(|status| (status.state, status.lease) = ended);
                         // The caller may have stopped waiting.
                         let _ = done.send(self.may_own_id);
                         return;
@@ -174,7 +176,9 @@ impl RegistrationTask {
             ttl_ms: if self.permanent { 0 } else { milliseconds(self.ttl) },
             lease_id: self.lease_id,
             permanent: self.permanent,
-            explicit_leave: false,
+            // A proxy may turn the cut of the stream into a half-close.
+            explicit_leave: true,
+            adopt: false,
         })
     }
 
@@ -290,9 +294,12 @@ impl RegistrationTask {
         let patience = self.patience();
         let answered = async {
             while self.stream.is_open() && self.unanswered.pop_front().is_some() {
-                if let Err(error) = self.stream.next().await {
-                    self.may_own_id &= error.reason() != Some(Reason::InstanceExists);
-                    break;
+                match self.stream.next().await {
+                    Ok(answer) => self.lease_id = answer.lease_id,
+                    Err(error) => {
+                        self.may_own_id &= error.reason() != Some(Reason::InstanceExists);
+                        break;
+                    }
                 }
             }
         };
