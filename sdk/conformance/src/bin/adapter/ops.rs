@@ -1,0 +1,320 @@
+//! Maps each request to calls of the library.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
+use quorate::{
+    Client, ClientBuilder, Compare, Error, Health, Instance, Instances, LockMode, OpResult, Reflector, Relation,
+    Result, Revision, Token, Txn, WriteId,
+};
+use serde_json::{Value, json};
+
+use crate::handles::{Events, Handles, Resource, wrong_handle};
+use crate::json::{self, invalid};
+use crate::request::{self, Decimal, Hex, Op, TxnOp};
+
+pub enum Outcome {
+    Answer(Value),
+    /// The answer also gets a handle.
+    Opened {
+        fields: Value,
+        resource: Arc<Resource>,
+        events: Events,
+    },
+}
+
+#[derive(Default)]
+pub struct Adapter {
+    client: Mutex<Option<Client>>,
+    pub handles: Handles,
+    /// The write ids of failed puts, by the id of their request.
+    write_ids: Mutex<HashMap<u64, WriteId>>,
+}
+
+impl Adapter {
+    /// A client has no method `close`. It ends when its guards and clones are gone.
+    pub async fn disconnect(&self) {
+        self.handles.close_all().await;
+        *self.client.lock() = None;
+    }
+
+    fn client(&self) -> Result<Client> {
+        self.client.lock().clone().ok_or(Error::Closed)
+    }
+
+    pub async fn run(&self, id: u64, op: Op) -> Result<Outcome> {
+        Ok(Outcome::Answer(match op {
+            Op::Connect { timeout_ms } => self.connect(timeout_ms).await?,
+            Op::Get { key } => json!({"kv": self.client()?.get(key).await?.kv.as_ref().map(json::kv)}),
+            Op::Put(put) => self.put(id, put).await?,
+            Op::Delete { key, subtree, guard } => self.delete(key, subtree == Some(true), guard).await?,
+            Op::Range { prefix } => {
+                json!({"kvs": self.client()?.prefix(prefix).await?.kvs.iter().map(json::kv).collect::<Value>()})
+            }
+            Op::List { path } => {
+                let children = self.client()?.list(path).await?.children;
+                json!({"names": children.into_iter().map(|child| child.name).collect::<Value>()})
+            }
+            Op::Txn(txn) => self.txn(txn).await?,
+            Op::Leader { name } => json!({"leader": json::leader(self.client()?.election(name).leader().await?)}),
+            Op::Close { handle } => self.handles.close(handle).await.map(|()| json!({}))?,
+            Op::Check { handle }
+            | Op::Proclaim { handle, .. }
+            | Op::Snapshot { handle, .. }
+            | Op::Report { handle, .. }
+            | Op::Instances { handle }
+            | Op::Pick { handle, .. } => apply(&*self.handles.get(handle)?, op).await?,
+            op => return open(&self.client()?, op).await,
+        }))
+    }
+
+    async fn connect(&self, timeout_ms: Option<u64>) -> Result<Value> {
+        let mut builder = ClientBuilder::from_env()?;
+        if let Some(timeout_ms) = timeout_ms {
+            builder = builder.deadline(Duration::from_millis(timeout_ms));
+        }
+        let client = builder.connect().await?;
+        *self.client.lock() = Some(client);
+        Ok(json!({}))
+    }
+
+    async fn put(&self, id: u64, put: request::Put) -> Result<Value> {
+        let mut call = match put.guard.map(|guard| self.handles.get(guard)).transpose()?.as_deref() {
+            None => self.client()?.put(put.key, put.value.0),
+            Some(Resource::Lock(guard)) => guard.put(put.key, put.value.0),
+            Some(Resource::Leadership(leadership)) => leadership.put(put.key, put.value.0),
+            Some(_) => return Err(wrong_handle()),
+        };
+        if let Some(ttl_ms) = put.ttl_ms {
+            call = call.ttl(Duration::from_millis(ttl_ms));
+        }
+        if let Some(lease) = put.lease {
+            let Resource::Lease(lease) = &*self.handles.get(lease)? else { return Err(wrong_handle()) };
+            call = call.lease(lease);
+        }
+        if let Some(failed) = put.repeat {
+            let write_id = self.write_ids.lock().get(&failed).cloned();
+            call = call.write_id(write_id.ok_or_else(|| invalid("the error of that put had no write id"))?);
+        }
+        call = match put.expect.as_deref() {
+            None => call,
+            Some("absent") => call.expect_absent(),
+            Some("present") => call.expect_present(),
+            Some(revision) => call.expect_revision(Revision(revision.parse().map_err(invalid)?)),
+        };
+        let keep_write_id = |error: &Error| self.write_ids.lock().extend(error.write_id().map(|write| (id, write)));
+        Ok(json!({"revision": call.await.inspect_err(keep_write_id)?.header.revision.to_string()}))
+    }
+
+    async fn delete(&self, key: String, subtree: bool, guard: Option<u64>) -> Result<Value> {
+        let client = self.client()?;
+        let mut call = if subtree { client.delete_subtree(key) } else { client.delete(key) };
+        if let Some(guard) = guard {
+            call = call.fence(self.handles.get(guard)?.fence()?);
+        }
+        Ok(json!({"deleted": call.await?.deleted}))
+    }
+
+    async fn txn(&self, request: request::Txn) -> Result<Value> {
+        let txn = Txn::when(request.compares.into_iter().map(compare).collect::<Result<Vec<_>>>()?);
+        let txn = request.then.into_iter().map(operation).fold(txn, Txn::then);
+        let mut call = self.client()?.txn(request.otherwise.into_iter().map(operation).fold(txn, Txn::otherwise));
+        if let Some(guard) = request.guard {
+            call = call.fence(self.handles.get(guard)?.fence()?);
+        }
+        let done = call.await?;
+        let read = |result: &OpResult| match result {
+            OpResult::Get(kv) => Some(kv.as_ref().map(json::kv)),
+            _ => None,
+        };
+        let (revision, kvs) =
+            (done.header.revision.to_string(), done.results.iter().filter_map(read).collect::<Value>());
+        Ok(json!({"succeeded": done.succeeded, "revision": revision, "replayed": done.replayed, "kvs": kvs}))
+    }
+}
+
+fn compare(request::Compare { key, target, relation, operand }: request::Compare) -> Result<Compare> {
+    let relation = match &*relation {
+        "=" => Relation::Equal,
+        "!=" => Relation::NotEqual,
+        ">" => Relation::Greater,
+        "<" => Relation::Less,
+        other => return Err(invalid(format!("there is no relation {other}"))),
+    };
+    let number = || operand.parse::<i64>().map_err(invalid);
+    Ok(match &*target {
+        "value" => Compare::value(key, relation, Hex::try_from(operand).map_err(invalid)?.0),
+        "version" => Compare::version(key, relation, number()?),
+        "create_revision" => Compare::create_revision(key, relation, Revision(number()?)),
+        "mod_revision" => Compare::mod_revision(key, relation, Revision(number()?)),
+        other => return Err(invalid(format!("there is no target {other}"))),
+    })
+}
+
+fn operation(op: TxnOp) -> quorate::Op {
+    match op {
+        TxnOp::Get { key } => quorate::Op::get(key),
+        TxnOp::Put { key, value } => quorate::Op::put(key, value.0),
+        TxnOp::Delete { key } => quorate::Op::delete(key),
+    }
+}
+
+/// Runs a request on an open handle.
+async fn apply(resource: &Resource, op: Op) -> Result<Value> {
+    match (resource, op) {
+        (_, Op::Check { .. }) => resource.check()?,
+        (Resource::Leadership(leadership), Op::Proclaim { value, .. }) => leadership.proclaim(value.0).await?,
+        (Resource::Registration(registration), Op::Report { health, .. }) => {
+            let known = [Health::Passing, Health::Warning, Health::Critical];
+            let health = known.into_iter().find(|known| json::name(known) == health);
+            registration.report(health.ok_or_else(|| invalid("there is no such health"))?, "").await?;
+        }
+        (Resource::Cache(cache), Op::Snapshot { min_revision, .. }) => {
+            if let Some(Decimal(revision)) = min_revision {
+                cache.wait_until(Revision(revision)).await?;
+            }
+            let tree = cache.snapshot();
+            return Ok(
+                json!({"revision": tree.revision().to_string(), "kvs": tree.iter().map(json::kv).collect::<Value>()}),
+            );
+        }
+        (Resource::Service(instances), Op::Instances { .. }) => {
+            let set = instances.now();
+            let ids: Vec<&String> = set.instances.iter().map(|instance| &instance.id).collect();
+            return Ok(json!({"ids": ids, "following": set.following}));
+        }
+        (Resource::Service(instances), Op::Pick { count, .. }) => return Ok(pick(instances, count)),
+        _ => return Err(wrong_handle()),
+    }
+    Ok(json!({}))
+}
+
+/// The library returns `None` where other languages raise an error.
+fn pick(instances: &Instances, count: usize) -> Value {
+    let ids: Option<Vec<String>> = (0..count).map(|_| Some(instances.pick()?.id)).collect();
+    let message = format!("the service {} has no instance", instances.service());
+    match ids {
+        Some(ids) => json!({"ids": ids}),
+        None => json!({"error": {"kind": "retry", "reason": null, "happened": "no", "message": message}}),
+    }
+}
+
+/// Runs a request whose answer has a handle.
+async fn open(client: &Client, op: Op) -> Result<Outcome> {
+    Ok(match op {
+        Op::Lease { ttl_ms } => {
+            let lease = client.lease(Duration::from_millis(ttl_ms)).grant().await?;
+            guarded(json!({"lease_id": lease.id().get().to_string()}), Resource::Lease(lease))
+        }
+        Op::Lock(request) => lock(client, request).await?,
+        Op::Campaign { name, value, ttl_ms, wait_ms } => {
+            let mut election = client.election(name);
+            if let Some(ttl_ms) = ttl_ms {
+                election = election.ttl(Duration::from_millis(ttl_ms));
+            }
+            if let Some(wait_ms) = wait_ms {
+                election = election.wait(Duration::from_millis(wait_ms));
+            }
+            let leadership = election.campaign(value.0).await?;
+            guarded(hold(leadership.key(), leadership.term()), Resource::Leadership(leadership))
+        }
+        Op::Observe { name } => {
+            let leaders = client.election(name).observe();
+            opened(
+                Resource::Stream,
+                leaders.map_ok(|now| json!({"event": "leader", "leader": json::leader(now)})).boxed(),
+            )
+        }
+        Op::Watch(request) => watch(client, request).await?,
+        Op::Cache { path } => cache(client.reflector(path).await?),
+        Op::Register(request) => register(client, request).await?,
+        Op::Service { service, tags, prefer_zone } => {
+            let service = tags.into_iter().flatten().fold(client.service(service), quorate::Service::tag);
+            let instances = service.zone(prefer_zone.unwrap_or_default()).instances().await?;
+            opened(Resource::Service(instances), stream::empty().boxed())
+        }
+        _ => return Err(invalid("this request opens no handle")),
+    })
+}
+
+fn opened(resource: Resource, events: Events) -> Outcome {
+    Outcome::Opened { fields: json!({}), resource: Arc::new(resource), events }
+}
+
+fn guarded(fields: Value, guard: Resource) -> Outcome {
+    let resource = Arc::new(guard);
+    Outcome::Opened { fields, events: Arc::clone(&resource).loss(), resource }
+}
+
+fn hold(key: &[u8], token: Token) -> Value {
+    json!({"key": String::from_utf8_lossy(key), "token": token.to_string()})
+}
+
+async fn lock(client: &Client, request: request::Lock) -> Result<Outcome> {
+    let mut lock = client.lock(request.name).mode(match request.mode.as_deref() {
+        None | Some("exclusive") => LockMode::Exclusive,
+        Some("shared") => LockMode::Shared,
+        Some("permit") => LockMode::Permit(request.permits.unwrap_or_default()),
+        Some(other) => return Err(invalid(format!("there is no mode {other}"))),
+    });
+    if let Some(ttl_ms) = request.ttl_ms {
+        lock = lock.ttl(Duration::from_millis(ttl_ms));
+    }
+    if let Some(wait_ms) = request.wait_ms {
+        lock = lock.wait(Duration::from_millis(wait_ms));
+    }
+    let guard = lock.acquire().await?;
+    Ok(guarded(hold(guard.key(), guard.token()), Resource::Lock(guard)))
+}
+
+async fn watch(client: &Client, request: request::Watch) -> Result<Outcome> {
+    let mut watch = match &*request.scope {
+        "key" => client.watch(request.key),
+        "children" => client.watch(request.key).children(),
+        "subtree" => client.watch(request.key).subtree(),
+        other => return Err(invalid(format!("there is no scope {other}"))),
+    };
+    if let Some(Decimal(revision)) = request.start_revision {
+        watch = watch.from(Revision(revision));
+    }
+    let watch = watch.start().await?;
+    if request.unread == Some(true) {
+        return Ok(opened(Resource::UnreadWatch { _stream: Mutex::new(watch) }, stream::empty().boxed()));
+    }
+    let changes = watch.try_filter(|changes| std::future::ready(!changes.is_progress()));
+    Ok(opened(Resource::Stream, changes.map_ok(|changes| json::changes(&changes)).boxed()))
+}
+
+fn cache(reflector: Reflector) -> Outcome {
+    let (cache, mut reported_reloads) = (reflector.clone(), 0);
+    let events = reflector.changes().map_ok(move |_| {
+        let reloads = cache.reloads();
+        let reset = std::mem::replace(&mut reported_reloads, reloads) != reloads;
+        json!({"event": "changed", "revision": cache.revision().to_string(), "reset": reset})
+    });
+    opened(Resource::Cache(reflector), events.boxed())
+}
+
+async fn register(client: &Client, request: request::Register) -> Result<Outcome> {
+    let instance = Instance::new(request.service, request.instance).address(request.address).port(request.port);
+    let mut instance = request.tags.into_iter().flatten().fold(instance, Instance::tag);
+    if let Some(zone) = request.zone {
+        instance = instance.zone(zone);
+    }
+    if let Some(weight) = request.weight {
+        instance = instance.weight(weight);
+    }
+    let mut register = client.register(instance);
+    if let Some(ttl_ms) = request.ttl_ms {
+        register = register.ttl(Duration::from_millis(ttl_ms));
+    }
+    let registration = register.await?;
+    let states = stream::unfold((registration.subscribe(), None), |(mut status, last)| async move {
+        let state = status.wait_for(|status| Some(status.state) != last).await.ok()?.state;
+        Some((Ok(json!({"event": "state", "state": json::name(&state)})), (status, Some(state))))
+    });
+    Ok(opened(Resource::Registration(registration), states.boxed()))
+}
