@@ -7,7 +7,6 @@
 
 use std::ffi::OsString;
 use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -143,13 +142,9 @@ impl Connection {
         let file = |option: &str| self.values.get(option).map(PathBuf::from).filter(|file| file.is_file());
         let builder = match (&self.credentials, file("password-file"), file("token-file")) {
             (Credentials::None, ..) => builder,
-            (Credentials::User { name, .. }, Some(file), _) => builder.user_with(name, move || {
-                prompt::from_file(&file).map_err(|failure| io::Error::other(failure.to_string()))
-            }),
+            (Credentials::User { name, .. }, Some(file), _) => builder.user_with_file(name, file),
             (Credentials::User { name, password }, None, _) => builder.user(name, password),
-            (Credentials::Token(_), _, Some(file)) => {
-                builder.token_with(move || token_of(&file).map_err(|failure| io::Error::other(failure.to_string())))
-            }
+            (Credentials::Token(_), _, Some(file)) => builder.token_file(file),
             (Credentials::Token(token), _, None) => builder.token(token),
         };
         Ok(match &self.tls {

@@ -11,6 +11,7 @@ use futures::StreamExt;
 use quorate::{Client, Key, Leader, Leadership};
 use serde_json::{Value as Json, json};
 
+use super::fence::ELECTION_VARIABLES;
 use super::hold::{self, HeldCommand, environment_value};
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -22,7 +23,8 @@ use crate::signals::{self, Signals};
 pub const EXAMPLES: &str = "\
 The command gets four variables: QUORATE_ENDPOINTS, QUORATE_ELECTION_NAME, QUORATE_ELECTION_KEY and
 QUORATE_ELECTION_TERM. The term is a fencing token, which is larger for every new leader. Without a
-command, quorate prints the term and leads until Ctrl-C.
+command, quorate prints the term and leads until Ctrl-C. put, delete and txn with --fence write only
+while this candidate leads.
 
 quorate forwards signals to the command and all processes that it started. When the last of them has
 ended, the next candidate leads. If the leadership is lost, the terminal is closed or quorate is killed,
@@ -114,10 +116,11 @@ async fn lead(
         hold::end(session).await;
         return Err(failure);
     }
+    let [key, term] = ELECTION_VARIABLES;
     let mut environment = vec![
         ("QUORATE_ELECTION_NAME", environment_value(args.name.as_bytes())),
-        ("QUORATE_ELECTION_KEY", environment_value(leadership.key())),
-        ("QUORATE_ELECTION_TERM", leadership.term().to_string().into()),
+        (key, environment_value(leadership.key())),
+        (term, leadership.term().to_string().into()),
     ];
     environment.extend(connection.environment());
     let ended = args.command.run(environment, leadership.lost(), signals, async || {}).await;

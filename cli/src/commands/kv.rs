@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures::TryStreamExt as _;
-use quorate::{Client, Key, LeaseId, Path, Range, Revision};
+use quorate::{Client, Key, LeaseId, Path, Put, Range, Revision};
 use quorate_member::discovery;
 use serde_json::json;
 
+use super::fence::FenceArgs;
 use super::paged;
 use crate::candidates;
 use crate::failure::Failure;
@@ -75,7 +76,7 @@ impl ReadArgs {
 
 pub const PUT_EXAMPLES: &str = "\
 VALUE is the value itself, @FILE for the content of a file, - for stdin, or @@text for the text \"@text\".
-Exit code 4 if an --if-… condition does not hold.
+Exit code 4 if an --if-… condition does not hold, 8 if the lock of --fence is lost.
 
 Examples:
   quorate put /config/db/url postgres://db:5432
@@ -84,7 +85,8 @@ Examples:
   quorate put /workers/7 10.0.0.7:80 --ttl 30s        deleted after 30 s
   quorate put /workers/7 10.0.0.7:80 --lease 6f3a…    deleted when the lease ends
   quorate put /config/db/url x --if-revision 42       only if the key has not changed since revision 42
-  quorate put /queue/job data --sequential            prints the new key";
+  quorate put /queue/job data --sequential            prints the new key
+  quorate lock backup -- quorate put /last x --fence  only while the lock is held";
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
@@ -122,10 +124,13 @@ pub struct PutArgs {
     /// Also print the previous value
     #[arg(long)]
     pub previous: bool,
+    #[command(flatten)]
+    pub fence: FenceArgs,
 }
 
 pub const DELETE_EXAMPLES: &str = "\
-Exit code 3 if there is nothing to delete (see --ignore-missing), 4 if a condition does not hold.
+Exit code 3 if there is nothing to delete (see --ignore-missing), 4 if a condition does not hold,
+8 if the lock of --fence is lost.
 Up to 10000 keys are deleted in one revision. More keys are deleted in pages, so that other clients may see a part of
 them. If the command is interrupted, repeat it.
 
@@ -158,6 +163,8 @@ pub struct DeleteArgs {
     /// Succeed even if there is nothing to delete
     #[arg(long)]
     pub ignore_missing: bool,
+    #[command(flatten)]
+    pub fence: FenceArgs,
 }
 
 pub async fn get(args: GetArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -211,8 +218,9 @@ async fn get_prefix(args: GetArgs, client: &Client, output: Output) -> Result<()
 }
 
 pub async fn put(args: PutArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let fences = args.fence.fences()?;
     let value = args.value.read()?;
-    let mut call = client.put(&args.key, value.clone());
+    let mut call = fences.into_iter().fold(client.put(&args.key, value.clone()), Put::fence);
     if let Some(lease) = args.lease {
         call = call.lease(lease);
     }
@@ -293,7 +301,7 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
     if let Some(revision) = args.if_revision {
         call = call.expect_revision(Revision(revision));
     }
-    let deleted = paged::delete(call, range, client).await?;
+    let deleted = paged::delete(call, range, &args.fence.fences()?, client).await?;
     let revision = deleted.revision;
     if deleted.keys == 0 && !args.ignore_missing {
         return Err(missing(&args.key, client, "--recursive deletes everything below it").await);

@@ -10,6 +10,7 @@ use clap::Args;
 use quorate::{Client, Contender, Key, Lock, LockGuard, LockInfo, LockMode, Token};
 use serde_json::{Value as Json, json};
 
+use super::fence::LOCK_VARIABLES;
 use super::hold::{self, HeldCommand, environment_value};
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -22,6 +23,7 @@ pub const EXAMPLES: &str = "\
 The command gets four variables: QUORATE_ENDPOINTS, QUORATE_LOCK_NAME, QUORATE_LOCK_KEY and
 QUORATE_LOCK_TOKEN. The token is a fencing token, which is larger for every new holder. A system
 that the command writes to should refuse tokens that are smaller than the largest it has seen.
+put, delete and txn with --fence write only while the lock is held.
 Without a command, quorate prints the token and holds the lock until Ctrl-C.
 
 quorate forwards signals to the command and all processes that it started. It releases the lock when the
@@ -102,10 +104,11 @@ async fn hold_lock(args: &LockArgs, client: &Client, connection: &Connection, ou
         hold::end(session).await;
         return Err(failure);
     }
+    let [key, token] = LOCK_VARIABLES;
     let mut environment = vec![
         ("QUORATE_LOCK_NAME", environment_value(guard.name())),
-        ("QUORATE_LOCK_KEY", environment_value(guard.key())),
-        ("QUORATE_LOCK_TOKEN", guard.token().to_string().into()),
+        (key, environment_value(guard.key())),
+        (token, guard.token().to_string().into()),
     ];
     environment.extend(connection.environment());
     let ended = args.command.run(environment, guard.lost(), &mut signals, async || {}).await;

@@ -13,6 +13,7 @@ pub mod completions;
 pub mod demo;
 pub mod doctor;
 pub mod elect;
+pub mod fence;
 pub mod grants;
 pub mod hold;
 pub mod import;

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use quorate::{Client, Delete, Error, Key, KeyValue, Range, Reason, Revision, Txn};
+use quorate::{Client, Delete, Error, Fence, Key, KeyValue, Range, Reason, Revision, Txn};
 
 use crate::failure::Failure;
 use crate::input::prefix_below;
@@ -33,15 +33,21 @@ pub fn is_too_large(error: &Error) -> bool {
     error.reason() == Some(Reason::TooLarge)
 }
 
-/// Runs `delete`. While that is too much for one transaction, deletes the keys of `range` page by page.
-pub async fn delete(delete: Delete, range: Range, client: &Client) -> Result<Changed, Failure> {
+/// Runs `delete`. While that is too much for one transaction, deletes the keys of `range` page by page. Each
+/// write has the fences.
+pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Client) -> Result<Changed, Failure> {
+    let fenced = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence);
+    let failure = |error: Error, keys: u64| match error.into() {
+        Failure::Lost(text) if keys > 0 => Failure::Lost(format!("{keys} keys were deleted, and then {text}")),
+        failure => failure,
+    };
     let mut progress = Progress::new();
     let mut keys = 0;
     loop {
-        match delete.clone().await {
+        match fenced(delete.clone()).await {
             Err(error) if is_too_large(&error) => {}
             answer => {
-                let answer = answer?;
+                let answer = answer.map_err(|error| failure(error, keys))?;
                 return Ok(Changed { keys: keys + answer.deleted, revision: answer.header.revision });
             }
         }
@@ -52,10 +58,10 @@ pub async fn delete(delete: Delete, range: Range, client: &Client) -> Result<Cha
         loop {
             let page = range.clone().keys_only().page_size(page_size).page().await?;
             let (Some(first), Some(last), true) = (page.kvs.first(), page.kvs.last(), page.more) else { break };
-            match client.delete_range(&first.key, Key::after(&last.key)).await {
+            match fenced(client.delete_range(&first.key, Key::after(&last.key))).await {
                 Ok(answer) => keys += answer.deleted,
                 Err(error) if is_too_large(&error) && page_size > 1 => page_size /= 2,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(failure(error, keys)),
             }
             progress.show(|| format!("{keys} keys deleted"));
         }

@@ -54,13 +54,12 @@ async fn a_member_refuses_clients_before_it_runs_out_of_files() {
 
     // A database may close a file, which leaves room for one more client.
     let clients = std::cell::RefCell::new(clients);
-    // A client that sees the end of the connection before the reason reports only that.
-    until("the member to refuse a client with a reason", || async {
+    let error = until("the member to refuse a client", || async {
         clients.borrow_mut().extend(served(address));
-        let error = of(full).get("/a").await.err().ok_or("it is served")?.to_string();
-        if error.contains("use another member") { Ok(()) } else { Err(error) }
-    })
-    .await;
+        of(full).get("/a").await.err().ok_or("it is served")
+    });
+    let error = error.await.to_string();
+    assert!(error.contains("use another member"), "{error}");
     let after = of(&cluster.endpoints());
     for n in 0..40 {
         before.put(format!("/b/{n}"), vec![7; 1 << 20]).await.unwrap();

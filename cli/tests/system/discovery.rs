@@ -106,3 +106,30 @@ async fn an_instance_can_be_found_updated_drained_and_removed() {
     known(&client, &[]).await;
     assert!(!client.deregister("orders", "a").await.unwrap());
 }
+
+/// The first registration has not noticed its successor, because its next heartbeat is minutes away.
+#[tokio::test]
+async fn deregistering_leaves_a_successor_with_the_same_id() {
+    let cluster = Cluster::start(1).await;
+    let (client, ttl) = (cluster.client().await, Duration::from_mins(30));
+    let first = client.register(instance("a")).ttl(ttl).await.unwrap();
+    assert!(client.deregister("orders", "a").await.unwrap());
+    let successor = client.register(instance("a").port(2)).ttl(ttl).await.unwrap();
+    assert!(!first.deregister().await.unwrap());
+    assert!(successor.deregister().await.unwrap());
+}
+
+#[tokio::test]
+async fn a_pick_goes_by_weight_and_prefers_the_zone_of_the_caller() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    assert_eq!(client.service("orders").instances().await.unwrap().pick(), None);
+    for (id, zone, weight) in [("heavy", "east", 900), ("light", "west", 100)] {
+        drop(client.register(instance(id).zone(zone).weight(weight)).permanent().await.unwrap());
+    }
+    for (zone, expected) in [("west", 1_000..=1_000), ("east", 0..=0), ("north", 30..=200), ("", 30..=200)] {
+        let orders = client.service("orders").zone(zone).instances().await.unwrap();
+        let light = (0..1_000).filter(|_| orders.pick().unwrap().id == "light").count();
+        assert!(expected.contains(&light), "{zone}: {light}");
+    }
+}

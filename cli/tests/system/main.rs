@@ -17,6 +17,7 @@ mod discovery;
 mod documents;
 mod emptied;
 mod examples;
+mod fences;
 mod holding;
 mod keys;
 mod operations;

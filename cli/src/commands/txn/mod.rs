@@ -11,10 +11,11 @@ use std::io::IsTerminal;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate::{Client, Compare, Op, OpResult, Txn, TxnResponse};
+use quorate::{Client, Compare, Op, OpResult, Txn, TxnCall, TxnResponse};
 use serde_json::{Value as Json, json};
 
 use self::language::{Condition, PutLease, Script, Statement};
+use super::fence::FenceArgs;
 use super::kv::note_if_hidden;
 use crate::failure::Failure;
 use crate::input::Value;
@@ -43,7 +44,8 @@ A VALUE means the same as in quorate put: the word itself, @FILE for the content
 @@text for the text "@text". A quoted VALUE is always the text itself.
 
 All changes happen in one revision, or none does. Exit code 0 if all compares held, 4 if a compare
-did not hold; then the else part has run, if there is one.
+did not hold; then the else part has run, if there is one. Exit code 8 if the lock of --fence
+is lost; then neither part has run.
 
 Examples:
   printf 'compare missing /lock\nput /lock me ttl=30s\nelse\nget /lock\n' | quorate txn
@@ -54,13 +56,16 @@ pub struct TxnArgs {
     /// File with the transaction; - for stdin
     #[arg(default_value = "-")]
     pub file: OsString,
+    #[command(flatten)]
+    pub fence: FenceArgs,
 }
 
 pub async fn run(args: TxnArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let fences = args.fence.fences()?;
     let text = read(&args.file)?;
     let script = language::parse(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     let transaction = transaction(&script, client, args.file == "-")?;
-    let answer = client.txn(transaction).await?;
+    let answer = fences.into_iter().fold(client.txn(transaction), TxnCall::fence).await?;
     let printed = if output.is_json() { output.json(&json_of(&answer)) } else { print(&answer, output) };
     printed?;
     if answer.succeeded {

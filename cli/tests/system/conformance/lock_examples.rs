@@ -35,7 +35,7 @@ while [ -e "$here/working" ]; do sleep 0.1; done
 async fn the_go_example_is_safe() {
     turn::alone();
     foreign::install().await;
-    let example = Example::new("clients.md", "concurrency.NewMutex", "main.go", "./backup").await;
+    let example = Example::new("etcd-clients.md", "concurrency.NewMutex", "main.go", "./backup").await;
     for file in ["go.mod", "go.sum"] {
         fs::copy(foreign::root().join("tests/conformance/go").join(file), example.path(file)).unwrap();
     }
@@ -49,7 +49,8 @@ async fn the_go_example_is_safe() {
 #[ignore = "slow: needs Node"]
 async fn the_node_example_is_safe() {
     foreign::install().await;
-    let example = Example::new("clients.md", "execFileSync", "backup.mjs", "quorate lock backup -- node backup.mjs");
+    let example =
+        Example::new("etcd-clients.md", "execFileSync", "backup.mjs", "quorate lock backup -- node backup.mjs");
     let example = example.await;
     std::os::unix::fs::symlink(foreign::installed().join("node/node_modules"), example.path("node_modules")).unwrap();
     example.is_safe().await;
@@ -60,12 +61,12 @@ async fn the_node_example_is_safe() {
 async fn the_python_example_is_safe() {
     foreign::install().await;
     let command = "quorate lock backup -- python backup.py";
-    Example::new("clients.md", "subprocess.run", "backup.py", command).await.is_safe().await;
+    Example::new("etcd-clients.md", "subprocess.run", "backup.py", command).await.is_safe().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_example_is_safe() {
-    Example::new("locks.md", "$QUORATE_LOCK_TOKEN", "example.sh", "bash example.sh").await.is_safe().await;
+    Example::new("locks.md", "./backup.sh && quorate put", "example.sh", "bash example.sh").await.is_safe().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +83,7 @@ async fn the_curl_example_is_safe() {
 #[test]
 fn the_pages_for_clients_have_no_other_lock_examples() {
     let has_lock = |block: &&String| block.to_lowercase().replace("block", "").contains("lock");
-    for (document, tested) in [("clients.md", 3), ("http.md", 1)] {
+    for (document, tested) in [("etcd-clients.md", 3), ("http.md", 1)] {
         assert_eq!(blocks(document).iter().filter(has_lock).count(), tested, "{document}");
     }
 }
