@@ -238,8 +238,8 @@ impl Adapter {
                 (None, Some(end)) => return Err(format!("expected {what}, but {end}").into()),
                 (None, None) => {}
             }
-            let changed = tokio::time::timeout_at(deadline, changes.changed()).await;
-            ensure!(changed.is_ok(), "expected within {PATIENCE:?}: {what}");
+            let woken = tokio::time::timeout_at(deadline, changes.changed()).await;
+            ensure!(woken.is_ok(), "expected within {PATIENCE:?}: {what}");
         }
     }
 

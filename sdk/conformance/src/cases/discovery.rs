@@ -53,13 +53,13 @@ pub async fn moving_instance(scene: &mut Scene) -> Outcome {
     ensure!(is_whole(&before), "expected the instance as it was registered and reported, but got {before:?}");
 
     // The member dies. The next one stops answering, but would see a half-close.
-    let dead = proxy.request_of(REGISTER, &[]).await?.port;
-    proxy.take_down(&[dead]).await?;
-    let deaf = proxy.request_of(REGISTER, &[dead]).await?.port;
+    let killed = proxy.request_of(REGISTER, &[]).await?.port;
+    proxy.take_down(&[killed]).await?;
+    let deaf = proxy.request_of(REGISTER, &[killed]).await?.port;
     proxy.inject(
         move |message| if message.answers(REGISTER) && message.port == deaf { Verdict::Lose } else { Verdict::Pass },
     );
-    let last = proxy.request_of(REGISTER, &[dead, deaf]).await?;
+    let last = proxy.request_of(REGISTER, &[killed, deaf]).await?;
     let has_heartbeat =
         async || Ok(proxy.requests(|message| message.is(REGISTER) && message.port == last.port).len() > 1);
     eventually("a heartbeat at the third member", has_heartbeat).await?;

@@ -69,8 +69,8 @@ async fn cut_transaction(scene: &Scene, adapter: &Adapter, watch: u64) -> Outcom
     let after = scene.put("/w/after", "").await?;
     let changes = next_changes(adapter, watch, revision).await?;
     scene.proxy.ensure_injected()?;
-    let changed: Value = changes.as_array().into_iter().flatten().map(|change| change["key"].clone()).collect();
-    same("the keys of a transaction that was cut", &changed, &json!(keys))?;
+    let delivered: Value = changes.as_array().into_iter().flatten().map(|change| change["key"].clone()).collect();
+    same("the keys of a transaction that was cut", &delivered, &json!(keys))?;
     same("its values", &changes, &vec![json!({"value": hex("x").repeat(VALUE_BYTES)}); 3].into())?;
     next_changes(adapter, watch, after).await.map(drop)
 }

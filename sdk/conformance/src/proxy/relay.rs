@@ -103,11 +103,8 @@ async fn relay(
         };
         let Some(payload) = payload else {
             if let Some(answers) = answers.as_mut().filter(|_| !is_request) {
-                if lost_answer {
-                    caller.reset().await;
-                    return Ok(CallEnd::Keep);
-                }
-                return caller.end(answers.stream.trailers().await?.unwrap_or_default());
+                let trailers = answers.stream.trailers().await?.unwrap_or_default();
+                return if lost_answer { Ok(caller.stay_open().await) } else { caller.end(trailers) };
             }
             requests = None;
             if !lost_request {
@@ -162,6 +159,12 @@ impl Caller {
             None => drop(self.respond.send_response(grpc_response(trailers), true)?),
         }
         Ok(CallEnd::Keep)
+    }
+
+    /// Sends nothing more, until the client gives up.
+    async fn stay_open(mut self) -> CallEnd {
+        self.reset().await;
+        CallEnd::Keep
     }
 
     async fn reset(&mut self) -> Reason {
