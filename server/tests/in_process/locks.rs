@@ -146,16 +146,9 @@ async fn an_acquire_that_times_out_leaves_the_queue() {
     let server = TestServer::single().await;
     let lease = grant(&server, 60_000).await;
     acquire(&server, "l", lease, 1).await.unwrap();
-    // The member normally confirms in time that the call has left the queue. A slow machine may need several attempts.
-    let mut happened = Happened::Unknown;
-    while happened != Happened::No {
-        let request = v1::AcquireRequest { wait_ms: 100, ..lock_support::acquire_request("l", lease, 2) };
-        let status = lock_support::lock(&server).acquire(request).await.unwrap_err();
-        let detail = detail(&status);
-        happened = detail.happened();
-        let kind = if happened == Happened::No { Kind::LockBusy } else { Kind::Deadline };
-        assert_eq!(detail.kind(), kind, "{status}");
-    }
+    let request = v1::AcquireRequest { wait_ms: 100, ..lock_support::acquire_request("l", lease, 2) };
+    let busy = detail(&lock_support::lock(&server).acquire(request).await.unwrap_err());
+    assert_eq!((busy.kind(), busy.happened()), (Kind::LockBusy, Happened::No));
     let answer = answered_in_time(async || {
         let began = Instant::now();
         let request = with_timeout(lock_support::acquire_request("l", lease, 3), "800m");
@@ -437,6 +430,24 @@ async fn nested_lock_names_and_invalid_requests_are_refused() {
     for request in wrong {
         let status = lock_support::lock(&server).acquire(request.clone()).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{request:?}: {status}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_that_is_shorter_than_a_write_gets_a_free_lock_and_finds_a_taken_one_busy() {
+    let server = TestServer::single().await;
+    let acquire = async |name: String, acquire_id| {
+        let request = v1::AcquireRequest { name: name.into(), acquire_id, wait_ms: 1, ..Default::default() };
+        v1::lock_client::LockClient::new(server.channel()).acquire(request).await
+    };
+    // Many calls at once, so that each write takes longer than the wait.
+    let all = |acquire_id| futures::future::join_all((0..100).map(move |each| acquire(format!("l{each}"), acquire_id)));
+    for held in all(1).await {
+        held.unwrap();
+    }
+    for refused in all(2).await {
+        assert_eq!(detail(&refused.unwrap_err()).kind(), Kind::LockBusy);
     }
     server.stop().await;
 }

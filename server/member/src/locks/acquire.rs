@@ -106,6 +106,9 @@ impl Acquiring<'_> {
             why = self.wait.interrupted(&call.member) => {
                 return Err(self.interrupted(why, Some(contender)).await);
             }
+            () = due::at(self.wait.wait_until) => {
+                return Err(self.interrupted(Interrupted::Waited, Some(contender)).await);
+            }
         };
         match waited {
             Ok(held) => {

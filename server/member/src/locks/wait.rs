@@ -14,7 +14,7 @@ pub struct LockWait {
     pub deadline: Option<Instant>,
     /// The contender must be written by this time. `None`: writing it may take as long as the wait.
     pub placed_by: Option<Instant>,
-    /// The call fails as busy at this time.
+    /// A contender that waits in the queue fails as busy at this time. Its write goes on, so a short wait gets a free lock.
     pub wait_until: Option<Instant>,
     /// The call ends when this member loses contact with the leader, so that the caller goes to another member.
     pub needs_leader: bool,
@@ -44,14 +44,13 @@ impl LockWait {
         self.as_of
     }
 
-    /// Completes when the call must not wait any longer. Safe to drop.
+    /// Completes when the call must end, whatever it waits for. Safe to drop.
     pub(super) async fn interrupted(&self, member: &Arc<Member>) -> Interrupted {
         let mut contact = member.hub.contact_lost();
         tokio::select! {
             biased;
             () = member.closing() => Interrupted::Closing,
             () = due::at(self.deadline) => Interrupted::Deadline,
-            () = due::at(self.wait_until) => Interrupted::Waited,
             // An error means that the hub is gone, and the member with it.
             _ = contact.wait_for(|lost| *lost), if self.needs_leader => Interrupted::ContactLost,
         }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::runtime::due;
 use quorate_member::locks::LockWait;
 use quorate_member::{Call, new_lease_id};
 use quorate_proto::{Key, LeaseId, Revision};
@@ -79,6 +80,7 @@ pub fn wait<T>(call: &Call, request: &Request<T>, wait_ms: u64) -> Result<LockWa
     let mut wait = LockWait::new(call.member(), deadline::of_wait(request.metadata())?);
     if wait_ms > 0 {
         wait.wait_until = Instant::now().checked_add(Duration::from_millis(wait_ms));
+        wait.placed_by = wait.wait_until.map(|until| until.max(due::default()));
     }
     Ok(wait)
 }
