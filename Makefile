@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
 
 help:
 	@echo "make demo    build, then show a three-member cluster at work on this machine"
@@ -17,6 +17,9 @@ help:
 	@echo "make check   the quick tests: units, rules, members in one process, a few simulated runs"
 	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
 	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root"
+	@echo "make sdk     build the wheel, the npm tarball and the jar in $(CARGO_TARGET_DIR)/sdk/*/dist"
+	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
+	@echo "make bench-sdk  compare each library with its bare stub"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
@@ -65,15 +68,38 @@ test: check
 	$(TEST) --test system --test faults -- --test-threads 6
 	$(TEST) --doc
 
-# A clone has no programs of released versions. Without them the test of upgrades is left out, and the last line says so.
+# A clone has no programs of released versions. Without them two tests are left out, and the last line says so.
 RELEASED = ../shared/released/*/quorate.xz
-UNRUNNABLE = $(if $(wildcard $(RELEASED)),,a_rolling_upgrade_fails_no_retryable_request)
+UNRUNNABLE = $(if $(wildcard $(RELEASED)),,a_rolling_upgrade_fails_no_retryable_request only_the_holder_writes_at_a_released_member)
 
-test-slow: foreign
+test-slow: foreign test-sdk
 	@scripts/announce-build
 	$(TEST) --no-run
 	$(TEST) --tests -- --ignored --test-threads 6 $(addprefix --skip ,$(UNRUNNABLE))
-	$(if $(UNRUNNABLE),@echo "warning: NOT RUN: $(UNRUNNABLE) needs a released program as $(RELEASED)" >&2)
+	$(if $(UNRUNNABLE),@echo "warning: NOT RUN, for lack of a released program as $(RELEASED): $(UNRUNNABLE)" >&2)
+
+# Each library has a Makefile with the same targets: sdk/README.md.
+LANGUAGES ?= python go typescript java
+SDK = $(abspath $(CARGO_TARGET_DIR))/sdk
+each_library = scripts/setup sdk && for language in $(LANGUAGES); do \
+	$(MAKE) -C sdk/$$language $(1) OUT=$(SDK)/$$language QUORATE_BIN=$(abspath $(BIN)) || exit; done
+
+sdk:
+	@$(call each_library,package)
+
+# The Rust library also works with members that know no fence, which the others must refuse.
+test-sdk: setup
+	@scripts/announce-build
+	$(CARGO) build --locked --workspace --bin quorate --bin quorate-conformance --bin quorate-adapter
+	@$(call each_library,verify test test-install adapter)
+	$(BIN)-conformance --quorate $(BIN) --adapter rust=$(BIN)-adapter --known-failure rust/old-member \
+		$(foreach language,$(LANGUAGES),--adapter $(language)=$(SDK)/$(language)/adapter) \
+		$(if $(filter python,$(LANGUAGES)),--planted python=$(SDK)/python/adapter)
+
+bench-sdk: build
+	$(CARGO) build --locked --workspace --example put_overhead
+	$(CARGO_TARGET_DIR)/debug/examples/put_overhead
+	@$(call each_library,bench)
 
 restart: build
 	$(CARGO) build --locked --workspace --examples
