@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 const LINES_MAX: usize = 500;
 
 /// The folders with code.
-const CODE: [&str; 9] = ["proto", "server", "client", "checkers", "chaos", "cli", "tests", "bench", "examples"];
+const CODE: [&str; 10] = ["proto", "server", "client", "sdk", "checkers", "chaos", "cli", "tests", "bench", "examples"];
 
 /// Phrases that replace a noun. Write the noun instead: the key, the member, the lock holder, the caller.
 const PHRASES: [&str; 9] = [
@@ -33,7 +33,7 @@ fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in entries {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if name.starts_with('.') || name.starts_with("target") {
+        if name.starts_with('.') || name.starts_with("target") || name == "node_modules" {
             continue;
         }
         if path.is_dir() { walk(&path, found) } else { found.push(path) }
@@ -145,9 +145,10 @@ fn is_crate_root(path: &Path) -> bool {
     let shown = shown.strip_prefix("server/").filter(|rest| rest.starts_with("state/tests/")).unwrap_or(&shown);
     let parts: Vec<_> = shown.split('/').collect();
     match parts.as_slice() {
-        [krate @ .., "src", "lib.rs" | "main.rs"] => root().join(krate.join("/")).join("Cargo.toml").exists(),
+        [krate @ .., "src", "lib.rs" | "main.rs"] | [krate @ .., "src", "bin", _] => {
+            root().join(krate.join("/")).join("Cargo.toml").exists()
+        }
         [_, "build.rs"]
-        | [_, "src", "bin", _]
         | [_, "tests" | "benches" | "examples", _]
         | ["examples", _]
         | [_, "tests" | "benches" | "examples", _, "main.rs"] => true,
@@ -238,6 +239,18 @@ fn comments_and_documents_name_the_things_they_are_about() {
         }
     }
     report("write the noun instead of these phrases", &wrong);
+}
+
+/// The tests of each library run the first example of its own README.
+#[test]
+fn the_manual_shows_the_tested_examples_of_the_libraries() {
+    let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
+    for (document, library, fence) in
+        [("README.md", "python", "```python\n"), ("docs/clients.md", "typescript", "```ts\n")]
+    {
+        let example = |text: String| text.split(fence).nth(1).unwrap().split_once("```").unwrap().0.to_owned();
+        assert_eq!(example(read(document)), example(read(&format!("sdk/{library}/README.md"))), "{document}");
+    }
 }
 
 /// The last column of docs/bugs.md names tests.
