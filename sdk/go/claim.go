@@ -10,11 +10,7 @@ import (
 	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
-const (
-	defaultLockTTL = 10 * time.Second
-	// A member's limit for the wait includes its write of the contender. With less time, even a free lock may be refused.
-	memberWaitMin = 100 * time.Millisecond
-)
+const defaultLockTTL = 10 * time.Second
 
 // claim is a request for a lock or a leadership.
 type claim struct {
@@ -39,14 +35,12 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 	var (
 		ttl       = cmp.Or(o.ttl, defaultLockTTL).Truncate(time.Millisecond)
 		requested = time.Now()
-		waitMin   = memberWaitMin
 		granted   *pb.AcquireResponse
 	)
 	failure := c.awaitGrant(ctx, o.wait, func(ctx context.Context, cn *conn) (err error) {
 		var waitMs uint64
 		if o.wait != nil {
-			waitMs = milliseconds(max(max(*o.wait, 0)-time.Since(requested), waitMin))
-			waitMin = min(2*waitMin, c.timeout)
+			waitMs = milliseconds(max(max(*o.wait, 0)-time.Since(requested), time.Millisecond))
 		}
 		granted, err = cl.ask(ctx, cn, milliseconds(ttl), waitMs)
 		return err
