@@ -18,7 +18,7 @@ def lose_answer(monkeypatch: pytest.MonkeyPatch, *refusals: Failure) -> None:
     send, failures = Connection.send, [Failure("broken", happened=Happened.UNKNOWN), *refusals]
 
     async def faulty(connection: Connection, io: Any, method: Any, *rest: Any) -> Any:
-        if not failures or method.name not in ("Kv/Put", "Kv/Txn"):
+        if not failures or method.name not in ("Kv/Put", "Kv/Txn", "Election/Proclaim"):
             return await send(connection, io, method, *rest)
         if len(failures) > len(refusals):
             await send(connection, io, method, *rest)
@@ -48,6 +48,17 @@ def test_a_repetition_through_a_lost_guard_tells_the_outcome(
     assert guard.wait_lost()
     repeated = guard.put("/t/a", "1", write_id=raised.value.write_id)
     assert [kv.mod_revision for kv in q.scan("/t/a")] == [repeated.revision]
+
+
+def test_no_refusal_removes_the_doubt_of_a_write_without_an_id(
+    q: quorate.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leadership = q.campaign("/t/election")
+    lose_answer(monkeypatch, Failure("lost", Kind.REACQUIRE, "LOCK_LOST", temporary=False))
+    with pytest.raises(quorate.OutcomeUnknown) as raised:
+        leadership.proclaim("new")
+    assert raised.value.kind is Kind.REACQUIRE
+    assert leadership.lost
 
 
 def test_a_replay_does_not_show_a_key_as_missing(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -258,8 +258,8 @@ class Call(Generic[M]):
         return response
 
     def _error(self, failure: Failure) -> QuorateError:
-        # Only the cluster's final word on the write itself removes a doubt.
-        undecided = failure.reason not in _DECISIONS
+        # Only the cluster's final word on the write itself removes a doubt. Without an id, there is no such word.
+        undecided = self._wire_id is None or failure.reason not in _DECISIONS
         if not self._writes:
             failure = replace(failure, happened=Happened.NO)
         elif self.in_doubt and undecided and failure.happened is Happened.NO:

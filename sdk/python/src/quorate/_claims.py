@@ -276,9 +276,10 @@ class Hold(Losable):
         """Awaits a fenced write. After its refusal, the hold is lost at once, and not only when its watch says so."""
         try:
             return await call
-        except LockLost:
-            with contextlib.suppress(Closed):
-                await self.runtime.call(io, self._refused())
+        except QuorateError as error:
+            if error.reason == LockLost.reason:
+                with contextlib.suppress(Closed):
+                    await self.runtime.call(io, self._refused())
             raise
 
     async def _refused(self) -> None:

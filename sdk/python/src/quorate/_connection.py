@@ -131,14 +131,13 @@ class Connection:
 
     async def send(self, io: Io, method: Method[M], request: Message, metadata: Metadata, timeout: float | None) -> M:
         """Makes one attempt of a unary call."""
-        response: M | None
         try:
             with gate:
                 unary = self._unary.get(method.name)
                 if not unary:
                     unary = self._unary[method.name] = self._stub(self._open().unary_unary, method)
                 outcome = (unary if io.blocks else unary.future)(request, timeout, metadata)
-            response = outcome if io.blocks else await self._result(io, outcome)
+            response: M | None = outcome if io.blocks else await self._result(io, outcome)
         except grpc.RpcError as error:
             raise self.failure_of(error) from None
         except ValueError:
