@@ -4,11 +4,13 @@ OUT ?= $(abspath ../../target/sdk/typescript)
 QUORATE_BIN ?= quorate
 export QUORATE_BIN
 
-WORK := $(OUT)/work
+# Node looks for a package in each parent of WORK. It finds the dependencies in LIBRARY, and the tools in OUT.
+LIBRARY := $(OUT)/library
+WORK := $(LIBRARY)/work
 BIN := $(OUT)/node_modules/.bin
 CODE := src test examples conformance bench eslint.config.js
 FILES := $(CODE) package.json tsconfig.json README.md
-PINS := package.json package-lock.json .npmrc
+LOCKS := package-lock.json tools/package-lock.json
 # admin.proto imports cluster.proto.
 PROTOS := $(patsubst %,quorate/v1/%.proto,admin auth cluster common discovery election kv lease lock watch)
 PRETTIER := $(BIN)/prettier --log-level warn $(CODE) '!src/gen'
@@ -17,6 +19,10 @@ STRIP_ADDRESSES := const file = process.argv[1]; \
 	const keep = (name, value) => (name === "funding" || name === "resolved" ? undefined : value); \
 	fs.writeFileSync(file, JSON.stringify(JSON.parse(fs.readFileSync(file), keep), null, 2) + "\n")
 
+# Installs the packages of the directory $(1) into $(2), unless they are there.
+install = mkdir -p $(2) && cd $(1) && pins="package.json package-lock.json .npmrc" && \
+	{ cat $$pins | cmp -s - $(2)/node_modules/.pins || { cp $$pins $(2) && cd $(2) && \
+	npm ci --ignore-scripts --prefer-offline --no-audit --loglevel=error && cat $$pins > node_modules/.pins; }; }
 stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --es_out=$(1) \
 	--es_opt=target=ts,import_extension=js $(PROTOS)
 
@@ -26,17 +32,17 @@ stubs = mkdir -p $(1) && protoc -I ../../proto --plugin=$(BIN)/protoc-gen-es --e
 # A change of any file or tool empties WORK, so the mark is that of exactly this code.
 verify: build
 	cd $(WORK) && { [ -e .linted ] || { $(PRETTIER) --check && $(BIN)/eslint --max-warnings 0 && touch .linted; }; }
-	! grep -n '://' package-lock.json || { echo "the lock file has addresses; run make format"; exit 1; }
+	! grep -n '://' $(LOCKS) || { echo "a lock file has addresses; run make format"; exit 1; }
 	rm -rf $(OUT)/stubs && $(call stubs,$(OUT)/stubs)
 	diff -r src/gen $(OUT)/stubs || { echo "the stubs are out of date; run make generate"; exit 1; }
 
 generate: tools
 	rm -rf src/gen && $(call stubs,src/gen)
 
-# .npmrc keeps download addresses out of the lock file. This also removes those of sponsors.
+# .npmrc keeps download addresses out of a lock file. This also removes those of sponsors.
 format: tools
 	$(PRETTIER) --write
-	node -e '$(STRIP_ADDRESSES)' package-lock.json
+	for lock in $(LOCKS); do node -e '$(STRIP_ADDRESSES)' $$lock || exit 1; done
 
 test: build
 	cd $(WORK) && node --test --test-reporter=spec --test-timeout=180000 dist/test/*.test.js
@@ -56,13 +62,11 @@ bench: build
 	node $(WORK)/dist/bench/bench.js
 
 tools:
-	@mkdir -p $(OUT)
-	@cat $(PINS) | cmp -s - $(OUT)/node_modules/.pins || { cp $(PINS) $(OUT) && \
-		(cd $(OUT) && npm ci --ignore-scripts --prefer-offline --loglevel=error) && \
-		cat $(PINS) > $(OUT)/node_modules/.pins; }
+	@$(call install,tools,$(OUT))
+	@$(call install,.,$(LIBRARY))
 
 # Compiles and checks the types, unless the last build had the same files and tools.
 build: tools
-	@sum=$$(find $(FILES) $(PINS) -type f | LC_ALL=C sort | xargs sha256sum | sha256sum); \
+	@sum=$$(find $(FILES) $(LOCKS) -type f | LC_ALL=C sort | xargs sha256sum | sha256sum); \
 	[ "$$sum" = "$$(cat $(WORK)/.sum 2>/dev/null)" ] || { rm -rf $(WORK) && mkdir $(WORK) && cp -R $(FILES) $(WORK) && \
-		(cd $(WORK) && echo tsc && $(BIN)/tsc) && echo "$$sum" > $(WORK)/.sum; }
+		(cd $(WORK) && echo tsc && $(LIBRARY)/node_modules/.bin/tsc) && echo "$$sum" > $(WORK)/.sum; }
