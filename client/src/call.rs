@@ -175,8 +175,13 @@ impl Run<'_> {
 
     /// Converts the error of one attempt into the error of the whole call.
     fn with_outcome(&self, error: Error) -> Error {
-        // A refusal of the credentials says nothing about an earlier attempt.
-        let says_nothing = matches!(error.reason(), Some(Reason::RequestExpired | Reason::Unauthenticated));
+        // Whether the refusal leaves open what an earlier attempt did.
+        let says_nothing = match error.reason() {
+            Some(Reason::RequestExpired | Reason::Unauthenticated) => true,
+            Some(Reason::InvalidArgument) => false,
+            // Without a write id, the member decides anew, and the state may have changed since.
+            _ => self.safety == Safety::Same,
+        };
         let decided = !error.is_temporary() && !matches!(error, Error::Deadline { .. }) && !says_nothing;
         let happened = match self.safety {
             Safety::Read => Happened::No,

@@ -132,7 +132,7 @@ impl Tls {
     }
 
     fn config(&self, texts: &Texts) -> Result<Arc<ClientConfig>> {
-        #[allow(deprecated, reason = "newer rustls prefers aws-lc-rs for post-quantum keys, which takes long to build")]
+        #[allow(deprecated, reason = "since 0.23.48, rustls prefers aws-lc-rs, which takes long to build")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = Arc::new(self.verifier(texts, &provider)?);
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

@@ -62,11 +62,18 @@ impl Service<http::Request<Body>> for ExplainedChannel {
         let (answer, goodbye) = (self.plain.call(request), Arc::clone(&self.goodbye));
         Box::pin(async move {
             answer.await.map_err(|error| match &*goodbye.lock() {
-                Some(reason) => Status::unavailable(format!("the connection was refused: {reason}")).into(),
-                None => error.into(),
+                Some(reason) if !names(&error, reason) => {
+                    Status::unavailable(format!("the connection was refused: {reason}")).into()
+                }
+                // The causes of the original error also say whether TLS is at fault.
+                _ => error.into(),
             })
         })
     }
+}
+
+fn names(error: &(dyn std::error::Error + 'static), reason: &str) -> bool {
+    std::iter::successors(Some(error), |&error| error.source()).any(|error| error.to_string().contains(reason))
 }
 
 /// Creates a channel that connects at its first request, and again after a failure. The URI of `endpoint` has the
@@ -232,7 +239,7 @@ mod tests {
             let builder = crate::Client::builder().connect_timeout(patience).probe(patience, patience);
             let endpoint = builder.endpoints([&server.address]).build().unwrap().state().endpoints.pick();
             let error = endpoint.error(&endpoint.kv().put(PutRequest::default()).await.unwrap_err());
-            assert!(error.is_temporary() && error.to_string().ends_with(": use another member"), "{error}");
+            assert!(error.is_temporary() && error.to_string().contains("use another member"), "{error}");
         }
     }
 

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind as WireKind};
 
+use super::{Run, Safety};
 use crate::fake::{Reply, Script, refusal, usual};
-use crate::{Client, ErrorKind, Happened, Member, Op, Reason, Txn};
+use crate::{Client, Error, ErrorKind, Happened, Member, Op, Reason, Txn};
 
 fn client_of(addresses: &[&String]) -> Client {
     Client::builder().endpoints(addresses).build().unwrap()
@@ -152,6 +153,21 @@ async fn a_later_refusal_does_not_undo_the_doubt() {
     let error = fake.client().put("/a", "1").deadline(Duration::from_millis(300)).await.unwrap_err();
     assert_eq!((error.kind(), error.happened()), (ErrorKind::RetrySameId, Happened::Unknown));
     assert_eq!(error.reason(), Some(Reason::NoQuorum), "{error}");
+}
+
+#[tokio::test]
+async fn a_refusal_says_nothing_about_an_earlier_attempt_without_a_write_id() {
+    let fake = Script::default().start();
+    let client = fake.client();
+    for (safety, reason, expected) in [
+        (Safety::Same, Reason::InstanceNotFound, Happened::Unknown),
+        (Safety::Same, Reason::InvalidArgument, Happened::No),
+        (Safety::Id, Reason::LockLost, Happened::No),
+    ] {
+        let (shared, after, deadline) = (client.state(), Duration::ZERO, tokio::time::Instant::now());
+        let run = Run { shared, safety, after, deadline, id: None, ambiguous: true, attempts: 1, last: None };
+        assert_eq!(run.with_outcome(Error::refused(reason, Happened::No, "", "")).happened(), expected, "{reason:?}");
+    }
 }
 
 #[tokio::test]
