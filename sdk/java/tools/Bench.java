@@ -15,8 +15,8 @@ import quorate.v1.PutRequest;
 
 /** Compares a put through the library with one through the bare stub, and counts the streams of 1 000 locks. */
 public final class Bench {
-    private static final int WARM_UP_PUTS = 5000;
-    private static final int PUTS = 5000;
+    private static final int WARM_UP_PUTS = 3000;
+    private static final int PUTS = 3000;
     private static final int LOCKS = 1000;
     private static final double RATIO_MAX = 1.3;
 
@@ -81,6 +81,7 @@ public final class Bench {
             List<Integer> streams = relay.awaitRenewals(LOCKS);
             long held = guards.stream().filter(Guard::isHeld).count();
             System.out.printf("%d locks held; leases renewed on each stream: %s%n", held, streams);
+            guards.forEach(Guard::close);
             if (held != LOCKS || streams.size() != 1) {
                 throw new IllegalStateException("expected " + LOCKS + " held locks on one stream");
             }

@@ -237,7 +237,8 @@ final class Call<Q, A> {
             used = id;
             if (!writes) {
                 happened = Happened.NO;
-            } else if (failure.nature() == Nature.REFUSED || failure.happened() == Happened.YES) {
+            } else if (failure.happened() == Happened.YES || (failure.nature() == Nature.REFUSED && used != null)) {
+                // Only with a write id does a refusal also speak for earlier attempts.
                 happened = failure.happened();
             } else {
                 happened = inDoubt || inFlight ? Happened.UNKNOWN : Happened.NO;

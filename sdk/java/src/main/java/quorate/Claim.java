@@ -24,9 +24,6 @@ final class Claim<Q, A> implements Core.Resource {
     /** A member's answer to a limited wait may arrive this much later than the limit. */
     private static final long ANSWER_SLACK_MS = 1000;
 
-    /** A member's limit also covers its write of the claim. So an attempt gets this time, doubled after each failure. */
-    private static final long WAIT_MIN_MS = 100;
-
     /** Most grants come sooner than this, and need no sentinel. */
     private static final long SENTINEL_AFTER_MS = 200;
 
@@ -206,9 +203,7 @@ final class Claim<Q, A> implements Core.Resource {
                 failed(Failure.of(error));
                 return;
             }
-            long leftMs = waitMs <= 0
-                    ? waitMs
-                    : Math.max(WAIT_MIN_MS << Math.min(failures, 4), waitMs - (Loop.nowMs() - asked.monotonicMs()));
+            long leftMs = waitMs <= 0 ? waitMs : Math.max(1, waitMs - (Loop.nowMs() - asked.monotonicMs()));
             // A gRPC deadline would end the position, so a waiting call has none.
             exchange = connection.unary(protocol.method(), protocol.request().apply(leftMs), token, 0);
             core.sentinels.add(connection, this);

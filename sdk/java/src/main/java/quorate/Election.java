@@ -31,8 +31,9 @@ public final class Election {
         return new Election(core, name, Arguments.positiveMillis(ttl, "the TTL"), waitMs);
     }
 
-    /** Limits a campaign, which has no limit by default. A limit below 100 ms counts as 100 ms. */
+    /** Limits a campaign, which has no limit by default. Zero wins only an election without a leader. */
     public Election waitFor(Duration limit) {
+        // A campaign cannot only try, and a wait of 0 has no limit.
         return new Election(core, name, ttlMs, Math.max(1, Arguments.millis(limit, "the wait")));
     }
 

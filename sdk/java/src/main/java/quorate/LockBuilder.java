@@ -54,7 +54,7 @@ public final class LockBuilder {
         return new LockBuilder(core, template.toBuilder().setOwnerBytes(Arguments.utf8(owner)), waitMs);
     }
 
-    /** Limits the wait. Zero only tries, and another limit below 100 ms counts as 100 ms. */
+    /** Limits the wait. Zero only tries. */
     public LockBuilder waitFor(Duration limit) {
         return new LockBuilder(core, template.toBuilder(), Arguments.millis(limit, "the wait"));
     }
