@@ -29,6 +29,8 @@ use crate::scene::Scene;
 
 /// Ends a case whose steps each succeed, but which makes no progress.
 const CASE_TIME_MAX: Duration = Duration::from_mins(3);
+/// A late loss shows for less than a second, which a busy machine may miss. So a planted fault gets several tries.
+const PLANT_TRIES: usize = 3;
 /// On a busy machine, the default timeouts would cause elections that no case has asked for.
 const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
 
@@ -86,7 +88,7 @@ async fn run_until_signal(arguments: &Arguments) -> Outcome {
 async fn run_all(runs: &[Run], jobs: usize) -> Outcome {
     let began = Instant::now();
     let shared = Cluster::start_with(3, &CALM_ELECTIONS).await;
-    let results = futures::stream::iter(runs.iter().enumerate()).map(|(number, run)| run_one(number, run, &shared));
+    let results = futures::stream::iter(runs).map(|run| run_one(run, &shared));
     let failed: Vec<&str> = results.buffer_unordered(jobs).filter_map(std::future::ready).collect().await;
     println!("{} of {} cases ended as expected, in {:.0?}", runs.len() - failed.len(), runs.len(), began.elapsed());
     ensure!(failed.is_empty(), "these cases failed: {}", failed.join(" "));
@@ -94,11 +96,15 @@ async fn run_all(runs: &[Run], jobs: usize) -> Outcome {
 }
 
 /// Prints the result, and returns the name of the run if it has failed.
-async fn run_one<'a>(number: usize, run: &'a Run, shared: &Cluster) -> Option<&'a str> {
+async fn run_one<'a>(run: &'a Run, shared: &Cluster) -> Option<&'a str> {
     let (began, transcript) = (Instant::now(), Transcript::new());
     let case = async {
-        let mut scene = Scene::new(number, &run.programs, shared, transcript.clone()).await?;
-        (run.case.run)(&mut scene).await
+        let tries = if matches!(run.expected, Expected::Finding(_)) { PLANT_TRIES } else { 1 };
+        for _ in 0..tries {
+            let mut scene = Scene::new(&run.programs, shared, transcript.clone()).await?;
+            (run.case.run)(&mut scene).await?;
+        }
+        Outcome::Ok(())
     };
     let failure = match tokio::time::timeout(CASE_TIME_MAX, AssertUnwindSafe(case).catch_unwind()).await {
         Ok(Ok(outcome)) => outcome.err().map(|error| error.to_string()),

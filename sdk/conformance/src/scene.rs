@@ -5,6 +5,7 @@
 //!   compacts nor stops a member there.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate::{Client, KeyValue, LeaseId, Op, Revision, Txn};
 use quorate_tests::cluster::Cluster;
@@ -36,12 +37,9 @@ pub struct Scene {
 }
 
 impl Scene {
-    pub async fn new(
-        number: usize,
-        programs: &[Program],
-        shared: &Cluster,
-        transcript: Arc<Transcript>,
-    ) -> Outcome<Self> {
+    pub async fn new(programs: &[Program], shared: &Cluster, transcript: Arc<Transcript>) -> Outcome<Self> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let (store, proxy) = (shared.client().await, Proxy::start(&addresses(shared), &transcript).await?);
         Ok(Self { programs: programs.to_vec(), service: format!("case{number}"), store, proxy, transcript })
     }
