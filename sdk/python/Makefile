@@ -3,6 +3,8 @@ OUT ?= $(abspath ../../target/sdk/python)
 QUORATE_BIN ?= quorate
 PYTHON ?= python3
 export QUORATE_BIN
+# Bytecode goes to OUT. Without it, each start of Python would compile the standard library again.
+unexport PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX := $(OUT)/pycache
 export RUFF_CACHE_DIR := $(OUT)/ruff
 export MYPY_CACHE_DIR := $(OUT)/mypy

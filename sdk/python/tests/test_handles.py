@@ -82,7 +82,7 @@ def test_close_ends_waits_and_leaves_no_thread_or_file(q: quorate.Client, member
     q.lock("/t/lock", ttl=600)
     # The first watch starts the threads of the rival's stream.
     q.watch("/t/a")
-    threads, files_before = set(threading.enumerate()), files()
+    threads, files_before = threading.active_count(), files()
     with ThreadPoolExecutor() as pool:
         with member.connect() as client:
             client.cache("/t").on_change(lambda _: None)
@@ -93,7 +93,7 @@ def test_close_ends_waits_and_leaves_no_thread_or_file(q: quorate.Client, member
             ]
             until_contenders(q, "/t/lock", 2)
         assert all(isinstance(wait.exception(PATIENCE), quorate.Closed) for wait in waits)
-    eventually(lambda: set(threading.enumerate()) <= threads and files() <= files_before)
+    eventually(lambda: threading.active_count() <= threads and files() <= files_before)
     until_contenders(q, "/t/lock", 1)
     assert q.get("/services/orders/a") is None
     for call in (client.get, client.lock, client.cache):

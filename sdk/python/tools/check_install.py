@@ -16,6 +16,8 @@ from quorate.testing import Member
 
 HOME = Path(__file__).resolve().parent.parent
 ENVIRON = {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "PYTHONPATH", "GIT_"))}
+# The bytecode of temporary folders would pile up in the cache.
+ENVIRON["PYTHONDONTWRITEBYTECODE"] = "1"
 EXAMPLE = re.findall(r"```python\n(.*?)```", (HOME / "README.md").read_text(), re.DOTALL)[0]
 # Only an installed package shows these.
 METADATA = """

@@ -165,7 +165,7 @@ class Client(Keys, Closing):
             shared: Hold the lock together with other shared holders.
             permits: Admit this many holders. All must pass the same number.
             lease: Tie the lock to this lease of the same client, instead of one of its own with `ttl`.
-            owner: A name of the holder, which `quorate lock` shows to operators.
+            owner: A name of the holder, for operators who list the contenders.
 
         Raises:
             LockBusy: Others held the lock until `wait` was over.
