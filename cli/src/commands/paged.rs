@@ -36,7 +36,7 @@ pub fn is_too_large(error: &Error) -> bool {
 /// Runs `delete`. While that is too much for one transaction, deletes the keys of `range` page by page. Each
 /// write has the fences.
 pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Client) -> Result<Changed, Failure> {
-    let fenced = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence);
+    let guarded = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence);
     let failure = |error: Error, keys: u64| match error.into() {
         Failure::Lost(text) if keys > 0 => Failure::Lost(format!("{keys} keys were deleted, and then {text}")),
         failure => failure,
@@ -44,7 +44,7 @@ pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Cli
     let mut progress = Progress::new();
     let mut keys = 0;
     loop {
-        match fenced(delete.clone()).await {
+        match guarded(delete.clone()).await {
             Err(error) if is_too_large(&error) => {}
             answer => {
                 let answer = answer.map_err(|error| failure(error, keys))?;
@@ -58,7 +58,7 @@ pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Cli
         loop {
             let page = range.clone().keys_only().page_size(page_size).page().await?;
             let (Some(first), Some(last), true) = (page.kvs.first(), page.kvs.last(), page.more) else { break };
-            match fenced(client.delete_range(&first.key, Key::after(&last.key))).await {
+            match guarded(client.delete_range(&first.key, Key::after(&last.key))).await {
                 Ok(answer) => keys += answer.deleted,
                 Err(error) if is_too_large(&error) && page_size > 1 => page_size /= 2,
                 Err(error) => return Err(failure(error, keys)),
