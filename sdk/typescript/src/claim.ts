@@ -22,10 +22,7 @@ import type { WatchHub } from "./watch-hub.js";
 
 /** The options of {@link Client.campaign}, which locks have too. */
 export interface CampaignOptions {
-  /**
-   * After this time in the queue, the call rejects with {@link LockBusyError}. The default has no limit. With 0, a lock
-   * does not join the queue. Every other wait lasts at least 100 ms.
-   */
+  /** After this time in the queue, the call rejects with {@link LockBusyError}. 0 only tries. By default, it waits. */
   waitMs?: number | undefined;
   /** The hold ends this long after its program has died, at least 500. The default is 10 000. */
   ttlMs?: number | undefined;
@@ -46,8 +43,6 @@ export interface LockOptions extends CampaignOptions {
 const TTL_DEFAULT_MS = 10_000;
 /** The member's answer to a limited wait may arrive this much later than the limit. */
 const ANSWER_SLACK_MS = 1000;
-/** A member also ends the write of the contender at the limit. So an attempt gets this time, and a retry twice as much. */
-const WAIT_MIN_MS = 100;
 /** A hold that ends sooner is not watched, because the watch costs as much as the lock. It starts at the grant. */
 const UNWATCHED_MS = 20;
 const MODES = { exclusive: LockMode.EXCLUSIVE, shared: LockMode.SHARED, permit: LockMode.PERMIT };
@@ -139,9 +134,9 @@ export class Claims {
     if (waitMs > 0 && waitMs < Infinity) timer.set(timeoutMs, late);
     let attempts = 0;
     const fields = (): { ttlMs: bigint; waitMs: bigint } => {
-      const minMs = Math.min(WAIT_MIN_MS * 2 ** attempts++, ANSWER_SLACK_MS);
+      attempts++;
       // Members take 0 as no limit.
-      const leftMs = waitMs === Infinity ? 0 : Math.max(minMs, Math.ceil(began + waitMs - performance.now()));
+      const leftMs = waitMs === Infinity ? 0 : Math.max(1, Math.ceil(began + waitMs - performance.now()));
       return { ttlMs: BigInt(ttlMs), waitMs: BigInt(leftMs) };
     };
     try {

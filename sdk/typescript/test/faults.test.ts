@@ -13,7 +13,6 @@ import { connect } from "quorate";
 
 import { encode } from "../src/connection.js";
 import { StatusResponseSchema } from "../src/gen/quorate/v1/admin_pb.js";
-import { CampaignRequestSchema } from "../src/gen/quorate/v1/election_pb.js";
 import { PutRequestSchema, PutResponseSchema } from "../src/gen/quorate/v1/kv_pb.js";
 import { deferred } from "../src/time.js";
 import { failureOf, PATIENT } from "./support.js";
@@ -29,12 +28,10 @@ async function startServer(...scripts: Script[]) {
   const requests: Buffer[] = [];
   if (scripts.length > 0) {
     serve("Admin/Status", (_, reply) => reply(null, encode(StatusResponseSchema, { apiLevel: 1, appliedIndex: 1n })));
-    for (const method of ["Kv/Put", "Election/Campaign"]) {
-      serve(method, ({ request }, reply) => {
-        requests.push(request);
-        scripts.shift()?.(reply);
-      });
-    }
+    serve("Kv/Put", ({ request }, reply) => {
+      requests.push(request);
+      scripts.shift()?.(reply);
+    });
   }
   const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
   const options = { ...PATIENT, env: {}, endpoints: `127.0.0.1:${port}` };
@@ -77,14 +74,6 @@ test("closing the client leaves the outcome of a sent write unknown", async () =
   await q.close();
   const { kind, happened } = await put;
   assert.deepEqual([kind, happened], ["give_up", "unknown"]);
-});
-
-test("each attempt of a short campaign gives the member more time to write the candidate", async () => {
-  using server = await startServer(breakOff, breakOff, deny);
-  await using q = await connect(server.options);
-  await failureOf(q.campaign("election", "", { waitMs: 0 }));
-  const waits = server.requests.map((bytes) => fromBinary(CampaignRequestSchema, bytes).waitMs);
-  assert.deepEqual(waits, [100n, 200n, 400n]);
 });
 
 test("TLS to a server that speaks plain text is named as the cause", async () => {

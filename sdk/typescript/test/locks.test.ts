@@ -85,10 +85,10 @@ test("one signal ends many waits without a warning, and has no effect on a grant
   assert.equal(warnings.mock.callCount(), 0);
 });
 
-test("a campaign with a limit loses against the leader, whom an observer reports", async () => {
+test("a campaign that does not wait wins only a free election", async () => {
   using observer = await q.observe("election");
   assert.equal((await observer.next()).value, undefined);
-  await using leadership = await q.campaign("election", "first", HELD);
+  await using leadership = await q.campaign("election", "first", TRY);
   await assert.rejects(q.campaign("election", "second", TRY), LockBusyError);
   const leader = (await observer.next()).value;
   assert.deepEqual([leader?.term, leader?.text], [leadership.token, "first"]);
