@@ -1,8 +1,11 @@
+import itertools
 import queue
 import signal
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from types import FrameType
 
 import pytest
 
@@ -76,6 +79,38 @@ def test_ctrl_c_leaves_the_queue(q: quorate.Client) -> None:
             q.lock("/t/lock", ttl=600)
         until_contenders(q, "/t/lock", 1)
     signal.signal(signal.SIGUSR1, before)
+
+
+def test_ctrl_c_at_a_lock_of_grpc_lets_the_guard_close(member: Member) -> None:
+    def is_interrupted(client: quorate.Client, position: int) -> bool:
+        exits = itertools.count()
+
+        def interrupt(frame: FrameType, event: str, _: object) -> None:
+            if event == "call" and frame.f_code is threading.Condition.__exit__.__code__ and next(exits) == position:
+                raise KeyboardInterrupt
+
+        sys.setprofile(interrupt)
+        try:
+            client.get("/t/a")
+        except KeyboardInterrupt:
+            return True
+        finally:
+            sys.setprofile(None)
+        return False
+
+    # After a failure, closing this client would hang.
+    client = member.connect()
+    for position in itertools.count():
+        guard = client.lock("/t/lock", ttl=600)
+        interrupted = is_interrupted(client, position)
+        closing = threading.Thread(target=guard.close, daemon=True)
+        closing.start()
+        closing.join(PATIENCE)
+        assert not closing.is_alive()
+        if not interrupted:
+            break
+    client.close()
+    assert position > 0
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="other systems use the wall clock")

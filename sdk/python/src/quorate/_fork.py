@@ -1,4 +1,4 @@
-"""Makes `fork` safe for gRPC.
+"""Makes `fork` and Ctrl-C safe for gRPC.
 
 gRPC survives a fork only if no thread is inside it. Otherwise the child can crash or hang. So all channels are closed
 before a fork, and threads wait at a gate until it is over. The parent then reconnects, as after a broken connection.
@@ -6,16 +6,32 @@ before a fork, and threads wait at a gate until it is over. The parent then reco
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 import time
+import traceback
 from collections.abc import Callable
+from types import TracebackType
 
 import grpc
 
 # A fork waits at most this long for threads to leave gRPC. They need about a millisecond. The limit is for a fork in a
 # signal handler, whose own thread may be inside.
 _LEAVE_WITHIN_S = 5.0
+_CONDITION_CODE = (threading.Condition.__enter__.__code__, threading.Condition.__exit__.__code__)
+
+
+def _release_conditions(trace: TracebackType) -> None:
+    """Frees a lock of gRPC that an interrupt has left taken. Otherwise all other threads would hang at the channel.
+
+    Ctrl-C during gRPC's C code is raised in the next Python function, which is often `Condition.__exit__`.
+    """
+    for frame, _ in traceback.walk_tb(trace):
+        if frame.f_code in _CONDITION_CODE:
+            # The lock refuses this if the thread does not own it.
+            with contextlib.suppress(RuntimeError):
+                frame.f_locals["self"].release()
 
 
 class _Gate:
@@ -33,9 +49,11 @@ class _Gate:
         with self.lock:
             self._inside.append(None)
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _: object, __: object, trace: TracebackType | None) -> None:
         if self._inside:
             self._inside.pop()
+        if trace:
+            _release_conditions(trace)
 
     def anchor(self) -> None:
         """Keeps gRPC initialized, with a channel that never connects.
