@@ -1,9 +1,14 @@
+import codecs
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
 
 import quorate
 from quorate._settings import Settings, resolve
+from quorate.testing import Member
+from support import PATIENCE
 
 
 def settings(arguments: dict[str, str] | None = None, **variables: str) -> Settings:
@@ -19,6 +24,8 @@ def test_endpoints_and_timeout() -> None:
     found = settings(ENDPOINTS="a, https://b:1/,::1 [::2]:3", TIMEOUT="1m30s")
     assert (found.endpoints, found.timeout) == (("a:2379", "b:1", "[::1]:2379", "[::2]:3"), 90)
     assert found.tls
+    assert settings(TLS="required").tls
+    assert not settings(TLS="optional").tls
 
 
 def test_credentials_are_read_as_by_the_command_line(tmp_path: Path) -> None:
@@ -37,6 +44,8 @@ def test_credentials_are_read_as_by_the_command_line(tmp_path: Path) -> None:
         ({"AT": "prod"}, "set QUORATE_ENDPOINTS"),
         ({"ENDPOINTS": ","}, "empty"),
         ({"ENDPOINTS": "unix://a"}, "scheme"),
+        ({"ENDPOINTS": "https://alice:hunter2,@a"}, "QUORATE_PASSWORD"),
+        ({"TLS": "maybe"}, "QUORATE_TLS"),
         ({"TIMEOUT": "5"}, "QUORATE_TIMEOUT"),
         ({"KEY": "k"}, "QUORATE_CERT"),
         ({"CA": __file__}, "no certificate in PEM form"),
@@ -50,3 +59,21 @@ def test_a_wrong_setting_is_named_without_its_secret(variables: dict[str, str], 
     with pytest.raises(quorate.InvalidArgument, match=cause) as raised:
         settings(None, **variables)
     assert "hunter2" not in str(raised.value)
+
+
+def test_certificate_files(tmp_path: Path) -> None:
+    def make(folder: Path, *commands: str) -> Path:
+        folder.mkdir()
+        for command in commands:
+            program = os.environ.get("QUORATE_BIN") or "quorate"
+            subprocess.run([program, "cert", *command.split()], cwd=folder, check=True, capture_output=True)
+        return folder / "certs"
+
+    own = make(tmp_path / "own", "ca", "member n1 --host 127.0.0.1", "client alice")
+    other = make(tmp_path / "other", "ca", "client alice")
+    for file in (own / "alice").iterdir():
+        file.write_bytes(codecs.BOM_UTF8 + file.read_bytes().replace(b"\n", b"\r\n"))
+    with Member(arguments=["--client-tls-dir", str(own / "n1")]) as member:
+        quorate.connect(member.endpoint, tls_dir=own / "alice", timeout=PATIENCE, environ={}).close()
+        with pytest.raises(quorate.EndpointUnusable, match="client certificate"):
+            quorate.connect(member.endpoint, tls_dir=other / "alice", ca=own / "ca.crt", timeout=PATIENCE, environ={})

@@ -50,7 +50,10 @@ _TLS_FAULTS = {
     r"WRONG_VERSION_NUMBER": "the member does not use TLS; remove the TLS settings, or check the port",
     r"Peer name|Hostname Verification": "the member's certificate is for another name; set server_name to that name",
     r"CERTIFICATE_VERIFY_FAILED": "the member's certificate has expired or is from another CA; check the CA file",
-    r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT)": "the member wants a client certificate from its CA; check cert, key",
+    # gRPC reports the member's alert after the handshake as corrupted data.
+    r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT)|TSI_DATA_CORRUPTED": (
+        "the member wants a client certificate from its CA; check cert, key"
+    ),
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import ipaddress
 import os
 import re
@@ -19,7 +20,7 @@ File: TypeAlias = str | os.PathLike[str]
 _DEFAULT_PORT = 2379
 _DEFAULT_TIMEOUT_S = 5.0
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
-_NAMES = "endpoints at timeout tls_dir ca cert key server_name user password password_file token token_file"
+_NAMES = "endpoints at timeout tls tls_dir ca cert key server_name user password password_file token token_file"
 VARIABLES = {name: f"QUORATE_{name.upper()}" for name in _NAMES.split()}
 # An argument also replaces the variables that belong to the old value.
 _REPLACES = {
@@ -75,7 +76,7 @@ class Secret:
         secret = self.value.rstrip("\r\n")
         if self.file:
             try:
-                secret = _read(self.file, f"{self.what} file").decode("utf-8-sig").partition("\n")[0].rstrip("\r")
+                secret = _read(self.file, f"{self.what} file").decode().partition("\n")[0].rstrip("\r")
             except UnicodeDecodeError:
                 raise InvalidArgument(f"the {self.what} file {self.file} is not UTF-8") from None
             if not secret:
@@ -103,7 +104,7 @@ def resolve(
     """Combines the arguments of `connect` with the variables. An argument wins, and an empty variable is not set."""
     values = {name: value for name, variable in VARIABLES.items() if (value := environ.get(variable))}
     with checked_arguments:
-        given = {name: os.fspath(value) for name, value in arguments.items() if value is not None}
+        given = {name: os.fsdecode(value) for name, value in arguments.items() if value is not None}
     for name in given:
         for replaced in _REPLACES.get(name, ()):
             values.pop(replaced, None)
@@ -114,6 +115,9 @@ def resolve(
         endpoints = values.get("endpoints", f"127.0.0.1:{_DEFAULT_PORT}")
     with checked_arguments:
         text = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
+    # The check comes before the split, because a password may have a comma.
+    if "@" in text:
+        raise InvalidArgument("an endpoint cannot have a user or a password; set QUORATE_USER and QUORATE_PASSWORD")
     parsed = [_endpoint(each) for each in re.split(r"[,\s]+", text) if each]
     if not parsed:
         raise InvalidArgument('the list of endpoints is empty; name at least one as "host:port"')
@@ -162,7 +166,12 @@ def _duration(text: str) -> float:
 
 def _tls(values: Mapping[str, str], https: bool) -> Tls | None:
     folder, ca, cert, key = (_path(values, name) for name in ("tls_dir", "ca", "cert", "key"))
-    if not (https or folder or ca or cert or key or "server_name" in values):
+    # Members read the same variable. With "optional", they accept plain text too.
+    mode = values.get("tls", "off").strip().lower()
+    required = mode in ("required", "on", "true", "yes", "1")
+    if not required and mode not in ("optional", "off", "false", "no", "0"):
+        raise InvalidArgument(f"QUORATE_TLS is {mode!r}; write required or off")
+    if not (https or required or folder or ca or cert or key or "server_name" in values):
         return None
     if folder:
         ca = ca or folder / "ca.crt"
@@ -202,6 +211,7 @@ def _path(values: Mapping[str, str], name: str) -> Path | None:
 
 def _read(file: Path, what: str) -> bytes:
     try:
-        return file.read_bytes()
+        # Editors on Windows write a byte order mark, with which gRPC would find no certificate.
+        return file.read_bytes().removeprefix(codecs.BOM_UTF8)
     except OSError as error:
         raise InvalidArgument(f"cannot read the {what} {file}: {error.strerror}") from None
