@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate._calls import Caller
+from quorate._connection import unusable
 from quorate.testing import Member
 from support import PATIENCE, eventually, until_contenders
 
@@ -27,6 +29,23 @@ def test_a_reader_that_was_far_behind_misses_nothing(q: quorate.Client) -> None:
         q.put("/t/b", "")
         marker.next(PATIENCE)
         assert [watch.next(PATIENCE).revision for _ in revisions] == revisions
+
+
+def test_streams_outlast_a_time_with_the_wrong_certificate(
+    q: quorate.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def refuse(*_: object) -> None:
+        raise unusable("the certificate has expired")
+
+    watch, leaders = q.watch("/t/a"), q.observe("/t/election")
+    assert leaders.next(PATIENCE) is None
+    monkeypatch.setattr(Caller, "_check_member", refuse)
+    q._core().caller.endpoints.take().close()
+    eventually(lambda: all(f"{stream} was refused" in caplog.text for stream in ("Watch", "Observe")))
+    monkeypatch.undo()
+    assert q.put("/t/a", "").revision == watch.next(PATIENCE).revision
+    with q.campaign("/t/election"):
+        assert leaders.next(PATIENCE)
 
 
 def test_a_tree_never_changes(q: quorate.Client) -> None:

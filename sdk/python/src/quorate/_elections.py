@@ -7,7 +7,7 @@ import collections
 from quorate._calls import Caller
 from quorate._connection import Connection, Method
 from quorate._errors import Failure
-from quorate._streams import Follower, Loading, Stream, read_error
+from quorate._streams import Follower, Loading, Stream
 from quorate._types import Leader, leader_of
 from quorate._wire.election_pb2 import LeaderResponse, ObserveRequest
 
@@ -47,4 +47,4 @@ class Observer(Follower[LeaderResponse], Loading):
         if failure.reason == "COMPACTED":
             self._revision = 0
         elif not failure.temporary:
-            self.end(read_error(failure))
+            self.refused(failure)

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from quorate._calls import SILENCE_S, Caller
 from quorate._connection import Connection, M, Metadata, Method
-from quorate._errors import Failure, Happened, QuorateError
+from quorate._errors import EndpointUnusable, Failure, Happened, QuorateError
 from quorate._fork import gate
 from quorate._io import ASYNC, log, post
 from quorate._runtime import Resource
@@ -168,7 +168,8 @@ class Follower(ABC, Generic[M]):
             except Failure:
                 return
             failures = 0 if served else failures + 1
-            if not failure.temporary and not (self.last_failure and self.last_failure.reason == failure.reason):
+            last = self.last_failure
+            if not failure.temporary and (not last or last.temporary or last.reason != failure.reason):
                 log.warning("the stream %s was refused: %s", self.method.name, failure.message)
             self.last_failure = failure
             self.broke(failure)
@@ -224,6 +225,11 @@ class Loading(Resource):
     async def begin(self) -> None:
         """Starts the resource, and waits for the first answer."""
         raise NotImplementedError
+
+    def refused(self, failure: Failure) -> None:
+        """Handles a refusal of the whole stream. A running resource outlasts a change of certificates."""
+        if not (self.ready and failure.raises is EndpointUnusable):
+            self.end(read_error(failure))
 
     async def load(self, follower: Follower[Any]) -> None:
         try:

@@ -16,7 +16,7 @@ from quorate._calls import SILENCE_S, Caller
 from quorate._connection import Method
 from quorate._errors import Failure, Kind, QuorateError, Unavailable
 from quorate._io import Io, log, post
-from quorate._streams import Follower, Loading, Stream, read_error
+from quorate._streams import Follower, Loading, Stream
 from quorate._types import Change, Changes, KeyValue, Tree, key_value_of, to_text
 from quorate._wire.watch_pb2 import (
     Event,
@@ -68,10 +68,6 @@ class Watcher(Loading):
 
     def advanced(self) -> None:
         """Follows each message that leaves no snapshot incomplete."""
-
-    def refused(self, failure: Failure) -> None:
-        """Handles a refusal of the whole stream."""
-        self.end(read_error(failure))
 
     def interrupted(self) -> None:
         self.following, self._held, self._snapshot = False, [], None
