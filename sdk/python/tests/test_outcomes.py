@@ -7,7 +7,9 @@ import pytest
 import quorate
 from quorate import Happened, Kind
 from quorate._connection import Connection
+from quorate._discovery import Registrar
 from quorate._errors import Failure
+from support import eventually
 
 DISK_FULL = Failure("the disk is full", Kind.RETRY, "DISK_SPACE", temporary=False)
 DENIED = Failure("no right", Kind.FIX_REQUEST, "PERMISSION_DENIED", temporary=False)
@@ -68,3 +70,11 @@ def test_a_replay_does_not_show_a_key_as_missing(q: quorate.Client, monkeypatch:
     monkeypatch.undo()
     lose_answer(monkeypatch)
     assert q.txn(then=[quorate.Get("/t/a")]).reads == (q.get("/t/a"),)
+
+
+def test_a_refusal_after_a_lost_answer_leaves_no_instance(q: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    failures = [Failure("broken", happened=Happened.UNKNOWN), DISK_FULL]
+    monkeypatch.setattr(Registrar, "received", lambda _, stream, __: stream.end(failures.pop(0)))
+    with pytest.raises(quorate.Unavailable, match="disk"):
+        q.register("orders", "refused", address="h", port=1, ttl=600)
+    eventually(lambda: q.get("/services/orders/refused") is None)

@@ -39,6 +39,8 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self._heartbeat: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._may_exist = False
+        # A stream has broken, so a later refusal does not show that the instance is absent.
+        self._in_doubt = False
         # Another program has had the id.
         self._was_taken = False
         # The end of the stream on which `Leave` was sent.
@@ -107,13 +109,14 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
     def broke(self, failure: Failure) -> None:
         if self._heartbeat:
             self._heartbeat.cancel()
+        self._in_doubt |= failure.temporary
         if failure.reason == "LEASE_NOT_FOUND":
             self._lease_id = entropy.randrange(1, 1 << 63)
         elif failure.reason == "INSTANCE_EXISTS":
             self._was_taken = True
             self.signal.notify()
         elif not failure.temporary and not self.ready:
-            self._may_exist = False
+            self._may_exist &= self._in_doubt
             self.end(read_error(failure))
         if self.state == "registered":
             self._enter("interrupted")
