@@ -14,7 +14,7 @@ import { type NewInstance, type RegisterOptions, Registration } from "./registra
 import { channelOptions } from "./resolver.js";
 import { Service, type ServiceOptions } from "./service.js";
 import { type ConnectOptions, settingsOf } from "./settings.js";
-import { ignore } from "./time.js";
+import { deferred, ignore } from "./time.js";
 import type { Bytes, CallOptions, KeyValue, WriteOptions } from "./types.js";
 import { WatchHub } from "./watch-hub.js";
 import { Watch, type WatchOptions } from "./watch.js";
@@ -182,7 +182,13 @@ export class Client implements AsyncDisposable {
    * If no member answers within the time of one call, the leases end with their TTL.
    */
   close(): Promise<void> {
-    return (this.#closed ??= this.#cluster.close());
+    if (!this.#closed) {
+      // A listener of a guard's signal may call `close` again, before the first call has returned.
+      const { promise, resolve, reject } = deferred();
+      this.#closed = promise;
+      this.#cluster.close().then(resolve, reject);
+    }
+    return this.#closed;
   }
 
   /** Closes the client at the end of an `await using` scope. */

@@ -6,7 +6,7 @@ import { WRITE } from "./cluster.js";
 import { newError, QuorateError } from "./errors.js";
 import { Lease as LeaseService } from "./gen/quorate/v1/lease_pb.js";
 import type { Keeper, KeptLease } from "./keeper.js";
-import { ignore, Instant } from "./time.js";
+import { deferred, ignore, Instant } from "./time.js";
 import type { WriteOptions } from "./types.js";
 
 /** @internal The life of a lease in the hands of a caller: its loss, its signal and its end. */
@@ -51,7 +51,13 @@ export class Tenure {
 
   /** Revokes the lease once. Rejects if it was lost before. */
   release(): Promise<void> {
-    return (this.#release ??= this.#cluster.track(this.#revoke()));
+    if (!this.#release) {
+      // A listener of the signal may call `release` or close the client. Both must already see this release.
+      const { promise, resolve, reject } = deferred();
+      this.#release = this.#cluster.track(promise);
+      this.#revoke().then(resolve, reject);
+    }
+    return this.#release;
   }
 
   /** The end of a scope reports a loss. An unanswered release is no failure of the work, which must not be repeated. */

@@ -25,6 +25,20 @@ test("the end of a scope releases the lock and aborts its signal", async () => {
   assert.equal(await q.withLock("scope", TRY, () => "free"), "free");
 });
 
+test("a listener of the guard's signal may release the guard or close the client", async () => {
+  for (const first of ["release", "close"] as const) {
+    for (const second of ["release", "close"] as const) {
+      const client = await member.connect(PATIENT);
+      const guard = await client.lock("listener", TRY);
+      const end = { release: () => guard.release(), close: () => client.close() };
+      guard.signal.addEventListener("abort", () => void end[second]());
+      await end[first]();
+      await client.close();
+      assert.deepEqual(await collect(q.range("listener/")), [], `${second} during ${first}`);
+    }
+  }
+});
+
 test("withLock passes on the error of the work, and releases the lock", async () => {
   const failure = new Error("the work has failed");
   await assert.rejects(
