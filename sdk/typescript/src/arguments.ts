@@ -18,8 +18,9 @@ export function textOf(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
 }
 
+/** The error does not show the value, because it may be a password. */
 export function stringOf(name: string, given: string): string {
-  if (typeof given !== "string") throw invalid(`${name} must be a string, not ${inspect(given)}`);
+  if (typeof given !== "string") throw invalid(`${name} must be a string, not ${typeof given}`);
   return given;
 }
 
@@ -30,8 +31,8 @@ export function stringsOf(name: string, given: readonly string[] = []): string[]
 
 /** Rounds up to whole milliseconds. Members take 0 as a request for their default, so it is refused unless allowed. */
 export function millisecondsOf(name: string, given: number, min = 1): number {
-  const ms = Math.ceil(given);
-  if (typeof given !== "number" || !Number.isSafeInteger(ms) || given < 0 || ms < min) {
+  const ms = typeof given === "number" ? Math.ceil(given) : NaN;
+  if (!Number.isSafeInteger(ms) || given < 0 || ms < min) {
     throw invalid(`${name} must be a number of milliseconds, at least ${min}, not ${inspect(given)}`);
   }
   return ms;

@@ -115,6 +115,7 @@ export function settingsOf(options: ConnectOptions): Settings {
     throw invalid("only the command line reads QUORATE_AT; set QUORATE_ENDPOINTS to the members of that cluster");
   }
   const list = typeof given === "string" ? given : stringsOf("endpoints", given ?? ["127.0.0.1"]).join();
+  if (list.includes("@")) throw invalid("an endpoint cannot have a password; set QUORATE_USER and QUORATE_PASSWORD");
   const endpoints = list.split(/[\s,]+/).filter((endpoint) => endpoint !== "");
   if (endpoints.length === 0) throw invalid("the list of endpoints is empty; write it as host:port,host:port");
 
@@ -139,8 +140,7 @@ function parseEndpoint(endpoint: string): Address {
   const [, ipv6, host = ipv6, digits] = parts ?? [];
   const port = Number(digits ?? PORT_DEFAULT);
   if (host === undefined || /^\d+$/.test(host) || (ipv6 !== undefined && !isIPv6(ipv6)) || port < 1 || port > 65_535) {
-    const shown = JSON.stringify(endpoint.replace(/[^/]*@/, "…@"));
-    throw invalid(`the endpoint ${shown} is malformed; write host:port, https://host:port or [::1]:port`);
+    throw invalid(`the endpoint "${endpoint}" is malformed; write host:port, https://host:port or [::1]:port`);
   }
   return { host, port };
 }

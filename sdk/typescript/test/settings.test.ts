@@ -40,12 +40,14 @@ test("an option replaces its variable and those that belong to it", () => {
 test("a wrong setting is refused with its cause, and without its secret", () => {
   const wrong: [ConnectOptions, RegExp][] = [
     [{ endpoints: "2379" }, /"2379" is malformed/],
-    [{ endpoints: "http://alice:hunter2@a.invalid" }, /malformed/],
     [{ endpoints: [] }, /empty/],
     [{ endpoints: "https://a.invalid", tls: false }, /asks for TLS/],
     [{ key: "client.key" }, /QUORATE_CERT/],
     [{ user: "alice" }, /password of alice is missing/],
     [{ user: "alice:hunter2", token: "hunter2" }, /a user and a token/],
+    [{ token: ["hunter2"] as never }, /token must be a string/],
+    [{ endpoints: "http://alice:hunter2,/@a.invalid" }, /QUORATE_PASSWORD/],
+    [{ timeoutMs: 5000n as never }, /number of milliseconds/],
     [{ env: { QUORATE_TIMEOUT: "5" } }, /QUORATE_TIMEOUT/],
     [{ env: { QUORATE_AT: "production" } }, /QUORATE_ENDPOINTS/],
   ];
