@@ -40,7 +40,7 @@ func (c *Client) acquire(ctx context.Context, g *Guard, cl claim, o *options) er
 	failure := c.awaitGrant(ctx, o.wait, func(ctx context.Context, cn *conn) (err error) {
 		var waitMs uint64
 		if o.wait != nil {
-			waitMs = milliseconds(max(max(*o.wait, 0)-time.Since(requested), time.Millisecond))
+			waitMs = milliseconds(max(*o.wait, 0) - time.Since(requested))
 		}
 		granted, err = cl.ask(ctx, cn, milliseconds(ttl), waitMs)
 		return err

@@ -1,10 +1,12 @@
 package quorate_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -91,7 +93,12 @@ func TestWrongSettingsNameTheCause(t *testing.T) {
 	if err := os.WriteFile(garbage, []byte("not a certificate"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	utf16 := filepath.Join(dir, "utf16")
+	if err := os.WriteFile(utf16, []byte("\xff\xfea\x00"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for cause, option := range map[string]quorate.ClientOption{
+		"save it as UTF-8":    quorate.WithPasswordFile("alice", utf16),
 		"is empty":            quorate.WithEndpoints(),
 		"invalid port":        quorate.WithEndpoints("member.invalid:99999"),
 		"scheme":              quorate.WithEndpoints("ftp://member.invalid"),
@@ -124,6 +131,30 @@ func TestWrongServerNamesTheCause(t *testing.T) {
 	eventually(ctx, t, "an error names the missing TLS", func() bool {
 		err := errorOf(quorate.Connect(ctx, quorate.WithEndpoints("https://"+shared.Endpoint), quorate.WithTimeout(200*time.Millisecond)))
 		return strings.Contains(wantError(t, err).Error(), "plain text")
+	})
+}
+
+func TestMemberWithTLS(t *testing.T) {
+	t.Parallel()
+	ctx, _ := connect(t)
+	dir := t.TempDir()
+	for _, kind := range [][]string{{"ca"}, {"member", "n1"}, {"client", "alice"}} {
+		arguments := append([]string{"cert"}, append(kind, "--dir", dir)...)
+		must(exec.Command(cmp.Or(os.Getenv("QUORATE_BIN"), "quorate"), arguments...).Output())
+	}
+	member := quoratetest.Start(t, "--tls-dir", filepath.Join(dir, "n1"))
+
+	// The files look as an editor on Windows saves them.
+	for _, name := range []string{"ca.crt", "client.crt", "client.key"} {
+		file := filepath.Join(dir, "alice", name)
+		text := "\uFEFF" + strings.ReplaceAll(string(must(os.ReadFile(file))), "\n", "\r\n")
+		wantEqual(t, name, os.WriteFile(file, []byte(text), 0o600), nil)
+	}
+	member.Connect(t, quorate.WithTLSDir(filepath.Join(dir, "alice")), quorate.WithServerName("n1"), quorate.WithTimeout(patience))
+
+	eventually(ctx, t, "an error names the missing TLS", func() bool {
+		err := errorOf(quorate.Connect(ctx, quorate.WithEndpoints(member.Endpoint), quorate.WithTimeout(200*time.Millisecond)))
+		return strings.Contains(wantError(t, err).Error(), "needs TLS")
 	})
 }
 

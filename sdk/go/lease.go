@@ -34,17 +34,20 @@ func (h *holding) begin(ctx context.Context, id int64, requested time.Time, labe
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.unregister = context.AfterFunc(c.closing, func() { _ = h.close() })
+	h.unregister = context.AfterFunc(c.closing, func() { _ = h.close(true) })
 	return nil
 }
 
-func (h *holding) close() error {
+// close gives the lease back once. If the client does so, the user of the lease has lost it.
+func (h *holding) close(byClient bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.closed {
 		h.closed = true
 		h.unregister()
-		h.result = h.giveBack()
+		if h.result = h.giveBack(); byClient {
+			h.result = h.renewal.check()
+		}
 	}
 	return h.result
 }
@@ -124,6 +127,7 @@ func (l *Lease) Check() error { return l.holding.renewal.check() }
 // Context ends when the lease is lost or closed. [context.Cause] then returns the error of [Lease.Check].
 func (l *Lease) Context() context.Context { return l.holding.renewal.ctx }
 
-// Close revokes the lease, which deletes its keys. It returns [ErrLeaseNotFound] if the lease was lost before.
-// After another error, the client keeps trying in the background. Later calls return the same result.
-func (l *Lease) Close() error { return l.holding.close() }
+// Close revokes the lease, which deletes its keys. It returns [ErrLeaseNotFound] if the lease was lost before, or if
+// [Client.Close] has ended it. After another error, the client keeps trying in the background. Later calls return the
+// same result.
+func (l *Lease) Close() error { return l.holding.close(false) }

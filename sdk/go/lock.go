@@ -69,11 +69,7 @@ func (g *Guard) scope(ctx context.Context, work func(context.Context) error) (er
 	defer cancel(nil)
 	defer context.AfterFunc(g.Context(), func() { cancel(context.Cause(g.Context())) })()
 	defer func() {
-		// Client.Close takes the lock away from running work, which is a loss too.
-		loss := g.Check()
-		if g.client.closing.Err() == nil {
-			loss = nil
-		}
+		var loss error
 		if released := g.Close(); errors.Is(released, ErrLockLost) {
 			loss = released
 		} else if released != nil {
@@ -120,9 +116,9 @@ func (g *Guard) Txn(ctx context.Context, txn Txn, opts ...TxnOption) (TxnResult,
 	return g.client.Txn(ctx, txn, append([]TxnOption{Fenced(g)}, opts...)...)
 }
 
-// Close releases the lock. It returns [ErrLockLost] if the lock was lost before. After another error, the client keeps
-// trying in the background. Later calls return the same result.
-func (g *Guard) Close() error { return g.close() }
+// Close releases the lock. It returns [ErrLockLost] if the lock was lost before, or if [Client.Close] has released it.
+// After another error, the client keeps trying in the background. Later calls return the same result.
+func (g *Guard) Close() error { return g.close(false) }
 
 func (g *Guard) wire() *pb.Fence {
 	if g == nil {

@@ -61,6 +61,16 @@ func TestClosingTheClientIsALoss(t *testing.T) {
 	wantError(t, err, quorate.ErrLockLost, quorate.ErrClosed)
 }
 
+func TestGuardReportsThatTheClientHasReleasedIt(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	taken, returned := must(q.Lock(ctx, "taken", quorate.TTL(patience))), must(q.Lock(ctx, "returned", quorate.TTL(patience)))
+	wantEqual(t, "the Close in time", returned.Close(), nil)
+	q.Close()
+	wantError(t, taken.Close(), quorate.ErrLockLost, quorate.ErrClosed)
+	wantEqual(t, "the second Close", returned.Close(), nil)
+}
+
 func TestReleasedGuardWritesNothing(t *testing.T) {
 	t.Parallel()
 	ctx, q := connect(t)

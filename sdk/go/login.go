@@ -9,12 +9,12 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	pb "quorate.invalid/quorate/internal/quoratev1"
 )
 
 const (
-	byteOrderMark = "\uFEFF"
 	// A member checks the passwords of many clients one after another.
 	loginTimeout = 10 * time.Second
 	// A check costs the member 100 ms, so a refused password is not sent again sooner.
@@ -84,11 +84,14 @@ func isToken(text string) bool {
 
 func (l *login) readFile() error {
 	l.readAt = time.Now()
-	content, err := os.ReadFile(l.file)
+	content, err := readText(l.file)
 	if err != nil {
 		return invalid("cannot read the password or token: %v", err)
 	}
-	line, _, _ := strings.Cut(strings.TrimPrefix(string(content), byteOrderMark), "\n")
+	if !utf8.Valid(content) {
+		return invalid("%s has another encoding; save it as UTF-8", l.file)
+	}
+	line, _, _ := strings.Cut(string(content), "\n")
 	if line = strings.TrimSuffix(line, "\r"); l.user == "" {
 		line = strings.TrimSpace(line)
 	}

@@ -209,7 +209,7 @@ func TTL(ttl time.Duration) interface {
 }
 
 // Wait fails with [ErrLockBusy] after this time in the queue. By default the context ends the wait.
-// Wait(0) only tries a lock. Every other wait, and that of any campaign, lasts at least 100 ms.
+// Wait(0) gets only a lock or leadership that is free.
 func Wait(limit time.Duration) interface {
 	LockOption
 	CampaignOption

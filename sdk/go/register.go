@@ -50,6 +50,8 @@ type Registration struct {
 	done    chan struct{}
 	result  error
 
+	reported chan struct{} // Tells the stream that the instance has changed.
+
 	// Only the goroutine of run uses these.
 	leaseID  int64
 	mayExist bool
@@ -57,6 +59,7 @@ type Registration struct {
 
 	mu        sync.Mutex
 	instance  *pb.Instance // Replaced, and never changed.
+	stored    signal       // Fired when a member has stored the present instance.
 	link      *stateLink
 	failure   *Error
 	confirmed time.Time // When the last confirmed message was sent.
@@ -80,7 +83,7 @@ func (c *Client) Register(ctx context.Context, instance Instance, opts ...Regist
 	r := &Registration{
 		client: c, ttl: cmp.Or(o.ttl, defaultInstanceTTL), instance: wire, leaseID: int64(randomID()),
 		started: make(chan *Error, 1), done: make(chan struct{}), pauses: backoff{limit: streamPauseMax},
-		link: &stateLink{state: Registering, hasNext: make(chan struct{})},
+		link: &stateLink{state: Registering, hasNext: make(chan struct{})}, reported: make(chan struct{}, 1),
 	}
 	r.leaving, r.leave = context.WithCancel(c.closing)
 	r.expiry = time.AfterFunc(r.ttl, r.expire)
@@ -141,12 +144,12 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 		}
 	})
 	r.mayExist = true
-	var registered *pb.Instance // The instance as this stream has sent it. Nil if it must be sent.
+	var registered *pb.Instance // The instance as this stream has sent it.
 	for {
-		isWhole, sent := registered == nil, time.Now()
+		sent := time.Now()
 		late.Reset(patience(r.ttl))
-		if isWhole {
-			registered = r.current()
+		if present := r.current(); present != registered {
+			registered = present
 			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Register{Register: &pb.RegisterInstance{
 				Instance: registered, TtlMs: milliseconds(r.ttl), LeaseId: r.leaseID, ExplicitLeave: true,
 			}}})
@@ -158,17 +161,13 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 			return err
 		case answer := <-answers:
 			late.Stop()
-			r.confirm(answer, sent)
-			if (isWhole || answer.Renewed) && registered != r.current() {
-				// The member has stored a health that a report has replaced since.
-				registered = nil
-				continue
-			}
+			r.confirm(answer, registered, sent)
 		}
 		select {
 		case err := <-ended:
 			return err
 		case <-time.After(r.ttl/3 - elapsed(sent)):
+		case <-r.reported:
 		case <-r.leaving.Done():
 			late.Reset(patience(r.ttl))
 			s.send(&pb.RegisterRequest{Message: &pb.RegisterRequest_Leave{Leave: &pb.Leave{}}})
@@ -181,7 +180,7 @@ func (r *Registration) serve(ctx context.Context, cn *conn, late *time.Timer) er
 	}
 }
 
-func (r *Registration) confirm(answer *pb.RegisterResponse, sent time.Time) {
+func (r *Registration) confirm(answer *pb.RegisterResponse, registered *pb.Instance, sent time.Time) {
 	r.leaseID, r.pauses.failures = answer.LeaseId, 0
 	for _, warning := range answer.Warnings {
 		r.client.logger.Warn("quorate: "+warning, "instance", r.current().Id)
@@ -192,6 +191,9 @@ func (r *Registration) confirm(answer *pb.RegisterResponse, sent time.Time) {
 	r.expiry.Reset(safeLife(r.ttl) - elapsed(sent))
 	r.enter(Registered)
 	offer(r.started, nil)
+	if registered == r.instance {
+		r.stored.fire()
+	}
 }
 
 // failed returns the pause before the next stream.
@@ -276,8 +278,8 @@ func (r *Registration) States(ctx context.Context) iter.Seq[RegistrationState] {
 // Err returns why the last attempt failed, or nil while the cluster confirms the registration.
 func (r *Registration) Err() error { return r.lastFailure().orNil() }
 
-// Report sets the health of the instance, with a note for people. Even after an error, the client uses this health
-// whenever it must register the instance again. Report is safe to repeat.
+// Report sets the health of the instance, with a note for people, and waits until the cluster has it. After a timeout,
+// the client still delivers the report once a member answers. Report is safe to repeat.
 func (r *Registration) Report(ctx context.Context, health Health, note string) error {
 	wire, known := healths[health]
 	switch {
@@ -292,9 +294,19 @@ func (r *Registration) Report(ctx context.Context, health Health, note string) e
 	instance := proto.CloneOf(r.instance)
 	instance.Health, instance.HealthNote = wire, note
 	r.instance = instance
+	stored := r.stored.wait()
 	r.mu.Unlock()
-	in := &pb.ReportHealthRequest{Service: instance.Service, Id: instance.Id, Health: wire, Note: note}
-	return r.client.call(ctx, writesWithoutID, unary(pb.Discovery_ReportHealth_FullMethodName, in, new(pb.ReportHealthResponse))).orNil()
+	// The stream carries the report. ReportHealth names no lease, so it would also change a successor with the same id.
+	offer(r.reported, struct{}{})
+	select {
+	case <-stored:
+		return nil
+	case <-r.leaving.Done():
+		return closedError("registration").withOutcome(HappenedUnknown)
+	case <-ctx.Done():
+	case <-time.After(r.client.timeout):
+	}
+	return stopped(ctx, r.lastFailure()).withOutcome(HappenedUnknown)
 }
 
 // Close removes the instance. After an error, the instance disappears when its TTL is over.

@@ -110,8 +110,9 @@ func (s *Service) apply(change *pb.WatchServiceResponse) {
 		maps.DeleteFunc(s.instances, func(_ string, i *pb.Instance) bool { return i.Expired })
 	}
 	s.preferred = slices.Collect(maps.Values(s.instances))
-	if s.zone != "" && slices.ContainsFunc(s.preferred, func(i *pb.Instance) bool { return i.Zone == s.zone && !i.Expired }) {
-		s.preferred = slices.DeleteFunc(s.preferred, func(i *pb.Instance) bool { return i.Zone != s.zone })
+	isFar := func(i *pb.Instance) bool { return i.Zone != s.zone || i.Expired }
+	if near := slices.DeleteFunc(slices.Clone(s.preferred), isFar); s.zone != "" && len(near) > 0 {
+		s.preferred = near
 	}
 	sum := 0
 	s.weightSum = s.weightSum[:0]

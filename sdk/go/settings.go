@@ -3,6 +3,7 @@
 package quorate
 
 import (
+	"bytes"
 	"cmp"
 	"log/slog"
 	"net"
@@ -47,6 +48,12 @@ func (s *settings) path(name string) string {
 		}
 	}
 	return path
+}
+
+// readText drops the byte order mark with which some editors begin a file.
+func readText(file string) ([]byte, error) {
+	content, err := os.ReadFile(file)
+	return bytes.TrimPrefix(content, []byte("\uFEFF")), err
 }
 
 func set(pairs ...string) ClientOption {

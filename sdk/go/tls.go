@@ -49,18 +49,20 @@ func newTLSFiles(s *settings, secure bool) (*tlsFiles, error) {
 func (f *tlsFiles) load() error {
 	config := &tls.Config{ServerName: f.serverName, MinVersion: tls.VersionTLS12}
 	if f.ca != "" {
-		pem, err := os.ReadFile(f.ca)
+		pem, err := readText(f.ca)
 		if err != nil {
 			return invalid("cannot read the CA certificate: %v", err)
 		}
 		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM([]byte(strings.TrimPrefix(string(pem), byteOrderMark))) {
+		if !config.RootCAs.AppendCertsFromPEM(pem) {
 			return invalid("%s has no certificate in PEM format; use ca.crt of the cluster", f.ca)
 		}
 	}
 	if f.cert != "" {
-		pair, err := tls.LoadX509KeyPair(f.cert, cmp.Or(f.key, f.cert))
-		if err != nil {
+		cert, certErr := readText(f.cert)
+		key, keyErr := readText(cmp.Or(f.key, f.cert))
+		pair, err := tls.X509KeyPair(cert, key)
+		if err = cmp.Or(certErr, keyErr, err); err != nil {
 			return invalid("cannot use the client certificate %s with the key in %s: %v", f.cert, cmp.Or(f.key, f.cert), err)
 		}
 		// Go would silently withhold a certificate of another CA. The member's refusal names the cause.
@@ -72,7 +74,6 @@ func (f *tlsFiles) load() error {
 
 // tlsAdvice maps phrases in errors to the next step. gRPC passes on only the text of a failed handshake.
 var tlsAdvice = [][2]string{
-	{"this port needs TLS", "the member needs TLS; write https:// before its address, or set QUORATE_CA"},
 	{"does not look like a TLS handshake", "the member speaks plain text; connect without TLS, or turn it on there"},
 	{"unknown authority", "the member's certificate is from another CA; set QUORATE_CA to ca.crt of the cluster"},
 	{"x509: certificate has expired", "the member's certificate is out of date; renew it, or correct the clock"},
@@ -93,6 +94,10 @@ func explainHandshake(e *Error, address string) *Error {
 	// A member without TLS just closes the connection. So does one that is stopping, so the error stays temporary.
 	if strings.Contains(e.Message, "authentication handshake failed") {
 		e.Message += "; if the member speaks plain text, connect without TLS"
+	}
+	// gRPC drops the reason with which a member refuses plain text. A member with too many connections refuses alike.
+	if strings.Contains(e.Message, "not a settings frame") {
+		e.Message += "; if the member needs TLS, set QUORATE_CA"
 	}
 	return e
 }
