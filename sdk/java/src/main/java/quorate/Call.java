@@ -1,6 +1,8 @@
 package quorate;
 
 import io.grpc.MethodDescriptor;
+import java.util.EnumSet;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.function.Consumer;
@@ -22,6 +24,15 @@ final class Call<Q, A> {
 
     /** A later attempt would be cut off by the deadline, and leave the outcome unknown. */
     private static final long LAST_ATTEMPT_MS = 50;
+
+    /** A member gives these refusals only after it has looked up the write id, so they also settle earlier attempts. */
+    private static final Set<Reason> DECISIVE = EnumSet.of(
+            Reason.PRECONDITION,
+            Reason.LOCK_LOST,
+            Reason.KEY_NOT_FOUND,
+            Reason.LEASE_NOT_FOUND,
+            Reason.COMPACTED,
+            Reason.FUTURE_REVISION);
 
     final CompletableFuture<A> result = new CompletableFuture<>();
     private final Core core;
@@ -237,8 +248,7 @@ final class Call<Q, A> {
             used = id;
             if (!writes) {
                 happened = Happened.NO;
-            } else if (failure.happened() == Happened.YES || (failure.nature() == Nature.REFUSED && used != null)) {
-                // Only with a write id does a refusal also speak for earlier attempts.
+            } else if (failure.happened() == Happened.YES || (used != null && DECISIVE.contains(failure.reason()))) {
                 happened = failure.happened();
             } else {
                 happened = inDoubt || inFlight ? Happened.UNKNOWN : Happened.NO;

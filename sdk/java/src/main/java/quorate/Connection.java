@@ -167,7 +167,7 @@ final class Connection {
             return Failure.unusable(Reason.UNIMPLEMENTED, text, null);
         }
         if (verified || failure.reason() != null) {
-            return failure.isTemporary() ? failure : failure.with(Failure.Nature.FINAL);
+            return failure;
         }
         boolean secure = core.settings.tls() != null;
         String advice = secure ? Tls.advice(failure) : null;

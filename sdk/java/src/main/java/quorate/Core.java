@@ -41,6 +41,7 @@ final class Core {
     final Watches watches;
     final Sentinels sentinels;
 
+    private final Object closeLock = new Object();
     private final Set<Resource> resources = new HashSet<>();
     private final Set<CompletableFuture<?>> tracked = ConcurrentHashMap.newKeySet();
 
@@ -217,13 +218,21 @@ final class Core {
         }
     }
 
-    /** Ends all resources at once, and gives their clean-up the time of one call. */
+    /** A second caller waits for the clean-up too, because the JVM may exit as soon as that caller returns. */
     void close() {
-        List<Resource> open;
-        synchronized (this) {
-            if (closing) {
+        synchronized (closeLock) {
+            if (closed) {
                 return;
             }
+            endResources();
+        }
+        loop.close();
+    }
+
+    /** Ends all resources at once, and gives their clean-up the time of one call. */
+    private void endResources() {
+        List<Resource> open;
+        synchronized (this) {
             closing = true;
             open = List.copyOf(resources);
         }
@@ -241,6 +250,5 @@ final class Core {
         calls.forEach(call -> call.abort(Failure.CLOSED));
         tracked.forEach(work -> work.completeExceptionally(Failure.CLOSED.thrown()));
         endpoints.close();
-        loop.close();
     }
 }

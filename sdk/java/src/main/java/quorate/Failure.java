@@ -31,9 +31,7 @@ record Failure(
         PASSING,
         /** Only people can make this member usable: its certificate or version is wrong. */
         UNUSABLE,
-        /** The cluster has refused the request, which also decides about earlier attempts. */
-        REFUSED,
-        /** No retry helps, and the outcome of earlier attempts stays open. */
+        /** No retry helps. */
         FINAL
     }
 
@@ -108,8 +106,7 @@ record Failure(
                 switch (detail.getKind()) {
                     case NO_QUORUM, DEADLINE, SHUTTING_DOWN, MEMBER_FAILED -> Nature.MEMBER;
                     case OVERLOADED -> Nature.PASSING;
-                    case REQUEST_EXPIRED, UNAUTHENTICATED -> Nature.FINAL;
-                    default -> Nature.REFUSED;
+                    default -> Nature.FINAL;
                 };
         Kind kind =
                 switch (detail.getAction()) {
@@ -200,8 +197,7 @@ record Failure(
     /** The same failure with another outcome. The kind never invites a plain retry of a write that may be applied. */
     Failure with(Happened outcome) {
         Kind next = kind;
-        if (outcome == Happened.UNKNOWN
-                && (kind == Kind.RETRY || (kind == Kind.FIX_REQUEST && nature != Nature.REFUSED))) {
+        if (outcome == Happened.UNKNOWN && (kind == Kind.RETRY || kind == Kind.FIX_REQUEST)) {
             next = Kind.RETRY_SAME_ID;
         } else if (outcome == Happened.NO && kind == Kind.RETRY_SAME_ID) {
             next = Kind.RETRY;

@@ -1,6 +1,7 @@
 package quorate;
 
 import java.io.IOException;
+import java.nio.charset.CharacterCodingException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Map;
@@ -41,6 +42,8 @@ final class Login {
         this.file = file;
         try {
             this.secret = file == null ? checked(secret) : read();
+        } catch (CharacterCodingException encoding) {
+            throw Failure.invalid(file + " has another encoding; save it as UTF-8");
         } catch (IOException unreadable) {
             throw Failure.invalid("cannot use the " + (user == null ? "token" : "password") + ": " + unreadable);
         }
@@ -120,7 +123,7 @@ final class Login {
 
     private synchronized Failure loginFailed(Failure failure) {
         if (failure.reason() != Reason.UNAUTHENTICATED) {
-            return failure.isTemporary() ? failure : failure.with(Nature.FINAL);
+            return failure;
         }
         refusedAtMs = Loop.nowMs();
         if (refusal == null) {
@@ -134,7 +137,8 @@ final class Login {
     private void readAgain() {
         readAtMs = Loop.nowMs();
         try {
-            String now = file == null ? secret : read();
+            // A pipe gives its secret only once, and a second read would block.
+            String now = file != null && Files.isRegularFile(file) ? read() : secret;
             if (!now.equals(secret)) {
                 secret = now;
                 refusal = null;

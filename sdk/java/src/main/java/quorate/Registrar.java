@@ -119,6 +119,7 @@ final class Registrar extends MemberStream<RegisterRequest, RegisterResponse> im
     private void sendInstance() {
         mayExist = true;
         unanswered.addAll(unsent);
+        unanswered.removeIf(CompletableFuture::isDone);
         unsent.clear();
         var register = RegisterInstance.newBuilder()
                 .setInstance(instance)

@@ -36,7 +36,7 @@ public final class Service implements AutoCloseable {
     }
 
     /**
-     * Draws an instance by weight, from the preferred zone if that has any. This makes no call.
+     * Draws an instance by weight, from the preferred zone if that has a live one. This makes no call.
      *
      * @throws QuorateException with {@link Reason#INSTANCE_NOT_FOUND} if there is no instance
      */
@@ -66,7 +66,7 @@ public final class Service implements AutoCloseable {
     }
 
     /** One version of the set, prepared for draws. */
-    private static final class Members {
+    static final class Members {
         final List<Instance> all;
         private final List<Instance> preferred;
 
@@ -75,8 +75,9 @@ public final class Service implements AutoCloseable {
 
         Members(List<Instance> all, String zone) {
             this.all = all;
-            List<Instance> near =
-                    all.stream().filter(each -> each.zone().equals(zone)).toList();
+            List<Instance> near = all.stream()
+                    .filter(each -> each.zone().equals(zone) && !each.isExpired())
+                    .toList();
             preferred = zone.isEmpty() || near.isEmpty() ? all : near;
             sums = new long[preferred.size()];
             for (int at = 0; at < sums.length; at++) {

@@ -31,7 +31,7 @@ public final class ServiceQuery {
         return new ServiceQuery(request.toBuilder().setZone(zone), preferredZone);
     }
 
-    /** Lets {@link Service#pick} stay in this zone as long as it has instances. */
+    /** Lets {@link Service#pick} stay in this zone as long as it has live instances. */
     public ServiceQuery preferZone(String zone) {
         return new ServiceQuery(request.toBuilder(), Objects.requireNonNull(zone));
     }

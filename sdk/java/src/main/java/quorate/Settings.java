@@ -64,6 +64,10 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
     }
 
     private static String address(String given) {
+        if (given.contains("@")) {
+            // The endpoint may contain a password, so the error does not repeat it.
+            throw Failure.invalid("an endpoint has a user name; write it as host:port, and set QUORATE_USER");
+        }
         String bare = given.replaceFirst("(?i)^https?://", "").replaceFirst("/+$", "");
         String wrong = "the endpoint \"" + given + "\" ";
         if (bare.contains("://")) {
@@ -71,7 +75,7 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
         }
         try {
             URI uri = new URI("//" + bare).parseServerAuthority();
-            if (uri.getHost() == null || uri.getUserInfo() != null || !bare.equals(uri.getRawAuthority())) {
+            if (uri.getHost() == null || !bare.equals(uri.getRawAuthority())) {
                 throw Failure.invalid(wrong + "has more than a host and a port; write it as host:port");
             }
             if (uri.getPort() == 0 || uri.getPort() > 65_535) {

@@ -74,10 +74,13 @@ record Tls(Path ca, Path certificate, Path key, String serverName) {
         } catch (IOException unreadable) {
             throw new IOException("cannot read the TLS file " + file + " (" + unreadable + ")", unreadable);
         }
-        if (!new String(bytes, StandardCharsets.ISO_8859_1).contains("-----BEGIN " + label + "-----")) {
+        String text = new String(bytes, StandardCharsets.ISO_8859_1);
+        if (!text.contains("-----BEGIN " + label + "-----")) {
             throw new IOException(file + " has no \"BEGIN " + label + "\"; " + advice);
         }
-        return new ByteArrayInputStream(bytes);
+        // The JDK's parser fails at a byte order mark.
+        int start = text.indexOf("-----BEGIN ");
+        return new ByteArrayInputStream(bytes, start, bytes.length - start);
     }
 
     /** Says how to correct a failed handshake. Null if the failure may pass by itself. */

@@ -2,6 +2,7 @@ package quorate;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.google.protobuf.Any;
 import io.grpc.Server;
@@ -12,16 +13,26 @@ import io.grpc.stub.StreamObserver;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.util.List;
 import java.util.Map;
-import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.Executable;
 import quorate.QuorateException.Happened;
+import quorate.QuorateException.Kind;
 import quorate.v1.AdminGrpc;
 import quorate.v1.ElectionGrpc;
 import quorate.v1.ErrorDetail;
+import quorate.v1.KvGrpc;
 import quorate.v1.ProclaimRequest;
 import quorate.v1.ProclaimResponse;
+import quorate.v1.PutRequest;
+import quorate.v1.PutResponse;
 import quorate.v1.StatusRequest;
 import quorate.v1.StatusResponse;
 
@@ -35,43 +46,102 @@ class CallTest {
         }
     }
 
-    /** Leaves the outcome of the first request open, and refuses all later ones. */
-    private static final class Refusing extends ElectionGrpc.ElectionImplBase {
-        private final AtomicBoolean isFirst = new AtomicBoolean(true);
+    /** The answers of the member to the next writes. */
+    private final Queue<Exception> answers = new ConcurrentLinkedQueue<>();
 
-        @Override
-        public void proclaim(ProclaimRequest request, StreamObserver<ProclaimResponse> answer) {
-            var detail =
-                    ErrorDetail.newBuilder().setKind(ErrorDetail.Kind.LOCK_LOST).setHappened(ErrorDetail.Happened.NO);
-            var refusal = com.google.rpc.Status.newBuilder()
-                    .setCode(Status.Code.FAILED_PRECONDITION.value())
-                    .setMessage("lost")
-                    .addDetails(Any.pack(detail.build()));
-            answer.onError(
-                    isFirst.getAndSet(false)
-                            ? Status.UNAVAILABLE.asException()
-                            : StatusProto.toStatusException(refusal.build()));
+    private Server server;
+    private Quorate q;
+
+    @BeforeEach
+    void start() throws IOException {
+        server = NettyServerBuilder.forAddress(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0))
+                .addService(new Admin())
+                .addService(new KvGrpc.KvImplBase() {
+                    @Override
+                    public void put(PutRequest request, StreamObserver<PutResponse> answer) {
+                        answer.onError(answers.remove());
+                    }
+                })
+                .addService(new ElectionGrpc.ElectionImplBase() {
+                    @Override
+                    public void proclaim(ProclaimRequest request, StreamObserver<ProclaimResponse> answer) {
+                        answer.onError(answers.remove());
+                    }
+                })
+                .build()
+                .start();
+        q = Quorate.builder(Map.of("QUORATE_ENDPOINTS", "127.0.0.1:" + server.getPort(), "QUORATE_TIMEOUT", "1m"))
+                .connect();
+    }
+
+    @AfterEach
+    void stop() {
+        q.close();
+        server.shutdownNow();
+    }
+
+    private QuorateException refused(ErrorDetail.Kind kind, Executable write) {
+        var detail = ErrorDetail.newBuilder()
+                .setKind(kind)
+                .setHappened(ErrorDetail.Happened.NO)
+                .setAction(ErrorDetail.Action.FIX_REQUEST);
+        answers.add(StatusProto.toStatusException(com.google.rpc.Status.newBuilder()
+                .setCode(Status.Code.FAILED_PRECONDITION.value())
+                .setMessage("refused")
+                .addDetails(Any.pack(detail.build()))
+                .build()));
+        return assertThrows(QuorateException.class, write);
+    }
+
+    private QuorateException refusedAfterALostAnswer(ErrorDetail.Kind kind, Executable write) {
+        answers.add(Status.UNAVAILABLE.asException());
+        return refused(kind, write);
+    }
+
+    @Test
+    void withoutAWriteIdARefusalLeavesEarlierAttemptsUnknown() {
+        Executable proclaim =
+                () -> Call.idempotent(q.core, ElectionGrpc.getProclaimMethod(), ProclaimRequest.getDefaultInstance())
+                        .await();
+        assertEquals(
+                Happened.UNKNOWN,
+                refusedAfterALostAnswer(ErrorDetail.Kind.LOCK_LOST, proclaim).happened());
+        assertEquals(Happened.NO, refused(ErrorDetail.Kind.LOCK_LOST, proclaim).happened());
+    }
+
+    @Test
+    void onlyARefusalByTheStoreSettlesEarlierAttempts() {
+        Put put = Put.of("/k", "");
+        for (var kind :
+                List.of(ErrorDetail.Kind.DISK_SPACE, ErrorDetail.Kind.PERMISSION_DENIED, ErrorDetail.Kind.TOO_LARGE)) {
+            assertEquals(Happened.NO, refused(kind, () -> q.put(put)).happened());
+            QuorateException open = refusedAfterALostAnswer(kind, () -> q.put(put));
+            assertEquals(Happened.UNKNOWN, open.happened());
+            assertEquals(Kind.RETRY_SAME_ID, open.kind());
+            Executable repeat = () -> q.put(put.repeat(open.writeId().orElseThrow()));
+            assertEquals(Happened.UNKNOWN, refused(kind, repeat).happened());
+            assertEquals(
+                    Happened.NO, refused(ErrorDetail.Kind.PRECONDITION, repeat).happened());
         }
     }
 
     @Test
-    void withoutAWriteIdARefusalLeavesEarlierAttemptsUnknown() throws IOException {
-        Server server = NettyServerBuilder.forAddress(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0))
-                .addService(new Admin())
-                .addService(new Refusing())
-                .build()
-                .start();
-        var variables = Map.of("QUORATE_ENDPOINTS", "127.0.0.1:" + server.getPort(), "QUORATE_TIMEOUT", "1m");
-        try (Quorate q = Quorate.builder(variables).connect()) {
-            for (Happened expected : new Happened[] {Happened.UNKNOWN, Happened.NO}) {
-                var call =
-                        Call.idempotent(q.core, ElectionGrpc.getProclaimMethod(), ProclaimRequest.getDefaultInstance());
-                assertEquals(
-                        expected,
-                        assertThrows(LockLostException.class, call::await).happened());
-            }
-        } finally {
-            server.shutdownNow();
+    void aSecondCloseWaitsForTheCleanUpOfTheFirst() {
+        var cleanUp = new CompletableFuture<Void>();
+        var begun = new CompletableFuture<Void>();
+        q.core.adopt(() -> {
+            q.core.track(cleanUp);
+            begun.complete(null);
+        });
+        new Thread(q::close).start();
+        begun.join();
+        var second = new Thread(q::close);
+        second.start();
+        while (second.isAlive() && second.getState() == Thread.State.RUNNABLE) {
+            Thread.onSpinWait();
         }
+        boolean hasWaited = second.isAlive();
+        cleanUp.complete(null);
+        assertTrue(hasWaited);
     }
 }

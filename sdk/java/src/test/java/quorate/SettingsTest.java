@@ -1,6 +1,8 @@
 package quorate;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -12,6 +14,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 import quorate.QuorateException.Happened;
@@ -63,6 +66,8 @@ class SettingsTest {
         refused("unit", Map.of("QUORATE_TIMEOUT", "5"));
         refused("QUORATE_PASSWORD", Map.of("QUORATE_USER", "alice"));
         refused("a user and a token", Map.of("QUORATE_USER", "alice:secret", "QUORATE_TOKEN", "abc"));
+        Path utf16 = Files.write(folder.resolve("utf16"), new byte[] {-1, -2, 'a', 0});
+        refused("save it as UTF-8", Map.of("QUORATE_TOKEN_FILE", utf16.toString()));
         refused("QUORATE_CERT", Map.of("QUORATE_KEY", "client.key"));
         refused(
                 "missing",
@@ -72,6 +77,41 @@ class SettingsTest {
                 Map.of(
                         "QUORATE_CA",
                         Files.writeString(folder.resolve("ca"), "text").toString()));
+    }
+
+    @Test
+    void anErrorShowsNoPasswordOfAnEndpoint() {
+        for (String endpoint : List.of("https://alice:secret@a.invalid", "grpc://alice:secret@a.invalid")) {
+            var error = assertThrows(
+                    QuorateException.class, Quorate.builder(Map.of()).endpoints(endpoint)::settings);
+            assertFalse(error.getMessage().contains("secret"), error.getMessage());
+        }
+    }
+
+    @Test
+    @Timeout(value = 60, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+    void aPipeIsReadOnlyOnce(@TempDir Path folder) throws IOException, InterruptedException {
+        Path pipe = folder.resolve("token");
+        assertEquals(0, new ProcessBuilder("mkfifo", pipe.toString()).start().waitFor());
+        new ProcessBuilder("sh", "-c", "echo abc > \"$0\"", pipe.toString()).start();
+        Login login = Quorate.builder(Map.of()).tokenFile(pipe).settings().login();
+        Failure refusal = Failure.local(Kind.FIX_REQUEST, Reason.UNAUTHENTICATED, "refused");
+        assertEquals(refusal, login.explain(refusal, "abc"));
+    }
+
+    @Test
+    void aCertificateMayHaveAByteOrderMark(@TempDir Path folder) throws IOException, InterruptedException {
+        String program = System.getenv().getOrDefault("QUORATE_BIN", "quorate");
+        assertEquals(
+                0,
+                new ProcessBuilder(program, "cert", "ca", "--dir", folder.toString())
+                        .start()
+                        .waitFor());
+        Path ca = folder.resolve("ca.crt");
+        Files.writeString(ca, "\uFEFF" + Files.readString(ca).replace("\n", "\r\n"));
+        // The channel parses the certificate, and connects only at its first call.
+        assertDoesNotThrow(() ->
+                new Tls(ca, null, null, null).channel("127.0.0.1:1").build().shutdownNow());
     }
 
     @Test
