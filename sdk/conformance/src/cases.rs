@@ -25,7 +25,7 @@ pub struct Case {
 }
 
 macro_rules! case {
-    ($name:literal, $rules:literal, $run:path) => {
+    ($name:expr, $rules:literal, $run:path) => {
         Case { name: $name, rules: $rules, run: |scene| Box::pin($run(scene)) }
     };
 }
@@ -36,7 +36,7 @@ pub static CASES: &[Case] = &[
     case!("renewal", "1, 7, 8", leases::renewal),
     case!("lost-before-grant", "8, 13", loss::lost_before_grant),
     case!("unknown-outcome", "2, 3", writes::unknown_outcome),
-    case!("many-locks", "7", leases::many_locks),
+    case!(HEAVY, "7", leases::many_locks),
     case!("long-wait", "10", locks::long_wait),
     case!("failover", "4, 5", endpoints::failover),
     case!("wrong-settings", "3, 4", endpoints::wrong_settings),
@@ -59,6 +59,9 @@ pub static CASES: &[Case] = &[
     case!("election", "9, 11, 12, 13", locks::election),
     case!("close", "9, 13, 18", leases::close),
 ];
+
+/// This case keeps a core busy. Several of its runs at once would starve each other.
+pub const HEAVY: &str = "many-locks";
 
 /// The case that all adapters run together.
 pub static JOINT: Case = case!("counter", "1, 8, 9, 12", counter::counter);

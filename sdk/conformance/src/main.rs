@@ -49,7 +49,7 @@ struct Arguments {
     /// A case that must fail, with one adapter or with all.
     #[arg(long, value_name = "[NAME/]CASE")]
     known_failure: Vec<String>,
-    /// The number of cases that run at once.
+    /// The number of cases that run at once, beside one run of `many-locks`.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
     jobs: u16,
     /// Run only the cases whose NAME/CASE contains one of these texts.
@@ -88,8 +88,10 @@ async fn run_until_signal(arguments: &Arguments) -> Outcome {
 async fn run_all(runs: &[Run], jobs: usize) -> Outcome {
     let began = Instant::now();
     let shared = Cluster::start_with(3, &CALM_ELECTIONS).await;
-    let results = futures::stream::iter(runs).map(|run| run_one(run, &shared));
-    let failed: Vec<&str> = results.buffer_unordered(jobs).filter_map(std::future::ready).collect().await;
+    let (heavy, light): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.case.name == cases::HEAVY);
+    let lane = |runs, jobs| futures::stream::iter(runs).map(|run| run_one(run, &shared)).buffer_unordered(jobs);
+    let results = futures::stream::select(lane(heavy, 1), lane(light, jobs));
+    let failed: Vec<&str> = results.filter_map(std::future::ready).collect().await;
     println!("{} of {} cases ended as expected, in {:.0?}", runs.len() - failed.len(), runs.len(), began.elapsed());
     ensure!(failed.is_empty(), "these cases failed: {}", failed.join(" "));
     Ok(())

@@ -59,24 +59,32 @@ pub async fn renewal(scene: &mut Scene) -> Outcome {
 
 pub async fn many_locks(scene: &mut Scene) -> Outcome {
     const LOCKS: usize = 1_000;
+    // The first renewals come after 15 s, and may take 29 s.
+    const TTL_MS: u64 = 45_000;
     // This load would delay the other cases of the shared cluster.
     let _member = scene.own_members(1, &[]).await?;
     let adapter = scene.connect().await?;
     let mut guards = Vec::new();
     for group in 0..LOCKS / 50 {
-        let lock = |i| adapter.send("lock", json!({"name": scene.key(&format!("{group}-{i}")), "ttl_ms": 20_000}));
+        let lock = |i| adapter.send("lock", json!({"name": scene.key(&format!("{group}-{i}")), "ttl_ms": TTL_MS}));
         for call in (0..50).map(lock).collect::<Vec<_>>() {
             guards.push(handle(&adapter.success(call).await?)?);
         }
     }
     let mut renewed: HashMap<u64, HashSet<i64>> = HashMap::new();
-    eventually("one KeepAlive stream renews the leases of all 1 000 locks", async || {
-        for request in scene.proxy.take_requests().iter().filter(|message| message.is(KEEP_ALIVE)) {
-            renewed.entry(request.stream).or_default().insert(request.decode::<KeepAliveRequest>().lease_id);
-        }
-        Ok(renewed.values().any(|leases| leases.len() == LOCKS))
-    })
-    .await?;
+    // A starved library needs long for 1 000 renewals, so the runner's patience starts again after each progress.
+    let mut most = 0;
+    while most < LOCKS {
+        let before = most;
+        eventually(&format!("one KeepAlive stream renews all {LOCKS} leases, and not only {before}"), async || {
+            for request in scene.proxy.take_requests().iter().filter(|message| message.is(KEEP_ALIVE)) {
+                renewed.entry(request.stream).or_default().insert(request.decode::<KeepAliveRequest>().lease_id);
+            }
+            most = renewed.values().map(HashSet::len).max().unwrap_or(0);
+            Ok(most > before)
+        })
+        .await?;
+    }
     let held = scene.store.prefix(scene.key("")).count().await?;
     let lost = guards.iter().filter(|guard| !adapter.events(**guard).is_empty()).count();
     ensure!(held == LOCKS as u64 && lost == 0, "expected {LOCKS} held locks, but {held} are held and {lost} are lost");
