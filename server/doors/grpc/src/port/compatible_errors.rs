@@ -113,7 +113,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_older_programs_get_bare_details() {
-        let detail = Refusal::too_large("it is too large").detail;
+        let detail = Refusal::too_large("it is too large").into_batch_error().detail.unwrap();
         assert_eq!(detail.kind(), Kind::TooLarge);
         let (bare, whole) = (detail.encode_to_vec(), detail.to_status_details(3, "it is too large"));
         for at_once in [true, false] {
