@@ -255,9 +255,9 @@ impl Registration {
     }
 
     /// Reports the health of the instance: as the answer to its TTL check, or as its own view. Returns the resulting
-    /// health.
+    /// health. Fails with [`Reason::InstanceExists`] once the guard knows that another registration has its id.
     pub async fn report(&self, health: Health, note: impl Into<String>) -> Result<Health> {
-        let (service, id) = self.names();
+        let (service, id) = self.own_names()?;
         let note = note.into();
         let counts = self.client.report_health(service, id, health, note.clone()).await?;
         // The task repeats the report when it must register the instance again.
@@ -267,7 +267,7 @@ impl Registration {
 
     /// Takes the instance out of service or puts it back, regardless of its checks. Returns the resulting health.
     pub async fn maintenance(&self, on: bool, note: impl Into<String>) -> Result<Health> {
-        let (service, id) = self.names();
+        let (service, id) = self.own_names()?;
         self.client.set_maintenance(service, id, on, note).await
     }
 
@@ -279,6 +279,12 @@ impl Registration {
         let was_there = may_own_id && remove(&self.client, &self.status).await?;
         self.released = true;
         Ok(was_there)
+    }
+
+    /// The names, unless they belong to a successor, whose health this guard must not change.
+    fn own_names(&self) -> Result<(String, String)> {
+        let taken = self.status().last_error.filter(|error| error.reason() == Some(Reason::InstanceExists));
+        taken.map_or_else(|| Ok(self.names()), Err)
     }
 
     fn names(&self) -> (String, String) {

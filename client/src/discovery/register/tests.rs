@@ -154,6 +154,9 @@ async fn deregistering_leaves_an_instance_that_has_taken_over_the_id() {
     registry.put(quorate_proto::v1::Instance { lease_id: 7, ..instance().wire() });
     let reason = |status: &crate::RegistrationStatus| status.last_error.as_ref().and_then(crate::Error::reason);
     registration.subscribe().wait_for(|status| reason(status) == Some(Reason::InstanceExists)).await.unwrap();
+    for refused in [registration.report(Health::Critical, "").await, registration.maintenance(true, "").await] {
+        assert_eq!(refused.unwrap_err().reason(), Some(Reason::InstanceExists), "the successor keeps its health");
+    }
     assert!(!registration.deregister().await.unwrap());
     assert_eq!(registry.instance("a").unwrap().lease_id, 7);
 }
