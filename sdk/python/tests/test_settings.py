@@ -28,6 +28,14 @@ def test_endpoints_and_timeout() -> None:
     assert not settings(TLS="optional").tls
 
 
+def test_the_timeout_is_read_as_by_the_command_line() -> None:
+    seconds = {"250ms": 0.25, "1m1.5s": 61.5, "1.s": 1, ".5s": 0.5, "1d1h": 90_000, "0s": 0.001, "1000000d": 864e6}
+    assert {text: settings(TIMEOUT=text).timeout for text in seconds} == seconds
+    for text in ("5", "1h30", "s", "5 s", " 5s", "1h 5m", "5us", "5S", "+5s", "-5s", "1.2.3s"):
+        with pytest.raises(quorate.InvalidArgument, match=r"QUORATE_TIMEOUT .* a unit"):
+            settings(TIMEOUT=text)
+
+
 def test_credentials_are_read_as_by_the_command_line(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_bytes("\ufefffrom file \r\nrest".encode())
@@ -46,7 +54,7 @@ def test_credentials_are_read_as_by_the_command_line(tmp_path: Path) -> None:
         ({"ENDPOINTS": "unix://a"}, "scheme"),
         ({"ENDPOINTS": "https://alice:hunter2,@a"}, "QUORATE_PASSWORD"),
         ({"TLS": "maybe"}, "QUORATE_TLS"),
-        ({"TIMEOUT": "5"}, "QUORATE_TIMEOUT"),
+        ({"TIMEOUT": "99999999999999999999999d"}, "too long"),
         ({"KEY": "k"}, "QUORATE_CERT"),
         ({"CA": __file__}, "no certificate in PEM form"),
         ({"CERT": __file__}, "cannot use the certificate"),

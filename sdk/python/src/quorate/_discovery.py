@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import collections
 import itertools
+from dataclasses import replace
 from typing import Any
 
 from quorate._calls import SILENCE_S, Call, Caller
 from quorate._connection import Connection, Method
 from quorate._endpoints import entropy
-from quorate._errors import Failure, InvalidArgument, NoInstances, QuorateError
+from quorate._errors import Failure, Happened, InvalidArgument, Kind, NoInstances, QuorateError
 from quorate._io import ASYNC, log
 from quorate._leases import Moment, patience_of
 from quorate._streams import Follower, Loading, Stream, read_error
@@ -18,7 +18,7 @@ from quorate._types import Instance, RegistrationState, instance_of, to_millis
 from quorate._wire import discovery_pb2 as wire
 
 _DEREGISTER = Method("Discovery/Deregister", wire.DeregisterResponse)
-_REPORT = Method("Discovery/ReportHealth", wire.ReportHealthResponse)
+_NOTE_BYTES_MAX = 1024
 # The id often belongs to the previous run of the program. A start waits for its TTL, and this much longer.
 _PREDECESSOR_SLACK_S = 5.0
 
@@ -34,8 +34,10 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         self.state: RegistrationState = "registering"
         self._instance, self._ttl = instance, ttl
         self._lease_id = entropy.randrange(1, 1 << 63)
-        # The time at which each unanswered message was sent, and whether it is a heartbeat.
-        self._unanswered: collections.deque[tuple[Moment, bool]] = collections.deque()
+        # When the unanswered message was sent. A stream has at most one.
+        self._asked_at: Moment | None = None
+        # The numbers of the last report that was made, sent and confirmed.
+        self._last_report = self._sent_report = self._stored_report = 0
         self._heartbeat: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._may_exist = False
@@ -65,13 +67,15 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
     def _send(self, *, heartbeat: bool) -> None:
         if not self.stream:
             return
-        if not self._unanswered:
-            self.stream.due.start(patience_of(self._ttl))
-        self._unanswered.append((Moment(), heartbeat))
+        if self._heartbeat:
+            self._heartbeat.cancel()
+        self.stream.due.start(patience_of(self._ttl))
+        self._asked_at = Moment()
         self._may_exist = True
         if heartbeat:
             self.stream.send(wire.RegisterRequest(heartbeat=wire.Heartbeat()))
         else:
+            self._sent_report = self._last_report
             whole = wire.RegisterInstance(
                 instance=self._instance, ttl_ms=to_millis(self._ttl), lease_id=self._lease_id, explicit_leave=True
             )
@@ -81,29 +85,29 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         return max(patience_of(self._ttl), 0.5) if self.ready else SILENCE_S
 
     def opened(self, stream: Stream[wire.RegisterResponse]) -> None:
-        self._unanswered.clear()
         self._send(heartbeat=False)
         if not self.ready:
             # No TTL runs yet, so a slow first answer is no cause to move.
             stream.due.start(2.0)
 
     def received(self, stream: Stream[wire.RegisterResponse], message: wire.RegisterResponse) -> None:
-        if self.state == "ended" or not self._unanswered:
+        if self.state == "ended" or not self._asked_at:
             return
-        sent, was_heartbeat = self._unanswered.popleft()
+        sent, self._asked_at = self._asked_at, None
+        stream.due.stop()
         self._lease_id, self._ttl = message.lease_id, message.ttl_ms / 1000 or self._ttl
         for warning in message.warnings:
             log.warning("the registration of %s has a problem: %s", self._instance.id, warning)
         self._cancel_timers()
         loop, elapsed = self.runtime.loop, sent.elapsed()
         self._expiry = loop.call_later(self._ttl - elapsed, self._enter, "lost")
-        if not self._unanswered:
-            stream.due.stop()
-            self._heartbeat = loop.call_later(self._ttl / 3 - elapsed, lambda: self._send(heartbeat=True))
+        self._heartbeat = loop.call_later(self._ttl / 3 - elapsed, lambda: self._send(heartbeat=True))
         self.ready = True
         self._enter("registered")
-        if message.renewed and was_heartbeat:
-            # The member has registered the instance anew, with the health that the stream began with.
+        if self._stored_report != self._sent_report:
+            self._stored_report = self._sent_report
+            self.signal.notify()
+        if self._sent_report != self._last_report:
             self._send(heartbeat=False)
 
     def broke(self, failure: Failure) -> None:
@@ -126,16 +130,22 @@ class Registrar(Follower[wire.RegisterResponse], Loading):
         return pauses.get(failure.reason) or super().pause_after_refusal(failure)
 
     async def report(self, health: wire.Health, note: str) -> None:
-        instance = self._instance
-        request = wire.ReportHealthRequest(service=instance.service, id=instance.id, health=health, note=note)
-        before = instance.health, instance.health_note
-        # A stream that opens during the call must already carry the new health.
-        instance.health, instance.health_note = health, note
-        try:
-            await Call(self.caller, _REPORT, request, writes=True).run(ASYNC)
-        except InvalidArgument:
-            instance.health, instance.health_note = before
-            raise
+        """Uses the stream. `ReportHealth` names no lease, so it would also change a successor with the same id."""
+        self.require_open()
+        note = wire.Instance(health_note=note).health_note
+        if len(note.encode()) > _NOTE_BYTES_MAX:
+            raise InvalidArgument(f"the note has more than {_NOTE_BYTES_MAX} bytes")
+        self._instance.health, self._instance.health_note = health, note
+        number = self._last_report = self._last_report + 1
+        if not self._asked_at:
+            self._send(heartbeat=False)
+        timeout = self.caller.timeout
+        await ASYNC.until(self.signal, lambda: self._stored_report >= number or self.state == "ended", timeout)
+        if self._stored_report < number:
+            failure = self.caller.timed_out(timeout, self.last_failure)
+            if self.state == "ended":
+                failure = Failure("the registration was closed during the report", Kind.GIVE_UP, temporary=False)
+            raise replace(failure, happened=Happened.UNKNOWN).error()
 
     def _cancel_timers(self) -> None:
         for timer in (self._heartbeat, self._expiry):
@@ -193,7 +203,7 @@ class Resolver(Follower[wire.WatchServiceResponse], Loading):
             known.pop(instance_id, None)
         known.update((each.id, instance_of(each)) for each in message.changed)
         instances = [each for _, each in sorted(known.items()) if message.protected or not each.expired]
-        near = [each for each in instances if each.zone == self._prefer_zone] or instances
+        near = [each for each in instances if each.zone == self._prefer_zone and not each.expired] or instances
         self._draw = near, list(itertools.accumulate(each.weight for each in near))
         self.instances = tuple(instances)
         self.ready = self.following = True

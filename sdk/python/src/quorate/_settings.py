@@ -19,6 +19,7 @@ File: TypeAlias = str | os.PathLike[str]
 
 _DEFAULT_PORT = 2379
 _DEFAULT_TIMEOUT_S = 5.0
+_TIMEOUT_MAX_S = 10_000 * 86400
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _NAMES = "endpoints at timeout tls tls_dir ca cert key server_name user password password_file token token_file"
 VARIABLES = {name: f"QUORATE_{name.upper()}" for name in _NAMES.split()}
@@ -158,10 +159,15 @@ def _is_ipv6(text: str) -> bool:
 
 
 def _duration(text: str) -> float:
-    part = r"([0-9]+\.?[0-9]*|\.[0-9]+)\s*(ms|s|m|h|d)\s*"
-    if not re.fullmatch(f"({part})+", text.strip()):
-        raise InvalidArgument(f"QUORATE_TIMEOUT is {text!r}; write a number and a unit (ms, s, m, h, d), as in 1.5s")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in re.findall(part, text))
+    """Accepts the same texts as the command line."""
+    part = r"([0-9]+\.?[0-9]*|\.[0-9]+)(ms|s|m|h|d)"
+    wrong = f"QUORATE_TIMEOUT is {text!r}"
+    if re.sub(part, "", text):
+        raise InvalidArgument(f"{wrong}; write a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m")
+    seconds: float = sum(float(number) * _UNITS_S[unit] for number, unit in re.findall(part, text))
+    if seconds >= 2**64:
+        raise InvalidArgument(f"{wrong}, which is too long")
+    return max(0.001, min(seconds, _TIMEOUT_MAX_S))
 
 
 def _tls(values: Mapping[str, str], https: bool) -> Tls | None:

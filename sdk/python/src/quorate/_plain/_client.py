@@ -256,7 +256,7 @@ class Client(Keys, Closing):
         Args:
             name: The name of the service.
             tags: Take only instances that have all of these tags.
-            prefer_zone: `Service.pick` takes the instances of this zone while there are any.
+            prefer_zone: `Service.pick` takes the instances of this zone that have not expired, while there are any.
         """
         with checked_arguments:
             request = discovery_pb2.WatchServiceRequest(service=name, tags=to_tags(tags))

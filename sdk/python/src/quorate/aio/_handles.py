@@ -220,7 +220,7 @@ class Service(Live[Resolver, tuple[Instance, ...]]):
         return self._resource.following and not self._resource.inherited
 
     def pick(self) -> Instance:
-        """Draws an instance by weight, from the preferred zone if that has one. This needs no request.
+        """Draws an instance by weight, from the preferred zone if that has a live one. This needs no request.
 
         Raises:
             NoInstances: The service has no healthy instance.
@@ -245,7 +245,13 @@ class Registration(Live[Registrar, RegistrationState]):
         return self._value()
 
     async def report(self, health: Health, note: str = "") -> None:
-        """Reports the health of the instance. Callers do not see a "critical" one. `note` gives people the reason."""
+        """Reports the health of the instance. Callers do not see a "critical" one. `note` gives people the reason.
+
+        The call waits until the cluster has the report. It never changes a successor with the same id.
+
+        Raises:
+            OutcomeUnknown: No member has confirmed the report in time. The client still delivers it, until `close`.
+        """
         registrar = self._resource
         registrar.require_open()
         with checked_arguments:

@@ -1,0 +1,48 @@
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import MagicMock
+
+import pytest
+
+import quorate
+from quorate._discovery import Resolver
+from quorate._wire import discovery_pb2 as wire
+from support import PATIENCE, eventually
+
+
+def test_a_report_leaves_a_successor_alone(q: quorate.Client) -> None:
+    key = "/services/replaced/a"
+    # With this TTL, no heartbeat tells the old registration that it was replaced.
+    old = q.register("replaced", "a", address="127.0.0.1", port=1, ttl=3600)
+    q.delete(key)
+    q.register("replaced", "a", address="127.0.0.1", port=1, ttl=3600)
+    before = q.get(key)
+    with ThreadPoolExecutor() as pool, old:
+        report = pool.submit(old.report, "critical", "shutting down")
+        eventually(lambda: report.done() or old.state != "registered")
+    assert q.get(key) == before
+    assert isinstance(report.exception(PATIENCE), quorate.OutcomeUnknown)
+
+
+def test_a_report_returns_when_the_cluster_has_it(q: quorate.Client) -> None:
+    with q.register("reports", "a", address="127.0.0.1", port=1, ttl=3600) as me:
+        with pytest.raises(quorate.InvalidArgument, match="1024 bytes"):
+            me.report("critical", "ä" * 513)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda number: me.report("warning", str(number)), range(8)))
+        me.report("critical", "the disk is full")
+        stored = q.get("/services/reports/a")
+        assert stored
+        assert "the disk is full" in stored.text
+
+
+def test_expired_instances_are_not_preferred() -> None:
+    # A member lists expired instances only after a large outage, so this test makes the messages.
+    resolver = Resolver(MagicMock(), wire.WatchServiceRequest(), "east")
+
+    def picks_after(instance: wire.Instance) -> set[str]:
+        resolver.received(MagicMock(), wire.WatchServiceResponse(protected=True, changed=[instance]))
+        return {resolver.pick().id for _ in range(200)}
+
+    assert picks_after(wire.Instance(id="expired", zone="east", expired=True)) == {"expired"}
+    assert picks_after(wire.Instance(id="far", zone="west")) == {"expired", "far"}
+    assert picks_after(wire.Instance(id="near", zone="east")) == {"near"}
