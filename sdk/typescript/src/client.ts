@@ -6,7 +6,7 @@ import { Cluster } from "./cluster.js";
 import { invalid } from "./errors.js";
 import type { Guard, Leadership } from "./guard.js";
 import { Keeper } from "./keeper.js";
-import type { Child, CopyResult, DeleteOptions, DeleteResult, PutOptions, PutResult } from "./kv.js";
+import type { Child, CopyOptions, CopyResult, DeleteOptions, DeleteResult, PutOptions, PutResult } from "./kv.js";
 import { Kv, type ReadOptions, type Stat, type Txn, type TxnResult } from "./kv.js";
 import { grant, type Lease } from "./lease.js";
 import { type Leader, Observer, readLeader } from "./observer.js";
@@ -87,13 +87,13 @@ export class Client implements AsyncDisposable {
     return this.#kv.stat(path, options);
   }
 
-  /** Copies a path and all keys below it, in one revision. The destination must not exist. Copies have no lease. */
-  copy(from: string, to: string, options: WriteOptions = {}): Promise<CopyResult> {
+  /** Copies a path and all keys below it, in one revision. The destination must not exist. */
+  copy(from: string, to: string, options: CopyOptions = {}): Promise<CopyResult> {
     return this.#kv.copy(from, to, options);
   }
 
-  /** Moves a path and all keys below it, in one revision. The destination must not exist. Keys keep their leases. */
-  move(from: string, to: string, options: WriteOptions = {}): Promise<CopyResult> {
+  /** Like `copy`, but deletes the source in the same revision. The keys lose their leases, unless `keepLeases` is set. */
+  move(from: string, to: string, options: CopyOptions = {}): Promise<CopyResult> {
     return this.#kv.move(from, to, options);
   }
 

@@ -44,6 +44,12 @@ export interface DeleteOptions extends WriteOptions {
   expect?: Expect | undefined;
 }
 
+/** The options of `copy` and `move`. */
+export interface CopyOptions extends WriteOptions {
+  /** Each key at the destination gets the lease of its source. Otherwise it has none. */
+  keepLeases?: boolean | undefined;
+}
+
 /** The result of a write. */
 export interface Written {
   /** The revision of the store after the write. */
@@ -214,17 +220,21 @@ export class Kv {
     return { kv: kv && new KeyValue(kv), valueBytes: Number(valueBytes), children: Number(directory?.children ?? 0) };
   }
 
-  async copy(from: string, to: string, options: WriteOptions): Promise<CopyResult> {
-    const request = { from: stringOf("the source", from), to: stringOf("the destination", to) };
+  async copy(from: string, to: string, options: CopyOptions): Promise<CopyResult> {
+    const request = copyRequest(from, to, options);
     const { header, copied } = await this.#cluster.call(method.copy, WRITE, options, (id) => ({ ...request, id }));
     return { revision: header?.revision ?? 0n, count: Number(copied) };
   }
 
-  async move(from: string, to: string, options: WriteOptions): Promise<CopyResult> {
-    const request = { from: stringOf("the source", from), to: stringOf("the destination", to), keepLeases: true };
+  async move(from: string, to: string, options: CopyOptions): Promise<CopyResult> {
+    const request = copyRequest(from, to, options);
     const { header, moved } = await this.#cluster.call(method.move, WRITE, options, (id) => ({ ...request, id }));
     return { revision: header?.revision ?? 0n, count: Number(moved) };
   }
+}
+
+function copyRequest(from: string, to: string, { keepLeases = false }: CopyOptions) {
+  return { from: stringOf("the source", from), to: stringOf("the destination", to), keepLeases };
 }
 
 /** @internal The first key after all keys with this prefix. It is empty if there is none. */

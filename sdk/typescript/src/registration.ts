@@ -5,14 +5,16 @@
 //   absent while it moves to another member.
 // - The client chooses the lease id. If the first answer is lost, the repeated message finds its own lease.
 // - Only `Leave` and `Deregister` remove the instance. Both name the lease, so a successor with the same id stays.
+// - Reports use the stream. `ReportHealth` names no lease, so it would also change such a successor.
+// - A stream has at most one unanswered message, apart from `Leave`.
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import { choiceOf, countOf, millisecondsOf, randomId, stringOf, stringsOf } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
 import { encode } from "./connection.js";
-import { closed, QuorateError } from "./errors.js";
-import type { Fault } from "./fault.js";
+import { closed, invalid, QuorateError } from "./errors.js";
+import { type Fault, timedOut } from "./fault.js";
 import * as wire from "./gen/quorate/v1/discovery_pb.js";
 import { MemberStream, PATIENCE_MS } from "./member-stream.js";
 import { type Deferred, deferred, Instant, Timer, within } from "./time.js";
@@ -59,6 +61,7 @@ export interface RegisterOptions extends CallOptions {
 export type RegistrationState = "registering" | "registered" | "interrupted" | "lost" | "ended";
 
 const TTL_DEFAULT_MS = 15_000;
+const NOTE_BYTES_MAX = 1024;
 const HEALTHS = { passing: wire.Health.PASSING, warning: wire.Health.WARNING, critical: wire.Health.CRITICAL };
 
 /** A registered instance. Made by {@link Client.register}. The client heals the registration until it is closed. */
@@ -72,11 +75,14 @@ export class Registration implements AsyncDisposable {
   readonly #listeners = new Set<(state: RegistrationState) => unknown>();
   readonly #heartbeat = new Timer();
   readonly #expiry = new Timer();
+  /** The calls of `report` that wait, and whether the stream has sent each report or a later one. */
+  readonly #waiting = new Set<{ stored: Deferred<void>; isSent: boolean }>();
   #leaseId = randomId();
   #report = { health: wire.Health.HEALTH_UNSPECIFIED, healthNote: "" };
   /** The report in the last message with the whole instance. */
   #sentReport = this.#report;
   #sentAt: Instant | undefined;
+  #awaitsAnswer = false;
   #state: RegistrationState = "registering";
   #left: Deferred<void> | undefined;
   #closed: Promise<void> | undefined;
@@ -126,21 +132,33 @@ export class Registration implements AsyncDisposable {
     return () => void this.#listeners.delete(listener);
   }
 
-  /** Reports the health of the instance, with a reason for people. The report outlasts a new registration. */
+  /**
+   * Reports the health of the instance, with a reason for people, and waits until the cluster has it. After a timeout,
+   * the client still delivers the report. It outlasts a new registration, and never changes a successor with this id.
+   */
   async report(health: Health, options: CallOptions & { note?: string | undefined } = {}): Promise<void> {
     if (this.#closed) throw closed("the registration");
-    const before = this.#report;
-    const report = { health: choiceOf("health", health, HEALTHS), healthNote: stringOf("note", options.note ?? "") };
-    // A stream that opens during the call must not bring back the old health.
-    this.#report = report;
-    const { service, id } = this.#instance;
-    const request = { service, id, health: report.health, note: report.healthNote };
+    options.signal?.throwIfAborted();
+    const timeoutMs = this.#cluster.timeoutOf(options);
+    const healthNote = stringOf("note", options.note ?? "");
+    if (Buffer.byteLength(healthNote) > NOTE_BYTES_MAX) throw invalid(`the note has more than ${NOTE_BYTES_MAX} bytes`);
+    this.#report = { health: choiceOf("health", health, HEALTHS), healthNote };
+    const call = { stored: deferred(), isSent: false };
+    this.#waiting.add(call);
+    if (this.#stream.isOpen && !this.#awaitsAnswer) this.#sendInstance();
+    const late = (): Error => timedOut(timeoutMs, this.#stream.lastFault, "unknown");
     try {
-      await this.#cluster.call(wire.Discovery.method.reportHealth, { effect: "idempotent" }, options, () => request);
-    } catch (error) {
-      const isInvalid = error instanceof QuorateError && error.reason === "INVALID_ARGUMENT";
-      if (isInvalid && this.#report === report) this.#report = before;
-      throw error;
+      await within(call.stored.promise, [options.signal], timeoutMs, late);
+    } catch (cause) {
+      if (!options.signal?.aborted || cause !== options.signal.reason) throw cause;
+      // The plain reason of an abort would suggest that nothing was written.
+      throw new QuorateError("the wait for the report was aborted", {
+        kind: "retry_same_id",
+        happened: "unknown",
+        cause,
+      });
+    } finally {
+      this.#waiting.delete(call);
     }
   }
 
@@ -159,7 +177,9 @@ export class Registration implements AsyncDisposable {
   }
 
   #sendInstance(): void {
+    this.#heartbeat.clear();
     this.#sentReport = this.#report;
+    for (const call of this.#waiting) call.isSent = true;
     const instance = { ...this.#instance, ...this.#report };
     const value = { instance, ttlMs: BigInt(this.#ttlMs), leaseId: this.#leaseId, explicitLeave: true };
     this.#send({ message: { case: "register", value } });
@@ -167,6 +187,7 @@ export class Registration implements AsyncDisposable {
 
   #send(message: MessageInitShape<typeof wire.RegisterRequestSchema>): void {
     this.#sentAt = new Instant();
+    this.#awaitsAnswer = true;
     this.#stream.send(message);
     this.#stream.expectAnswer(this.#patienceMs);
   }
@@ -174,11 +195,12 @@ export class Registration implements AsyncDisposable {
   #received(answer: wire.RegisterResponse): void {
     this.#stream.served();
     this.#leaseId = answer.leaseId;
+    this.#awaitsAnswer = false;
     if (this.#left) return;
+    for (const { stored, isSent } of this.#waiting) if (isSent) stored.resolve();
     const ageMs = this.#sentAt?.elapsedMs() ?? 0;
     this.#expiry.set(this.#ttlMs - ageMs, () => this.#enter("lost"));
-    // The member has registered the instance anew, with the health that it knew from this stream.
-    if (answer.renewed && this.#sentReport !== this.#report) this.#sendInstance();
+    if (this.#sentReport !== this.#report) this.#sendInstance();
     else this.#heartbeat.set(this.#ttlMs / 3 - ageMs, () => this.#send({ message: { case: "heartbeat", value: {} } }));
     this.#enter("registered");
     this.#registered.resolve();
@@ -200,6 +222,11 @@ export class Registration implements AsyncDisposable {
     this.#heartbeat.clear();
     this.#expiry.clear();
     this.#left = deferred();
+    for (const { stored } of this.#waiting) {
+      stored.reject(
+        new QuorateError("the registration was closed during the report", { kind: "give_up", happened: "unknown" }),
+      );
+    }
     try {
       if (!this.#stream.isOpen) this.#left.reject(undefined);
       this.#stream.send({ message: { case: "leave", value: {} } });

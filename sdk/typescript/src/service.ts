@@ -18,7 +18,7 @@ export interface ServiceOptions extends CallOptions {
   tags?: readonly string[] | undefined;
   /** Only instances of this zone. */
   zone?: string | undefined;
-  /** The caller's zone. `pick` leaves it only if it has no instance. */
+  /** The caller's zone. `pick` leaves it only if it has no instance that has not expired. */
   preferZone?: string | undefined;
 }
 
@@ -104,9 +104,9 @@ export class Service implements AsyncIterable<readonly Instance[]>, Disposable {
     return this.#stream.lastFault?.toError();
   }
 
-  /** Draws an instance by weight, from the preferred zone if it has one. Without instances, throws the kind `retry`. */
+  /** Draws an instance by weight, from the preferred zone if it has a live one. Without any, throws the kind `retry`. */
   pick(): Instance {
-    const near = this.#preferZone ? this.#instances.filter(({ zone }) => zone === this.#preferZone) : [];
+    const near = this.#instances.filter(({ zone, expired }) => zone !== "" && zone === this.#preferZone && !expired);
     const candidates = near.length > 0 ? near : this.#instances;
     let lot = Math.floor(Math.random() * candidates.reduce((sum, { weight }) => sum + weight, 0));
     const picked = candidates.find(({ weight }) => (lot -= weight) < 0);

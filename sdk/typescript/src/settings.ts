@@ -69,6 +69,7 @@ export interface Settings {
 }
 
 const PORT_DEFAULT = 2379;
+const TIMEOUT_MAX_MS = 10_000 * 86_400_000;
 const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 const VARIABLES = {
@@ -145,14 +146,17 @@ function parseEndpoint(endpoint: string): Address {
   return { host, port };
 }
 
+/** Accepts the same texts as the command line. */
 function parseTimeout(text: string): number {
   let ms = 0;
-  const rest = text.replace(/(\d*\.?\d+)\s*(ms|s|m|h|d)/g, (_, count: string, unit: string) => {
+  const rest = text.replace(/(\d+\.?\d*|\.\d+)(ms|s|m|h|d)/g, (_, count: string, unit: string) => {
     ms += Number(count) * (UNITS_MS[unit] ?? 0);
     return "";
   });
-  if (rest.trim() !== "") throw invalid(`QUORATE_TIMEOUT is "${text}"; write a number and a unit, as in 500ms or 5s`);
-  return ms;
+  const wrong = `QUORATE_TIMEOUT is "${text}"`;
+  if (rest !== "") throw invalid(`${wrong}; write a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m`);
+  if (ms / 1000 >= 2 ** 64) throw invalid(`${wrong}, which is too long`);
+  return Math.max(1, Math.min(ms, TIMEOUT_MAX_MS));
 }
 
 /** Members read the same variable. With `optional`, they accept plain text too. */

@@ -7,6 +7,19 @@ import { deferred } from "../src/time.js";
 import { member, q } from "./shared.js";
 import { collect, failureOf, first, PATIENT } from "./support.js";
 
+test("copy and move keep leases only if asked", async () => {
+  await q.put("/leased/a", "", { ttlMs: 600_000 });
+  const leaseOf = async (key: string): Promise<bigint | undefined> => (await q.get(key))?.leaseId;
+  const lease = await leaseOf("/leased/a");
+  assert.ok(lease);
+  await q.copy("/leased/a", "/leased/b");
+  await q.copy("/leased/a", "/leased/c", { keepLeases: true });
+  await q.move("/leased/a", "/leased/d", { keepLeases: true });
+  assert.deepEqual(await Promise.all(["/leased/b", "/leased/c", "/leased/d"].map(leaseOf)), [0n, lease, lease]);
+  await q.move("/leased/d", "/leased/e");
+  assert.equal(await leaseOf("/leased/e"), 0n);
+});
+
 test("directories can be described, copied and moved", async () => {
   await q.put("/dir/a", "one");
   await q.put("/dir/sub/b", "two");

@@ -19,7 +19,7 @@ test("empty variables give the defaults of the command line", () => {
 });
 
 test("endpoints and times are read as people write them", () => {
-  const env = { QUORATE_ENDPOINTS: "https://a.invalid:1/, [::1]:2 b.invalid", QUORATE_TIMEOUT: "1m 1.5s" };
+  const env = { QUORATE_ENDPOINTS: "https://a.invalid:1/, [::1]:2 b.invalid", QUORATE_TIMEOUT: "1m1.5s" };
   const { endpoints, timeoutMs, tls } = settingsOf({ env });
   assert.deepEqual(endpoints, [
     { host: "a.invalid", port: 1 },
@@ -28,6 +28,14 @@ test("endpoints and times are read as people write them", () => {
   ]);
   assert.equal(timeoutMs, 61_500);
   assert.ok(tls);
+});
+
+test("the timeout is read as by the command line", () => {
+  const read = (text: string): number => settingsOf({ env: { QUORATE_TIMEOUT: text } }).timeoutMs;
+  assert.deepEqual(["250ms", "1.s", ".5s", "1d1h", "0s", "1000000d"].map(read), [250, 1000, 500, 9e7, 1, 864e9]);
+  for (const text of ["5", "1h30", "s", "5 s", " 5s", "1h 5m", "5us", "5S", "+5s", "-5s", "1.2.3s"]) {
+    assert.throws(() => read(text), { kind: "fix_request", message: /QUORATE_TIMEOUT .* a unit/ }, text);
+  }
 });
 
 test("an option replaces its variable and those that belong to it", () => {
@@ -48,7 +56,7 @@ test("a wrong setting is refused with its cause, and without its secret", () => 
     [{ token: ["hunter2"] as never }, /token must be a string/],
     [{ endpoints: "http://alice:hunter2,/@a.invalid" }, /QUORATE_PASSWORD/],
     [{ timeoutMs: 5000n as never }, /number of milliseconds/],
-    [{ env: { QUORATE_TIMEOUT: "5" } }, /QUORATE_TIMEOUT/],
+    [{ env: { QUORATE_TIMEOUT: "99999999999999999999999d" } }, /too long/],
     [{ env: { QUORATE_AT: "production" } }, /QUORATE_ENDPOINTS/],
   ];
   for (const [options, message] of wrong) {
