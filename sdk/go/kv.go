@@ -103,19 +103,22 @@ func deleteRequest(key string, o *options) *pb.DeleteRequest {
 }
 
 // Copy copies a path and all paths below it, up to 10 000 keys, in one revision. The destination must not exist.
-// The copies have no leases.
+// The copies have no leases, unless you pass [KeepLeases].
 func (c *Client) Copy(ctx context.Context, from, to string, opts ...CopyOption) (WriteResult, error) {
-	in, out := &pb.CopyRequest{From: from, To: to}, new(pb.CopyResponse)
-	if err := c.writeKeys(ctx, collect(opts), pb.Kv_Copy_FullMethodName, in, &in.Id, out); err != nil {
+	o := collect(opts)
+	in, out := &pb.CopyRequest{From: from, To: to, KeepLeases: o.keepLeases}, new(pb.CopyResponse)
+	if err := c.writeKeys(ctx, o, pb.Kv_Copy_FullMethodName, in, &in.Id, out); err != nil {
 		return WriteResult{}, err
 	}
 	return WriteResult{Revision: out.Header.GetRevision(), Count: out.Copied}, nil
 }
 
-// Move is like [Client.Copy], but deletes the source in the same revision. The keys keep their leases.
+// Move is like [Client.Copy], but deletes the source in the same revision.
+// The moved keys lose their leases, unless you pass [KeepLeases].
 func (c *Client) Move(ctx context.Context, from, to string, opts ...CopyOption) (WriteResult, error) {
-	in, out := &pb.MoveRequest{From: from, To: to, KeepLeases: true}, new(pb.MoveResponse)
-	if err := c.writeKeys(ctx, collect(opts), pb.Kv_Move_FullMethodName, in, &in.Id, out); err != nil {
+	o := collect(opts)
+	in, out := &pb.MoveRequest{From: from, To: to, KeepLeases: o.keepLeases}, new(pb.MoveResponse)
+	if err := c.writeKeys(ctx, o, pb.Kv_Move_FullMethodName, in, &in.Id, out); err != nil {
 		return WriteResult{}, err
 	}
 	return WriteResult{Revision: out.Header.GetRevision(), Count: out.Moved}, nil

@@ -23,6 +23,23 @@ func TestCopyMoveAndHistory(t *testing.T) {
 	wantEqual(t, "the children", fmt.Sprint(children), "[{b false true} {c false true}]")
 }
 
+func TestCopyAndMoveKeepLeasesOnlyIfAsked(t *testing.T) {
+	t.Parallel()
+	ctx, q := connect(t)
+	must(q.Put(ctx, "/leased/a", "", quorate.TTL(patience)))
+	leaseOf := func(key string) int64 { return must(q.Get(ctx, key)).LeaseID }
+	lease := leaseOf("/leased/a")
+	wantEqual(t, "the source has a lease", lease != 0, true)
+	must(q.Copy(ctx, "/leased/a", "/leased/b"))
+	wantEqual(t, "the lease after a copy", leaseOf("/leased/b"), 0)
+	must(q.Copy(ctx, "/leased/a", "/leased/c", quorate.KeepLeases()))
+	wantEqual(t, "the lease after a copy with KeepLeases", leaseOf("/leased/c"), lease)
+	must(q.Move(ctx, "/leased/a", "/leased/d", quorate.KeepLeases()))
+	wantEqual(t, "the lease after a move with KeepLeases", leaseOf("/leased/d"), lease)
+	must(q.Move(ctx, "/leased/d", "/leased/e"))
+	wantEqual(t, "the lease after a move", leaseOf("/leased/e"), 0)
+}
+
 func TestIteratorsStopEarlyAndStartAgain(t *testing.T) {
 	t.Parallel()
 	ctx, q := connect(t)

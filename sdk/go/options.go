@@ -15,6 +15,7 @@ type options struct {
 	expect     *pb.Expect
 	lease      *Lease
 	sequential bool
+	keepLeases bool
 	fence      *Guard
 	repeated   *WriteID
 
@@ -26,8 +27,9 @@ type options struct {
 	wait    *time.Duration
 	owner   string
 
-	tags []string
-	zone string
+	tags     []string
+	zone     string
+	onlyZone string
 
 	err error
 }
@@ -154,6 +156,9 @@ func OnLease(lease *Lease) PutOption {
 
 // Sequential creates a new key in the given directory. Its name is the directory's next sequence number.
 func Sequential() PutOption { return option(func(o *options) { o.sequential = true }) }
+
+// KeepLeases gives each copied or moved key the lease of its source.
+func KeepLeases() CopyOption { return option(func(o *options) { o.keepLeases = true }) }
 
 // Fenced applies the write only while guard holds its lock. Otherwise the write fails with [ErrLockLost].
 func Fenced(guard *Guard) interface {

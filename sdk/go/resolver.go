@@ -16,7 +16,7 @@ import (
 //
 //	grpc.NewClient("quorate:///orders?tag=v2", grpc.WithResolvers(q.Resolver()), creds)
 //
-// The parameter tag may be repeated, and works like [Tags]. The parameter zone works like [PreferZone].
+// The parameter tag may be repeated, and works like [Tags]. With zone, the channel calls only instances of that zone.
 // After the client is closed, a channel keeps its last instances.
 func (c *Client) Resolver() resolver.Builder { return resolverBuilder{c} }
 
@@ -27,7 +27,7 @@ func (resolverBuilder) Scheme() string { return "quorate" }
 func (b resolverBuilder) Build(target resolver.Target, channel resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
 	name := strings.TrimSuffix(target.Endpoint(), "/")
 	query, err := url.ParseQuery(target.URL.RawQuery)
-	o := &options{tags: query["tag"], zone: query.Get("zone")}
+	o := &options{tags: query["tag"], onlyZone: query.Get("zone")}
 	query.Del("tag")
 	query.Del("zone")
 	if err != nil || name == "" || target.URL.Host != "" || len(query) > 0 {

@@ -65,7 +65,7 @@ func TestResolverFollowsTheInstances(t *testing.T) {
 
 	wantEqual(t, "the report", a.Report(ctx, quorate.Critical, "the disk is full"), nil)
 	reaches(all, "b")
-	reaches(near, "b")
+	reaches(near, "")
 	wantEqual(t, "the removal", b.Close(), nil)
 	reaches(all, "")
 }

@@ -50,13 +50,13 @@ func (c *Client) followService(name string, o *options) *Service {
 	s := &Service{client: c, name: name, tags: o.tags, zone: o.zone, started: make(chan *Error, 1)}
 	s.instances = map[string]*pb.Instance{}
 	s.ctx, s.stop = context.WithCancel(c.closing)
-	c.spawn(s.run)
+	c.spawn(func() { s.run(o.onlyZone) })
 	return s
 }
 
-func (s *Service) run() {
+func (s *Service) run(onlyZone string) {
 	pauses := backoff{limit: streamPauseMax}
-	in := &pb.WatchServiceRequest{Service: s.name, Tags: s.tags}
+	in := &pb.WatchServiceRequest{Service: s.name, Tags: s.tags, Zone: onlyZone}
 	follow := func(ctx context.Context, cn *conn) error {
 		stream, err := subscribe(ctx, cn, pb.Discovery_Watch_FullMethodName, in)
 		if err != nil {

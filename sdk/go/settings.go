@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +21,7 @@ import (
 const (
 	defaultPort    = "2379"
 	defaultTimeout = 5 * time.Second
+	timeoutMax     = 10_000 * 24 * time.Hour
 )
 
 // A ClientOption replaces a setting that the client otherwise takes from a QUORATE_* variable.
@@ -28,6 +30,7 @@ type ClientOption func(*settings)
 // settings holds the values of the variables, by their names without QUORATE_.
 type settings struct {
 	given             map[string]string
+	givenTimeout      *time.Duration
 	ignoreEnvironment bool
 	logger            *slog.Logger
 }
@@ -78,7 +81,9 @@ func WithEndpoints(endpoints ...string) ClientOption {
 
 // WithTimeout limits each call, including its retries. A context can only shorten this time.
 // The default is QUORATE_TIMEOUT, or else 5 s.
-func WithTimeout(timeout time.Duration) ClientOption { return set("TIMEOUT", timeout.String()) }
+func WithTimeout(timeout time.Duration) ClientOption {
+	return func(s *settings) { s.givenTimeout = &timeout }
+}
 
 // WithTLSDir turns on TLS with the files of dir: ca.crt, and client.crt and client.key (or tls.crt and tls.key) if they
 // exist. The default is QUORATE_TLS_DIR.
@@ -122,18 +127,35 @@ func WithLogger(logger *slog.Logger) ClientOption { return func(s *settings) { s
 func WithoutEnvironment() ClientOption { return func(s *settings) { s.ignoreEnvironment = true } }
 
 func (s *settings) timeout() (time.Duration, error) {
-	text := strings.ReplaceAll(s.get("TIMEOUT"), " ", "")
-	if text == "" {
-		return defaultTimeout, nil
+	if s.givenTimeout == nil {
+		return parseTimeout(cmp.Or(s.get("TIMEOUT"), defaultTimeout.String()))
 	}
-	timeout, err := time.ParseDuration(text)
-	if err != nil {
-		timeout, err = time.ParseDuration(strings.TrimRight(text, ".") + "s")
+	if *s.givenTimeout <= 0 {
+		return 0, invalid("the timeout %v is not a positive duration", *s.givenTimeout)
 	}
-	if err != nil || timeout <= 0 {
-		return 0, invalid("the timeout %q is not a positive duration; write QUORATE_TIMEOUT as 5s or 500ms", text)
+	return *s.givenTimeout, nil
+}
+
+var (
+	durationPart = regexp.MustCompile(`(\d+\.?\d*|\.\d+)(ms|s|m|h|d)`)
+	unitSeconds  = map[string]float64{"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+)
+
+// parseTimeout accepts the same texts as the command line, which differ from those of [time.ParseDuration].
+func parseTimeout(text string) (time.Duration, error) {
+	if durationPart.ReplaceAllString(text, "") != "" {
+		return 0, invalid("QUORATE_TIMEOUT is %q; write a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m", text)
 	}
-	return timeout, nil
+	seconds := 0.0
+	for _, part := range durationPart.FindAllStringSubmatch(text, -1) {
+		// The only possible error is an overflow, and the number is then infinite.
+		number, _ := strconv.ParseFloat(part[1], 64)
+		seconds += number * unitSeconds[part[2]]
+	}
+	if seconds >= 1<<64 {
+		return 0, invalid("QUORATE_TIMEOUT is %q, which is too long", text)
+	}
+	return max(time.Duration(min(seconds, timeoutMax.Seconds())*float64(time.Second)), time.Millisecond), nil
 }
 
 // endpoints returns host:port of each member, and whether one of them asks for TLS.
