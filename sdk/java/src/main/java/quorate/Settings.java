@@ -19,6 +19,7 @@ import java.util.regex.Pattern;
 record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
     private static final int PORT_DEFAULT = 2379;
     private static final long TIMEOUT_DEFAULT_MS = 5000;
+    private static final long TIMEOUT_MAX_MS = 10_000 * 86_400_000L;
     private static final Pattern DURATION_PART = Pattern.compile("\\G(\\d+\\.?\\d*|\\.\\d+)(ms|s|m|h|d)");
     private static final Map<String, Long> UNIT_MS =
             Map.of("ms", 1L, "s", 1000L, "m", 60_000L, "h", 3_600_000L, "d", 86_400_000L);
@@ -40,7 +41,7 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
                         .anyMatch(values::containsKey);
         return new Settings(
                 given.stream().map(Settings::address).distinct().toList(),
-                values.containsKey("TIMEOUT") ? millis(values.get("TIMEOUT").strip()) : TIMEOUT_DEFAULT_MS,
+                values.containsKey("TIMEOUT") ? millis(values.get("TIMEOUT")) : TIMEOUT_DEFAULT_MS,
                 secure ? Tls.of(values) : null,
                 Login.of(values));
     }
@@ -88,16 +89,20 @@ record Settings(List<String> addresses, long timeoutMs, Tls tls, Login login) {
         }
     }
 
+    /** Accepts the same texts as the command line. */
     private static long millis(String text) {
         double total = 0;
         int end = 0;
         for (Matcher part = DURATION_PART.matcher(text); part.find(); end = part.end()) {
             total += Double.parseDouble(part.group(1)) * UNIT_MS.get(part.group(2));
         }
-        if (end < text.length() || total <= 0) {
-            throw Failure.invalid(
-                    "QUORATE_TIMEOUT is \"" + text + "\"; write a time above 0 with a unit, as in 5s or 500ms");
+        String wrong = "QUORATE_TIMEOUT is \"" + text + "\"";
+        if (end < text.length()) {
+            throw Failure.invalid(wrong + "; write a number and a unit (ms, s, m, h, d), as in 1.5s or 1h30m");
         }
-        return Math.min((long) Math.ceil(total), Arguments.FOREVER.toMillis());
+        if (total / 1000 >= 0x1p64) {
+            throw Failure.invalid(wrong + ", which is too long");
+        }
+        return Math.max(1, Math.min((long) Math.ceil(total), TIMEOUT_MAX_MS));
     }
 }

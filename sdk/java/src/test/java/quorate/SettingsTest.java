@@ -47,6 +47,24 @@ class SettingsTest {
         assertNull(settings.tls());
     }
 
+    private static long timeoutMs(String text) {
+        return Quorate.builder(Map.of("QUORATE_TIMEOUT", text)).settings().timeoutMs();
+    }
+
+    @Test
+    void readsTheTimeoutAsTheCommandLineDoes() {
+        assertEquals(250, timeoutMs("250ms"));
+        assertEquals(1000, timeoutMs("1.s"));
+        assertEquals(500, timeoutMs(".5s"));
+        assertEquals(90_000_000, timeoutMs("1d1h"));
+        assertEquals(1, timeoutMs("0s"));
+        assertEquals(864_000_000_000L, timeoutMs("1000000d"));
+        for (String text : List.of("5", "1h30", "s", "5 s", " 5s", "1h 5m", "5us", "5S", "+5s", "-5s", "1.2.3s")) {
+            refused("a unit", () -> timeoutMs(text));
+        }
+        refused("too long", () -> timeoutMs("99999999999999999999999d"));
+    }
+
     @Test
     void credentialsOfTheBuilderReplaceThoseOfTheEnvironment() {
         assertEquals(
@@ -63,7 +81,6 @@ class SettingsTest {
         refused("scheme", Map.of("QUORATE_ENDPOINTS", "grpc://a.invalid"));
         refused("a.invalid/path", Map.of("QUORATE_ENDPOINTS", "a.invalid/path"));
         refused("empty", Map.of("QUORATE_ENDPOINTS", ","));
-        refused("unit", Map.of("QUORATE_TIMEOUT", "5"));
         refused("QUORATE_PASSWORD", Map.of("QUORATE_USER", "alice"));
         refused("a user and a token", Map.of("QUORATE_USER", "alice:secret", "QUORATE_TOKEN", "abc"));
         Path utf16 = Files.write(folder.resolve("utf16"), new byte[] {-1, -2, 'a', 0});
