@@ -50,6 +50,28 @@ async fn python_etcd3_works() {
     program(&foreign::installed().join("python/bin/python"), "client.py").await;
 }
 
+/// The blocks of Python in the page are one program.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Python"]
+async fn the_examples_of_the_native_api_work() {
+    foreign::install().await;
+    let cluster = Cluster::start(1).await;
+    let page = std::fs::read_to_string(foreign::root().join("docs/api.md")).unwrap();
+    let code: String = page.split("```python\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
+    std::fs::write(cluster.dir().join("example.py"), code.replace("127.0.0.1:2379", &cluster.places[0].client))
+        .unwrap();
+    std::os::unix::fs::symlink(foreign::root().join("proto"), cluster.dir().join("proto")).unwrap();
+    let generate = page.lines().find(|line| line.starts_with("python -m grpc_tools")).unwrap();
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("PATH=$0:$PATH; {generate} && python example.py"));
+    shell.arg(foreign::installed().join("python-http/bin")).current_dir(cluster.dir());
+    let output = foreign::output(&mut shell, PATIENCE).await;
+    assert!(output.status.success(), "{}", foreign::text(&output));
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(printed.starts_with("b'20'\n") && printed.ends_with("True\norders-1\n['10.0.0.7']\n"), "{printed}");
+    assert_eq!(cluster.client().await.get("/backup/last").await.unwrap().kv.unwrap().value, "today");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Node"]
 async fn node_etcd3_works() {
