@@ -98,6 +98,15 @@ impl Cluster {
         self.wait_for_leader().await;
     }
 
+    /// Waits until the cluster knows users, which takes a moment after its start.
+    pub async fn wait_for_accounts(&self) {
+        until("state version 3", || async {
+            let version = self.status(0).await?.state_version;
+            if version >= 3 { Ok(()) } else { Err(version.to_string()) }
+        })
+        .await;
+    }
+
     /// The directory of this cluster.
     pub fn dir(&self) -> &std::path::Path {
         self.dir.path()

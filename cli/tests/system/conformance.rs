@@ -93,6 +93,7 @@ async fn clients_log_in_over_tls_with_the_users_of_etcdctl() {
     authority.write_member(&member, &hosts);
     authority.sign_client("carol").write(&carol, &authority.certificate());
     cluster.run_all().await;
+    cluster.wait_for_accounts().await;
 
     let installed = foreign::installed();
     for (interpreter, name) in [

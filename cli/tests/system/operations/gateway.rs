@@ -8,7 +8,7 @@ use quorate_tests::web::Web;
 use serde_json::{Value as Json, json};
 use tokio::process::Command;
 
-use super::{python, until_accounts_work, web};
+use super::{python, web};
 
 /// Each line has a path and a request.
 const REQUESTS: &str = r#"
@@ -95,7 +95,7 @@ fn normalise(json: &mut Json) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_answers_are_those_of_etcd() {
     let (cluster, etcd) = (Cluster::start(1).await, Etcd::start().await);
-    until_accounts_work(&cluster).await;
+    cluster.wait_for_accounts().await;
     let (ours, theirs, mut different) = (web(&cluster, 0), Web::new(etcd.endpoint()), Vec::new());
     for line in REQUESTS.trim().lines() {
         let (path, request) = line.split_once(' ').unwrap_or((line, ""));

@@ -9,11 +9,11 @@ use quorate_tests::wait::until;
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::Value as Json;
 
-use super::{quorate, run, until_accounts_work};
+use super::{quorate, run};
 
 /// Enables access control. Gives the flags with which `root` logs in.
 async fn secure(cluster: &Cluster) -> String {
-    until_accounts_work(cluster).await;
+    cluster.wait_for_accounts().await;
     let password = cluster.dir().join("password");
     std::fs::write(&password, "correct horse 17").unwrap();
     let client = cluster.client().await;

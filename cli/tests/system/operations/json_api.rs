@@ -11,7 +11,7 @@ use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use serde_json::{Value as Json, json};
 
-use super::{quorate, run, until_accounts_work, validate, web};
+use super::{quorate, run, validate, web};
 
 /// The status, and the kind of a refusal.
 async fn refusal(web: &Web, line: &str, body: &'static str) -> (u16, String) {
@@ -165,7 +165,7 @@ async fn json_needs_the_rights_of_grpc_with_and_without_tls() {
     authority.write_member(&member, &[address.split_once(':').unwrap().0]);
     authority.sign_client("alice").write(&alice, &authority.certificate());
     cluster.run_all().await;
-    until_accounts_work(&cluster).await;
+    cluster.wait_for_accounts().await;
     let web = web(&cluster, 0);
     web.ok("POST /v1/auth/user-add", r#"{"name": "root", "password": "pass:word"}"#).await;
     web.ok("POST /v1/auth/grant-role", r#"{"user": "root", "role": "root"}"#).await;

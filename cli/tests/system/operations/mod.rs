@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::foreign;
 use quorate_tests::process::{binary, without_settings};
-use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::wait::PATIENCE;
 use quorate_tests::web::Web;
 use tokio::process::Command;
 
@@ -65,15 +65,6 @@ async fn etcdctl(endpoint: &str, arguments: &str) -> Ran {
         &format!("--endpoints {endpoint} --command-timeout 60s --dial-timeout 60s {arguments}"),
     )
     .await
-}
-
-/// Waits until the cluster knows users, which takes a moment after its start.
-async fn until_accounts_work(cluster: &Cluster) {
-    until("state version 3", || async {
-        let version = cluster.status(0).await?.state_version;
-        if version >= 3 { Ok(()) } else { Err(version.to_string()) }
-    })
-    .await;
 }
 
 /// Python with the clients and validators of tests/conformance/requirements-http.txt.

@@ -9,7 +9,6 @@ use quorate_server::config::SETTINGS;
 use quorate_tests::address;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, without_settings};
-use quorate_tests::wait::until;
 use serde_json::Value;
 
 use super::keeps_all_lines;
@@ -199,9 +198,7 @@ async fn exit_codes_and_output_stay() {
         .unwrap();
     std::fs::write(directory.join("wrong.txn"), "compere /first\n").unwrap();
     std::fs::write(directory.join("password"), "correct horse 17\n").unwrap();
-    // A cluster knows users a moment after its start.
-    until("state version 3", || async { cluster.status(0).await?.state_version.checked_sub(3).ok_or(String::new()) })
-        .await;
+    cluster.wait_for_accounts().await;
     // Some commands run `quorate` again.
     let programs = directory.join("programs");
     std::fs::create_dir(&programs).unwrap();
