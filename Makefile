@@ -76,7 +76,7 @@ test-slow: foreign test-sdk
 	@scripts/announce-build
 	$(TEST) --no-run
 	$(TEST) --tests -- --ignored --test-threads 6 $(addprefix --skip ,$(UNRUNNABLE))
-	$(if $(UNRUNNABLE),@echo "warning: NOT RUN, for lack of a released program as $(RELEASED): $(UNRUNNABLE)" >&2)
+	$(if $(UNRUNNABLE),@echo "warning: NOT RUN for lack of a released program as $(RELEASED): $(UNRUNNABLE)" >&2)
 
 # Each library has a Makefile with the same targets: sdk/README.md.
 LANGUAGES ?= python go typescript java
