@@ -1,11 +1,14 @@
-//! `quorate lock`: holds a lock while a command runs, shows its holders and waiters, and releases it by force.
+//! `quorate lock`: holds a lock while a command runs, shows its holders and waiters, releases it by force, and lists locks.
 //!
 //! Invariants:
 //! - The lock is released after the command has ended, in whatever way.
 //! - A forced release may harm the holder's work, so it needs the consent of the operator.
 
+mod list;
+
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::Args;
 use quorate::{Client, Contender, Key, Lock, LockGuard, LockInfo, LockMode, Token};
 use serde_json::{Value as Json, json};
@@ -39,14 +42,16 @@ Examples:
   quorate lock reports --permits 3 --wait 1m -- make report
   quorate lock config --shared -- cat app.toml
   quorate lock backup --who                           show holders and waiters
+  quorate lock --list                                 show all locks and elections
+  quorate lock --list jobs/                           only those whose names begin with jobs/
   quorate lock backup --force-release                 take the lock from its holder; asks first";
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct LockArgs {
-    /// Name of the lock
-    #[arg(value_parser = input::key_parser())]
-    pub name: Key,
+    /// Name of the lock; with --list, a prefix of names
+    #[arg(value_parser = input::prefix_parser(), required_unless_present = "list")]
+    pub name: Option<Bytes>,
     /// Share the lock with other holders that also use --shared
     #[arg(long, group = "mode")]
     pub shared: bool,
@@ -69,6 +74,9 @@ pub struct LockArgs {
     /// Show the holders of the lock, and the clients that wait for it
     #[arg(long, conflicts_with_all = ["mode", "wait", "try", "owner", "command", "force_release"])]
     pub who: bool,
+    /// Show all locks and elections that are held, with holder, token, age and queue
+    #[arg(long, conflicts_with_all = ["mode", "wait", "try", "owner", "command", "force_release", "who"])]
+    pub list: bool,
     /// Take the lock from the holder with this token; without a token, from the only holder
     #[arg(long, value_name = "TOKEN", num_args = 0..=1, conflicts_with_all = ["mode", "wait", "try", "owner", "command"])]
     #[arg(value_parser = token)]
@@ -82,21 +90,31 @@ pub struct LockArgs {
 }
 
 pub async fn run(args: LockArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let client = connection.client()?;
+    let name = args.name.clone().unwrap_or_default();
+    if args.list {
+        return list::run(&name, &connection.client()?, output).await;
+    }
+    let (name, client) = (&input::key(&name)?, connection.client()?);
     if args.who {
-        return print_info(&client.lock_info(&args.name).await?, output);
+        return print_info(&client.lock_info(name).await?, output);
     }
     if let Some(token) = args.force_release {
-        return force_release(&args, token.map(Token), &client, output).await;
+        return force_release(name, &args, token.map(Token), &client, output).await;
     }
-    hold_lock(&args, &client, connection, output).await
+    hold_lock(name, &args, &client, connection, output).await
 }
 
-async fn hold_lock(args: &LockArgs, client: &Client, connection: &Connection, output: Output) -> Result<(), Failure> {
+async fn hold_lock(
+    name: &Key,
+    args: &LockArgs,
+    client: &Client,
+    connection: &Connection,
+    output: Output,
+) -> Result<(), Failure> {
     let mut signals = Signals::listen(&signals::ending())?;
     let session = client.lease(args.ttl).grant().await?;
-    let acquire = lock(args, client).session(&session).acquire();
-    let holder = async { if output.is_json() { None } else { waiting_text(args, client).await } };
+    let acquire = lock(name, args, client).session(&session).acquire();
+    let holder = async { if output.is_json() { None } else { waiting_text(name, client).await } };
     let (guard, session) = hold::acquire(acquire, session, &mut signals, holder).await?;
     if args.command.is_empty()
         && let Err(failure) = print_held(&guard, output)
@@ -118,16 +136,16 @@ async fn hold_lock(args: &LockArgs, client: &Client, connection: &Connection, ou
     args.command.result(ended?, checked, released)
 }
 
-async fn waiting_text(args: &LockArgs, client: &Client) -> Option<String> {
-    let info = client.lock_info(&args.name).await.ok()?;
+async fn waiting_text(name: &Key, client: &Client) -> Option<String> {
+    let info = client.lock_info(name).await.ok()?;
     let holder = info.holders.first()?;
     let since = render::time(holder.since_unix_ms);
-    Some(format!("waiting for the lock {}: held by {} since {since}", args.name, describe(holder)))
+    Some(format!("waiting for the lock {name}: held by {} since {since}", describe(holder)))
 }
 
-fn lock(args: &LockArgs, client: &Client) -> Lock {
+fn lock(name: &Key, args: &LockArgs, client: &Client) -> Lock {
     let owner = args.owner.clone().unwrap_or_else(hold::default_owner);
-    let mut lock = client.lock(&args.name).owner(owner);
+    let mut lock = client.lock(name).owner(owner);
     if !args.command.is_empty() {
         // The next holder must wait until the command has been killed.
         lock = lock.lock_delay(args.command.grace);
@@ -210,8 +228,14 @@ fn token(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| "a token is a number; write the name of the lock before the flag".to_owned())
 }
 
-async fn force_release(args: &LockArgs, token: Option<Token>, client: &Client, output: Output) -> Result<(), Failure> {
-    let info = client.lock_info(&args.name).await?;
+async fn force_release(
+    name: &Key,
+    args: &LockArgs,
+    token: Option<Token>,
+    client: &Client,
+    output: Output,
+) -> Result<(), Failure> {
+    let info = client.lock_info(name).await?;
     let holder = match token {
         Some(token) => info.holders.iter().find(|holder| holder.token == Some(token)),
         None if info.holders.len() > 1 => {
@@ -223,13 +247,13 @@ async fn force_release(args: &LockArgs, token: Option<Token>, client: &Client, o
     };
     let not_held = || {
         let token = token.map(|token| format!(" with token {token}")).unwrap_or_default();
-        Failure::NotFound(format!("nobody holds the lock {}{token}", args.name))
+        Failure::NotFound(format!("nobody holds the lock {name}{token}"))
     };
     let holder = holder.ok_or_else(not_held)?;
     if !args.yes {
-        confirm(args, holder)?;
+        confirm(name, holder)?;
     }
-    let former = client.lock_force_release(&args.name).key(&holder.key).await?.ok_or_else(not_held)?;
+    let former = client.lock_force_release(name).key(&holder.key).await?.ok_or_else(not_held)?;
     output.either(|| format!("taken from {}", describe(&former)), || json!({"released": json_of(&former)}))
 }
 
@@ -241,10 +265,9 @@ fn describe(holder: &Contender) -> String {
     format!("{}{token}", printable(holder.owner.as_bytes()))
 }
 
-fn confirm(args: &LockArgs, holder: &Contender) -> Result<(), Failure> {
+fn confirm(name: &Key, holder: &Contender) -> Result<(), Failure> {
     let question = format!(
-        "The lock {} is held by {}.\nThe release deletes the key {}.\nThe holder may still be working, and the next one starts at once. Release the lock? [y/N] ",
-        args.name,
+        "The lock {name} is held by {}.\nThe release deletes the key {}.\nThe holder may still be working, and the next one starts at once. Release the lock? [y/N] ",
         describe(holder),
         printable(&holder.key)
     );

@@ -4,6 +4,7 @@
 //! - The server's table of settings defines the flags, so that flags, variables, file and help never differ.
 //! - A flag wins over a `QUORATE_*` variable, the variable over the file, and the file over the default.
 
+mod console;
 mod log;
 mod reload;
 mod systemd;
@@ -33,7 +34,7 @@ Every setting is also a variable (--peer-listen is QUORATE_PEER_LISTEN) and an e
 (peer-listen = \"127.0.0.1:2380\"). A flag wins over a variable, and a variable over the file. Durations and sizes may \
 have units: 5s, 24h, 64MiB. Unknown and contradictory settings are refused. On SIGTERM and Ctrl-C, the member transfers \
 leadership and stops (exit code 0). On SIGHUP, it reads its settings again. A member that was removed from its \
-cluster ends with exit code 3.
+cluster ends with exit code 3. The log names the address of the web console; with --output json, stdout has it too.
 
 Examples:
   quorate serve                                   a single durable member on 127.0.0.1:2379
@@ -152,7 +153,7 @@ pub fn run(args: ServeArgs, output: Output) -> Result<(), Failure> {
     let runtime = runtime.map_err(|error| Failure::io("cannot start", &error))?;
     let served = runtime.block_on(async {
         tokio::select! {
-            served = serve(config, force, reloader) => served,
+            served = serve(config, force, reloader, output) => served,
             never = repeats.report() => match never {},
         }
     });
@@ -275,20 +276,20 @@ fn confirm_new_cluster(config: &Config) -> Result<(), Failure> {
 }
 
 /// Runs until a signal stops the member, or until the member fails.
-async fn serve(config: Config, force: Option<Force>, reloader: Reloader) -> Result<(), Failure> {
+async fn serve(config: Config, force: Option<Force>, reloader: Reloader, output: Output) -> Result<(), Failure> {
     let mut signals = Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2])?;
     if let Some(force) = force {
         force_new_cluster(&config, force).await?;
     }
-    let data_dir = config.data_dir.clone();
     let server = tokio::select! {
         biased;
         () = stop_signal(&mut signals, None) => return Ok(()),
-        opened = Server::open(config) => opened.map_err(|error| Failure::Failed(error.to_string()))?,
+        opened = Server::open(config.clone()) => opened.map_err(|error| Failure::Failed(error.to_string()))?,
     };
     if force.is_none() {
-        started_without_force(&data_dir).map_err(|error| Failure::Failed(error.to_string()))?;
+        started_without_force(&config.data_dir).map_err(|error| Failure::Failed(error.to_string()))?;
     }
+    console::announce(&config, &server, output);
     server.on_reload(move || reloader.read());
     let failed = tokio::select! {
         biased;

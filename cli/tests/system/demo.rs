@@ -1,4 +1,4 @@
-//! `quorate demo`, complete and interrupted.
+//! `quorate demo`, complete, interrupted and kept.
 //!
 //! Invariants:
 //! - After the demo has ended, no member runs and no directory is left.
@@ -7,7 +7,9 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use quorate::{Client, Health};
 use quorate_tests::turn;
+use quorate_tests::wait::{PATIENCE, until};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value as Json;
 
@@ -64,4 +66,95 @@ fn ctrl_c_stops_the_members_and_removes_the_directory() {
     lines.for_each(drop);
     assert_eq!(child.wait().unwrap().code(), Some(130));
     nothing_is_left(temp_dir.path(), &members);
+}
+
+/// A demo that keeps running. Dropping it sends Ctrl-C, so that a failed test leaves no member behind.
+struct KeptDemo(Child);
+
+impl KeptDemo {
+    fn interrupt(&mut self) -> Option<i32> {
+        if self.0.try_wait().unwrap().is_none() {
+            kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
+        }
+        self.0.wait().unwrap().code()
+    }
+}
+
+impl Drop for KeptDemo {
+    fn drop(&mut self) {
+        self.interrupt();
+    }
+}
+
+/// The text after these words, in the line that has them.
+fn after<'a>(lines: &'a [Json], words: &str) -> &'a str {
+    lines.iter().find_map(|line| line["text"].as_str().unwrap().split_once(words)).unwrap().1
+}
+
+async fn health_becomes(client: &Client, service: &str, id: &str, health: Health, note: &str) {
+    until("the health of an instance", || async {
+        let instances = client.service(service).worst(Health::Maintenance).resolve().await.unwrap().instances;
+        let instance = instances.into_iter().find(|instance| instance.id == id).unwrap();
+        if instance.health == health && instance.health_note.contains(note) { Ok(()) } else { Err(instance) }
+    })
+    .await;
+}
+
+/// Waits until the key has been written this many more times.
+async fn is_written(client: &Client, key: &str, times: i64) {
+    let version = async || client.get(key).await.unwrap().kv.map_or(0, |kv| kv.version);
+    let wanted = version().await + times;
+    until("writes of the scene", || async { if version().await >= wanted { Ok(()) } else { Err(key) } }).await;
+}
+
+async fn the_lock_changes_hands_after_a_forced_release(client: &Client) {
+    let contended = async |above| {
+        until("a holder and two waiters", || async {
+            let info = client.lock_info("jobs/invoices").await.unwrap();
+            let token = info.holders.first().and_then(|holder| holder.token);
+            token.filter(|token| token.0 > above && info.waiting == 2).ok_or(info)
+        })
+        .await
+    };
+    let token = contended(0).await;
+    client.lock_force_release("jobs/invoices").token(token).await.unwrap();
+    contended(token.0).await;
+}
+
+#[tokio::test]
+async fn a_kept_cluster_has_a_scene_that_survives_its_user() {
+    turn::alone();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let mut kept = KeptDemo(demo(temp_dir.path(), &["--keep", "--writes", "1"]));
+    let mut stdout = BufReader::new(kept.0.stdout.take().unwrap()).lines();
+    let mut lines: Vec<Json> = Vec::new();
+    while lines.last().is_none_or(|line| line["kind"] != "console") {
+        lines.push(serde_json::from_str(&stdout.next().unwrap().unwrap()).unwrap());
+    }
+    let endpoints: Vec<&str> = after(&lines, "export QUORATE_ENDPOINTS=").split(',').collect();
+    assert_eq!(lines.last().unwrap()["url"], format!("http://{}/ui/", endpoints[0]));
+    let client = Client::builder().endpoints(&endpoints).deadline(PATIENCE).build().unwrap();
+
+    assert_eq!(client.services().await.unwrap().len(), 5);
+    assert!(client.get("/config/features/checkout").await.unwrap().kv.unwrap().version >= 3);
+    let image = client.get("/config/web/pixel.gif").await.unwrap().into_value().unwrap();
+    assert!(std::str::from_utf8(&image).is_err());
+    health_becomes(&client, "search", "search-2", Health::Maintenance, "index").await;
+    health_becomes(&client, "payments", "payments-2", Health::Warning, "slowly").await;
+    health_becomes(&client, "orders", "orders-3", Health::Critical, "HTTP 503").await;
+    until("a scheduler", || async { client.election("scheduler").leader().await.unwrap().ok_or("none") }).await;
+
+    let last_member = Pid::from_raw(after(&lines, "n3: kill -9 ").parse().unwrap()).unwrap();
+    kill_process(last_member, Signal::KILL).unwrap();
+    client.set_maintenance("search", "search-2", false, "").await.unwrap();
+    client.put("/stats/web-1/requests", "edited").await.unwrap();
+    tokio::join!(
+        the_lock_changes_hands_after_a_forced_release(&client),
+        is_written(&client, "/stats/web-2/requests", 3),
+        health_becomes(&client, "search", "search-2", Health::Passing, ""),
+    );
+    assert_eq!(client.get("/stats/web-1/requests").await.unwrap().into_value().unwrap(), "edited");
+
+    assert_eq!(kept.interrupt(), Some(0));
+    nothing_is_left(temp_dir.path(), &lines.iter().filter_map(process_id).collect::<Vec<_>>());
 }

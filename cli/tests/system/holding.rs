@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - Each test has its own member.
+use futures::future::try_join_all;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 use rustix::process::Signal;
 
 use crate::support::{busy, json, quorate, run, signal, start};
@@ -128,4 +129,47 @@ async fn one_leads_and_others_see_who() {
     assert!(code == 5 && stdout.trim().parse::<i64>().is_ok(), "{code} {stdout}");
     signal(&observer, Signal::INT);
     assert_eq!(observer.wait().unwrap().code(), Some(130));
+}
+
+#[tokio::test]
+async fn the_list_shows_all_locks_and_elections() {
+    let cluster = Cluster::start(1).await;
+    let (code, stdout, said) = run(&cluster, &["lock", "--list"]);
+    assert!(code == 0 && stdout.is_empty() && said.contains("no lock"), "{code} {stdout} {said}");
+    let client = cluster.client().await;
+    let guard = client.lock("jobs\x1b[2J").owner("first\u{202e}").acquire().await.unwrap();
+    let _leadership = client.election("leader").campaign("host\n7").await.unwrap();
+    let _waiter = tokio::spawn(client.lock("jobs\x1b[2J").owner("second").acquire());
+    until("a waiter", || async {
+        let info = client.lock_info("jobs\x1b[2J").await.unwrap();
+        if info.waiting == 1 { Ok(()) } else { Err(info) }
+    })
+    .await;
+
+    let (_, table, _) = run(&cluster, &["lock", "--list"]);
+    let rows: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(rows[0], ["NAME", "KIND", "HOLDER", "TOKEN", "AGE", "WAITING", "NEXT"]);
+    assert_eq!(rows[1][..4], ["jobs\\u{1b}[2J", "exclusive", "first\\u{202e}", &guard.token().to_string()]);
+    assert!(rows[1][4].ends_with('s') && rows[1].ends_with(&["1", "second"]), "{table}");
+    assert_eq!(rows[2][..3], ["leader", "election", "host\\n7"]);
+    let locks = &json(&cluster, &["lock", "--list"])["locks"];
+    assert_eq!((&locks[0]["name"], &locks[0]["kind"]), (&"jobs\x1b[2J".into(), &"lock".into()));
+    assert_eq!(locks[0]["holders"][0]["token"], guard.token().0);
+    assert_eq!(locks[0]["waiters"][0]["owner"], "second");
+    assert_eq!((&locks[1]["kind"], &locks[1]["leader_value"]), (&"election".into(), &"host\n7".into()));
+
+    // One more lock than a page holds. A contender is a key that is named after its lease.
+    let lease = client.lease(PATIENCE * 10).grant_unattended().await.unwrap().id;
+    let names: Vec<String> = (0..1001).map(|number| format!("many/{number:04}")).collect();
+    let contenders = names.iter().map(|name| client.put(format!("{name}/{:x}", lease.get()), "").lease(lease));
+    try_join_all(contenders.map(IntoFuture::into_future)).await.unwrap();
+    let many = json(&cluster, &["lock", "--list", "many/"]);
+    assert!(many["locks"].as_array().unwrap().iter().map(|lock| lock["name"].as_str().unwrap()).eq(&names));
+
+    assert_eq!(run(&cluster, &["lock"]).0, 2);
+    assert_eq!(run(&cluster, &["lock", "", "--who"]).0, 2);
+    assert_eq!(run(&cluster, &["lock", "jobs", "--list", "--", "true"]).0, 2);
+    // The peer port lacks the call, as a released member does.
+    let (code, _, said) = run(&cluster, &["lock", "--list", "--endpoints", &cluster.places[0].peer]);
+    assert!(code == 1 && said.contains("cannot list locks") && said.contains("--who"), "{code} {said}");
 }

@@ -1,10 +1,11 @@
-//! The settings of `quorate serve`: help, precedence, and refused values.
+//! The settings of `quorate serve`: help, precedence, refused values, and the address of the console.
 //!
 //! Invariants:
-//! - No test starts a member, because every start is refused.
+//! - Only the test of the console starts a member. Every other start is refused.
 
 use std::process::{Output, Stdio};
 
+use quorate_tests::cluster::Cluster;
 use tempfile::TempDir;
 
 use crate::support;
@@ -112,4 +113,23 @@ fn a_flag_wins_over_a_variable_and_that_over_the_file() {
 #[test]
 fn a_new_cluster_is_not_forced_without_an_answer() {
     refused(&["--force-new-cluster"], &[], &["--yes"]);
+}
+
+/// A member that has stopped cleanly has written its whole log.
+fn output_until_stop(cluster: &mut Cluster) -> String {
+    assert!(cluster.process(0).stop().success());
+    cluster.process(0).output()
+}
+
+#[tokio::test]
+async fn a_member_prints_the_address_of_its_console_unless_that_is_off() {
+    let mut cluster = Cluster::start_with(1, &["--output", "json"]).await;
+    let url = format!("http://{}/ui/", cluster.places[0].client);
+    let said = output_until_stop(&mut cluster);
+    assert!(said.contains(&format!("web console url={url}")), "{said}");
+    assert!(said.contains(&format!("{{\"console\":\"{url}\"}}\n")), "{said}");
+
+    drop(cluster);
+    let said = output_until_stop(&mut Cluster::start_with(1, &["--output", "json", "--console", "off"]).await);
+    assert!(said.contains("serving") && !said.contains("/ui/"), "{said}");
 }

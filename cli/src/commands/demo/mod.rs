@@ -7,6 +7,7 @@
 pub mod members;
 pub mod narrator;
 pub mod observer;
+mod scene;
 mod story;
 mod writer;
 
@@ -15,6 +16,7 @@ use rustix::process::Signal;
 
 use self::members::Members;
 use self::narrator::Narrator;
+use self::scene::Scene;
 use self::story::Story;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -27,7 +29,7 @@ Exit code 0 only if every claim was checked and holds.
 Examples:
   quorate demo
   quorate demo --writes 5000       more writes around the kill of the leader
-  quorate demo --keep              keep the cluster running until Ctrl-C";
+  quorate demo --keep              keep the cluster running until Ctrl-C, and print the address of its console";
 
 /// The programs in `examples/`, with a description of each.
 const PROGRAMS: [(&str, &str); 4] = [
@@ -42,7 +44,7 @@ pub struct DemoArgs {
     /// Number of acknowledged writes before the leader is killed, and again after
     #[arg(long, value_name = "COUNT", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..))]
     pub writes: u64,
-    /// Keep the cluster running until Ctrl-C, and print its endpoints
+    /// Keep the cluster running until Ctrl-C, with example services, locks and keys. Prints its endpoints and console
     #[arg(long)]
     pub keep: bool,
 }
@@ -83,14 +85,35 @@ fn list_examples(narrator: Narrator) -> Result<(), Failure> {
 }
 
 async fn keep(members: &Members, narrator: Narrator) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        failure = interrupted() => match failure {
+            Failure::Interrupted => Ok(()),
+            failure => Err(failure),
+        },
+        result = play_scene(members, narrator) => result,
+    }
+}
+
+/// Completes only if the scene cannot start.
+async fn play_scene(members: &Members, narrator: Narrator) -> Result<(), Failure> {
+    let endpoints = members.endpoints();
+    let scene = Scene::prepare(&endpoints).await?;
     narrator.chapter("the cluster keeps running; Ctrl-C stops it and removes its data")?;
-    narrator.say(&format!("in another terminal: export QUORATE_ENDPOINTS={}", members.endpoints().join(",")))?;
+    narrator.say(&format!("in another terminal: export QUORATE_ENDPOINTS={}", endpoints.join(",")))?;
     narrator.say(&format!("data and logs: {}", members.dir().display()))?;
     list_examples(narrator)?;
-    match interrupted().await {
-        Failure::Interrupted => Ok(()),
-        failure => Err(failure),
+    narrator.chapter("a small shop now uses the cluster: services, locks, an election and keys below /config")?;
+    // The console's own member is the first one, so the last one can end while the user watches.
+    if let Some(member) = members.all.last()
+        && let Some(process_id) = member.process_id()
+    {
+        narrator.say(&format!("to see the cluster lose {}: kill -9 {process_id}", member.name))?;
     }
+    // The members have default settings, so their console is on.
+    narrator.console(&format!("http://{}/ui/", endpoints[0]))?;
+    scene.play().await;
+    Ok(())
 }
 
 /// Completes at Ctrl-C, SIGTERM or SIGHUP.

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use serde_json::{Value as Json, json};
+
 use crate::failure::Failure;
 use crate::output::{Output, Style};
 
@@ -49,6 +51,12 @@ impl Narrator {
         self.print("watch", text, &self.line(&self.output.paint.paint(Style::Dim, "watch │ "), text))
     }
 
+    /// The address of the web console. JSON has it in the field `url` too.
+    pub fn console(self, url: &str) -> Result<(), Failure> {
+        let line = self.line("console: ", &self.output.paint.paint(Style::Bold, url));
+        self.print_fields(json!({"kind": "console", "text": format!("console: {url}"), "url": url}), &line)
+    }
+
     /// A drawing of several lines.
     pub fn drawing(self, text: &str) -> Result<(), Failure> {
         let indented: Vec<String> = text.lines().map(|line| format!("{:10}{line}", "")).collect();
@@ -61,9 +69,13 @@ impl Narrator {
 
     /// Prints `text` as JSON, or `line` for people.
     fn print(self, kind: &str, text: &str, line: &str) -> Result<(), Failure> {
+        self.print_fields(json!({"kind": kind, "text": text}), line)
+    }
+
+    fn print_fields(self, mut fields: Json, line: &str) -> Result<(), Failure> {
         let printed = if self.output.is_json() {
-            let elapsed_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-            self.output.json_line(&serde_json::json!({"elapsed_ms": elapsed_ms, "kind": kind, "text": text}))
+            fields["elapsed_ms"] = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX).into();
+            self.output.json_line(&fields)
         } else {
             self.output.line(line)
         };

@@ -1,0 +1,124 @@
+//! `quorate lock --list`: all locks and elections, as a table or as JSON.
+//!
+//! Invariants:
+//! - Nothing is printed before the last page has arrived, so a failure never looks like a short list.
+//! - In the table, no name, owner or value can move the cursor or change the direction of the line.
+
+use std::time::{Duration, SystemTime};
+
+use quorate::{Client, Contender, ListedLock, Reason};
+use serde_json::{Value as Json, json};
+
+use super::{json_of, mode_text};
+use crate::failure::Failure;
+use crate::output::{Output, note, printable};
+use crate::render;
+
+/// The largest page that a member gives. Each page costs it a scan of all keys that have a lease.
+const PAGE_LOCKS: u32 = 1000;
+/// The table names this many waiters, so that a line fits into a terminal.
+const WAITERS_NAMED: usize = 3;
+
+pub async fn run(prefix: &[u8], client: &Client, output: Output) -> Result<(), Failure> {
+    let locks = all_pages(prefix, client).await.map_err(|error| match error.reason() {
+        Some(Reason::Unimplemented) => Failure::Failed(
+            "this member cannot list locks: it is older than 0.3.0, or --endpoints names its peer address. \
+             `quorate lock NAME --who` shows one lock at a member of any version"
+                .to_owned(),
+        ),
+        _ => error.into(),
+    })?;
+    if output.is_json() {
+        return output.json(&json!({"locks": locks.iter().map(lock_json).collect::<Vec<_>>()}));
+    }
+    if locks.is_empty() {
+        let filter = if prefix.is_empty() { String::new() } else { format!(" that begins with {}", printable(prefix)) };
+        note(&format!("no lock or election{filter} is held"));
+        return Ok(());
+    }
+    let now = SystemTime::now();
+    let rows: Vec<_> = locks.iter().flat_map(|lock| lock.holders.iter().map(move |one| row(lock, one, now))).collect();
+    output.table(&["NAME", "KIND", "HOLDER", "TOKEN", "AGE", "WAITING", "NEXT"], &rows)
+}
+
+async fn all_pages(prefix: &[u8], client: &Client) -> quorate::Result<Vec<ListedLock>> {
+    let mut locks: Vec<ListedLock> = Vec::new();
+    loop {
+        let after = locks.last().map(|lock| lock.name.clone()).unwrap_or_default();
+        let page = client.list_locks().prefix(prefix).after(after).limit(PAGE_LOCKS).await?;
+        let is_last = !page.more || page.locks.is_empty();
+        locks.extend(page.locks);
+        if is_last {
+            return Ok(locks);
+        }
+    }
+}
+
+fn lock_json(lock: &ListedLock) -> Json {
+    let all = |contenders: &[Contender]| contenders.iter().map(json_of).collect::<Vec<_>>();
+    let rest = json!({
+        "kind": if lock.leader_value.is_some() { "election" } else { "lock" },
+        "holders": all(&lock.holders), "waiters": all(&lock.waiters), "waiting": lock.waiting,
+    });
+    let leader_value = lock.leader_value.as_ref().map(|value| ("leader_value", &value[..]));
+    render::with_bytes([("name", &lock.name[..])].into_iter().chain(leader_value), rest)
+}
+
+fn row(lock: &ListedLock, holder: &Contender, now: SystemTime) -> Vec<String> {
+    let (kind, name) = match &lock.leader_value {
+        Some(value) => ("election".to_owned(), render::short_value(value)),
+        None => (mode_text(holder.mode), owner(holder)),
+    };
+    let name = if holder.delaying { format!("{name} (lock delay)") } else { name };
+    // The leader's clock may be ahead of this one.
+    let age = age_text(now.duration_since(holder.since()).unwrap_or_default());
+    let cells =
+        [printable(&lock.name), kind, name, render::id_text(holder.token), age, lock.waiting.to_string(), next(lock)];
+    cells.iter().map(|cell| without_direction_marks(cell)).collect()
+}
+
+fn owner(contender: &Contender) -> String {
+    if contender.owner.is_empty() { "-".to_owned() } else { render::short_value(contender.owner.as_bytes()) }
+}
+
+/// The first waiters, unless none of them has a name.
+fn next(lock: &ListedLock) -> String {
+    let first = &lock.waiters[..lock.waiters.len().min(WAITERS_NAMED)];
+    if first.iter().all(|waiter| waiter.owner.is_empty()) {
+        return String::new();
+    }
+    let more = (lock.waiting > first.len() as u64).then(|| "…".to_owned());
+    first.iter().map(owner).chain(more).collect::<Vec<_>>().join(", ")
+}
+
+/// Escapes Unicode's bidirectional controls. One of them in a name would reverse the token and the age behind it.
+fn without_direction_marks(text: &str) -> String {
+    let escape = |c: char| match c {
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            c.escape_unicode().to_string()
+        }
+        _ => c.to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
+/// The two largest units, as in `3h 5m`.
+fn age_text(age: Duration) -> String {
+    match age.as_secs() {
+        s @ 0..60 => format!("{s}s"),
+        s @ 60..3600 => format!("{}m {}s", s / 60, s % 60),
+        s @ 3600..86_400 => format!("{}h {}m", s / 3600, s / 60 % 60),
+        s => format!("{}d {}h", s / 86_400, s / 3600 % 24),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_has_its_two_largest_units() {
+        let ages = [0, 59, 60, 3599, 3660, 86_399, 90_000].map(|s| age_text(Duration::from_secs(s)));
+        assert_eq!(ages, ["0s", "59s", "1m 0s", "59m 59s", "1h 1m", "23h 59m", "1d 1h"]);
+    }
+}
