@@ -63,7 +63,7 @@ pub async fn run(args: DemoArgs, output: Output) -> Result<(), Failure> {
         members.print_log_ends();
     }
     let kept = match &result {
-        Ok(()) if args.keep => keep(&members, narrator.losing_lines()).await,
+        Ok(()) if args.keep => keep(&mut members, narrator.losing_lines()).await,
         _ => Ok(()),
     };
     let stopped = members.stop().await;
@@ -84,15 +84,21 @@ fn list_examples(narrator: Narrator) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn keep(members: &Members, narrator: Narrator) -> Result<(), Failure> {
-    tokio::select! {
+async fn keep(members: &mut Members, narrator: Narrator) -> Result<(), Failure> {
+    let ended = tokio::select! {
         biased;
         failure = interrupted() => match failure {
             Failure::Interrupted => Ok(()),
             failure => Err(failure),
         },
         result = play_scene(members, narrator) => result,
+    };
+    // The dropped scene now releases its locks and deregisters. After SIGTERM, the last member would wait 5 s for a
+    // quorum for these writes, although the data is about to be removed.
+    for index in 0..members.all.len() {
+        members.kill(index).await?;
     }
+    ended
 }
 
 /// Completes only if the scene cannot start.
