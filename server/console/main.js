@@ -1,34 +1,35 @@
 // Starts the console: the frame, the heartbeat, the login and the view of the URL.
 
-import { dismissQuestions } from './lib/dialog.js';
-import { h } from './lib/dom.js';
-import { mountFrame } from './lib/frame.js';
-import { startHeartbeat } from './lib/heartbeat.js';
-import { startLogin } from './lib/login.js';
-import { href, remount, startRouter } from './lib/router.js';
-import { state, subscribe } from './lib/state.js';
-import { emptyState, pageHeader } from './lib/widgets.js';
+import { dismissQuestions } from "./lib/dialog.js";
+import { h } from "./lib/dom.js";
+import { mountFrame } from "./lib/frame.js";
+import { startHeartbeat } from "./lib/heartbeat.js";
+import { startLogin } from "./lib/login.js";
+import { href, remount, startRouter } from "./lib/router.js";
+import { state, subscribe } from "./lib/state.js";
+import { emptyState, pageHeader } from "./lib/widgets.js";
 
 /** @type {(name: string) => import('./lib/router.js').Mount} */
-const lazy = (name) => (root, page) => void import(`./views/${name}.js`).then((view) => page.signal.aborted || view.mount(root, page));
+const lazy = (name) => (root, page) =>
+  void import(`./views/${name}.js`).then((view) => page.signal.aborted || view.mount(root, page));
 
 /** @type {(import('./lib/router.js').Route & import('./lib/frame.js').Destination)[]} */
 const ROUTES = [
-  { name: 'cluster', title: 'Cluster', icon: 'cluster', mount: lazy('cluster') },
-  { name: 'keys', title: 'Keys', icon: 'key', mount: lazy('keys') },
-  { name: 'services', title: 'Services', icon: 'services', mount: lazy('services') },
-  { name: 'locks', title: 'Locks', icon: 'lock', mount: lazy('locks') },
-  { name: 'leases', title: 'Leases', icon: 'clock', mount: lazy('leases') },
-  { name: 'users', title: 'Users', icon: 'user', mount: lazy('users') },
+  { name: "cluster", title: "Cluster", icon: "cluster", mount: lazy("cluster") },
+  { name: "keys", title: "Keys", icon: "key", mount: lazy("keys") },
+  { name: "services", title: "Services", icon: "services", mount: lazy("services") },
+  { name: "locks", title: "Locks", icon: "lock", mount: lazy("locks") },
+  { name: "leases", title: "Leases", icon: "clock", mount: lazy("leases") },
+  { name: "users", title: "Users", icon: "user", mount: lazy("users") },
 ];
 
 /** @type {import('./lib/router.js').Route} */
 const NOT_FOUND = {
-  name: 'not-found',
-  title: 'Not found',
+  name: "not-found",
+  title: "Not found",
   mount(root) {
-    const text = h('a', { href: href('') }, 'Go to the cluster');
-    root.append(pageHeader('Not found'), emptyState({ icon: 'search', title: 'The console has no such page', text }));
+    const text = h("a", { href: href("") }, "Go to the cluster");
+    root.append(pageHeader("Not found"), emptyState({ icon: "search", title: "The console has no such page", text }));
   },
 };
 
@@ -40,9 +41,9 @@ startLogin();
 subscribe(() => {
   const { auth, link, needsLogin, status } = state;
   // A view needs to know the user. Without a quorum the member cannot say, and the view shows what it can.
-  if (needsLogin || !status || (!auth && link !== 'no-quorum')) return;
+  if (needsLogin || !status || (!auth && link !== "no-quorum")) return;
   const previous = viewer;
-  viewer = auth?.caller || auth?.caller_token_id || '';
+  viewer = auth?.caller || auth?.caller_token_id || "";
   if (previous === null) {
     const routeOf = (/** @type {string} */ name) => ROUTES.find((route) => route.name === name) ?? NOT_FOUND;
     startRouter({ outlet: frame.outlet, routeOf, onShow });

@@ -4,9 +4,9 @@
 // - Each request has a time-out.
 // - Only a write with a write id is repeated. A write without a known outcome fails with `mayHaveHappened`.
 
-import { hex } from './bytes.js';
-import { state, update } from './state.js';
-import { token } from './storage.js';
+import { hex } from "./bytes.js";
+import { state, update } from "./state.js";
+import { token } from "./storage.js";
 
 /** @typedef {{ signal?: AbortSignal, timeoutMs?: number, bearer?: string }} CallOptions */
 
@@ -16,9 +16,9 @@ const GRACE_MS = 2000;
 /** A write is repeated for this long. That covers an election, or a quick restart of the member. */
 const REPEAT_MS = 6000;
 const REPEAT_PAUSE_MS = 400;
-const TEMPORARY = ['unreachable', 'no_quorum', 'deadline', 'overloaded', 'shutting_down', 'member_failed'];
+const TEMPORARY = ["unreachable", "no_quorum", "deadline", "overloaded", "shutting_down", "member_failed"];
 
-const clientId = Array.from(crypto.getRandomValues(new Uint8Array(8)), (byte) => hex(byte | 1)).join('');
+const clientId = Array.from(crypto.getRandomValues(new Uint8Array(8)), (byte) => hex(byte | 1)).join("");
 /** @type {Set<number>} */
 const unanswered = new Set();
 let sequence = 0;
@@ -53,7 +53,7 @@ export function isKind(error, kind) {
  */
 export function explain(error) {
   const message = error instanceof Error ? error.message : String(error);
-  const sentence = message.charAt(0).toUpperCase() + message.slice(1) + (/[.?]$/.test(message) ? '' : '.');
+  const sentence = message.charAt(0).toUpperCase() + message.slice(1) + (/[.?]$/.test(message) ? "" : ".");
   if (!(error instanceof ApiError && error.mayHaveHappened)) return sentence;
   return `The change may have happened. Check the present state before you repeat it. ${sentence}`;
 }
@@ -72,9 +72,9 @@ export async function call(path, body = {}, options = {}) {
   if (status === 200 && answer) return answer;
   if (status === 401 && options.bearer === undefined && bearer === token.get()) endSession();
   // A proxy answers with 502 to 504 when it has lost the member.
-  const kind = answer?.kind ?? (status === 401 ? 'unauthenticated' : status >= 502 ? 'unreachable' : 'other');
+  const kind = answer?.kind ?? (status === 401 ? "unauthenticated" : status >= 502 ? "unreachable" : "other");
   const message = answer?.error ?? (text.trim().slice(0, 300) || `the answer has the HTTP status ${status}`);
-  const wasRefused = answer?.happened ? answer.happened === 'no' : status >= 400 && status < 424;
+  const wasRefused = answer?.happened ? answer.happened === "no" : status >= 400 && status < 424;
   throw new ApiError(message, kind, wasRefused);
 }
 
@@ -85,7 +85,7 @@ export async function call(path, body = {}, options = {}) {
  * @param {CallOptions} [options]
  */
 export function read(path, body = {}, options = {}) {
-  return call(path, { ...body, read: { serializable: state.link === 'no-quorum' } }, options);
+  return call(path, { ...body, read: { serializable: state.link === "no-quorum" } }, options);
 }
 
 /**
@@ -112,7 +112,7 @@ export async function write(path, body) {
         if (!(error instanceof ApiError)) throw error;
         mayHaveHappened ||= !error.wasRefused;
         // The state machine checks a precondition only for an id that it has not applied.
-        error.mayHaveHappened = mayHaveHappened && error.kind !== 'precondition';
+        error.mayHaveHappened = mayHaveHappened && error.kind !== "precondition";
         if (!error.isTemporary || performance.now() > end) throw error;
       }
       await new Promise((resolve) => setTimeout(resolve, REPEAT_PAUSE_MS));
@@ -138,7 +138,7 @@ export async function writeOnce(path, body) {
 
 /** Forgets the token, and asks for a login. */
 export function endSession() {
-  token.set('');
+  token.set("");
   update({ needsLogin: true });
 }
 
@@ -152,21 +152,26 @@ async function exchange(path, body, { signal, timeoutMs = TIMEOUT_MS, bearer }) 
   const request = new AbortController();
   const abort = () => request.abort();
   const timer = setTimeout(abort, timeoutMs + GRACE_MS);
-  signal?.addEventListener('abort', abort);
+  signal?.addEventListener("abort", abort);
   /** @type {Record<string, string>} */
-  const headers = { 'content-type': 'application/json', 'grpc-timeout': `${timeoutMs}m` };
-  if (bearer) headers['authorization'] = `Bearer ${bearer}`;
+  const headers = { "content-type": "application/json", "grpc-timeout": `${timeoutMs}m` };
+  if (bearer) headers["authorization"] = `Bearer ${bearer}`;
   try {
-    const response = await fetch(`/v1/${path}`, { method: 'POST', headers, body: JSON.stringify(body), signal: request.signal });
+    const response = await fetch(`/v1/${path}`, {
+      method: "POST",
+      headers,
+      body: JSON.stringify(body),
+      signal: request.signal,
+    });
     const text = await response.text();
     signal?.throwIfAborted();
     return { status: response.status, text };
   } catch {
     signal?.throwIfAborted();
-    throw new ApiError('the member does not answer', 'unreachable', false);
+    throw new ApiError("the member does not answer", "unreachable", false);
   } finally {
     clearTimeout(timer);
-    signal?.removeEventListener('abort', abort);
+    signal?.removeEventListener("abort", abort);
   }
 }
 

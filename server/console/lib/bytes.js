@@ -2,11 +2,11 @@
 
 const encoder = new TextEncoder();
 // A byte order mark is a part of the value, so the decoder must keep it.
-const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** @param {string | Uint8Array} data */
 export function toBytes(data) {
-  return typeof data === 'string' ? encoder.encode(data) : data;
+  return typeof data === "string" ? encoder.encode(data) : data;
 }
 
 /**
@@ -29,7 +29,7 @@ export function toText(bytes) {
  */
 export function bytesOf(message, name) {
   const base64 = message[`${name}_base64`];
-  return typeof base64 === 'string' ? fromBase64(base64) : toBytes(message[name] ?? '');
+  return typeof base64 === "string" ? fromBase64(base64) : toBytes(message[name] ?? "");
 }
 
 /**
@@ -39,7 +39,7 @@ export function bytesOf(message, name) {
  * @returns {Record<string, string>}
  */
 export function field(name, data) {
-  const text = typeof data === 'string' ? data : toText(data);
+  const text = typeof data === "string" ? data : toText(data);
   return text === null ? { [`${name}_base64`]: toBase64(toBytes(data)) } : { [name]: text };
 }
 
@@ -59,7 +59,7 @@ export function bytesParam(params, name) {
 
 /** @param {Uint8Array} bytes */
 export function toBase64(bytes) {
-  let binary = '';
+  let binary = "";
   // A call takes a limited number of arguments.
   for (let at = 0; at < bytes.length; at += 8192) binary += String.fromCharCode(...bytes.subarray(at, at + 8192));
   return btoa(binary);
@@ -73,7 +73,7 @@ export function fromBase64(base64) {
 
 /** @param {number} byte */
 export function hex(byte) {
-  return byte.toString(16).padStart(2, '0');
+  return byte.toString(16).padStart(2, "0");
 }
 
 /**

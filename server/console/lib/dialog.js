@@ -1,9 +1,9 @@
 // Questions in a modal dialog.
 
-import { explain } from './api.js';
-import { h, render } from './dom.js';
-import { userText } from './text.js';
-import { button, notice } from './widgets.js';
+import { explain } from "./api.js";
+import { h, render } from "./dom.js";
+import { userText } from "./text.js";
+import { button, notice } from "./widgets.js";
 
 /**
  * @typedef {object} Question
@@ -24,10 +24,10 @@ let dialogs = 0;
  * @param {Question} question
  * @returns {Promise<boolean>}
  */
-export function ask({ title, body, confirm, cancel = 'Cancel', danger = false, wide = false, action }) {
+export function ask({ title, body, confirm, cancel = "Cancel", danger = false, wide = false, action }) {
   const id = `dialog-${++dialogs}`;
-  const problem = h('div', { class: 'problems' });
-  const agree = h('button', { class: `button ${danger ? 'danger filled' : 'primary'}` }, confirm);
+  const problem = h("div", { class: "problems" });
+  const agree = h("button", { class: `button ${danger ? "danger filled" : "primary"}` }, confirm);
   const refuse = button(cancel, () => isBusy || dialog.close());
   refuse.autofocus = danger;
   let isBusy = false;
@@ -38,9 +38,9 @@ export function ask({ title, body, confirm, cancel = 'Cancel', danger = false, w
     setBusy(true);
     render(problem);
     try {
-      if ((await action?.()) !== false) dialog.close('agreed');
+      if ((await action?.()) !== false) dialog.close("agreed");
     } catch (error) {
-      render(problem, notice('bad', userText(explain(error), { max: 1200 })));
+      render(problem, notice("bad", userText(explain(error), { max: 1200 })));
       // A browser lets a second Escape close a busy dialog. The user must still see the failure.
       if (!dialog.open) dialog.showModal();
     }
@@ -49,15 +49,21 @@ export function ask({ title, body, confirm, cancel = 'Cancel', danger = false, w
   };
   const setBusy = (/** @type {boolean} */ busy) => {
     isBusy = busy;
-    for (const it of [agree, refuse]) it.setAttribute('aria-disabled', String(busy));
+    for (const it of [agree, refuse]) it.setAttribute("aria-disabled", String(busy));
   };
   const oncancel = (/** @type {Event} */ event) => isBusy && event.preventDefault();
   const onclose = () => isBusy || dialog.open || finish();
-  const dialog = h('dialog', { class: wide ? 'question wide' : 'question', 'aria-labelledby': id, oncancel, onclose },
-    h('form', { onsubmit },
-      h('h2', { id }, title),
-      h('div', { class: 'stack' }, body, problem),
-      h('div', { class: 'actions' }, refuse, agree)));
+  const dialog = h(
+    "dialog",
+    { class: wide ? "question wide" : "question", "aria-labelledby": id, oncancel, onclose },
+    h(
+      "form",
+      { onsubmit },
+      h("h2", { id }, title),
+      h("div", { class: "stack" }, body, problem),
+      h("div", { class: "actions" }, refuse, agree),
+    ),
+  );
 
   let finish = () => {};
   document.body.append(dialog);
@@ -65,12 +71,12 @@ export function ask({ title, body, confirm, cancel = 'Cancel', danger = false, w
   return new Promise((resolve) => {
     finish = () => {
       dialog.remove();
-      resolve(dialog.returnValue === 'agreed');
+      resolve(dialog.returnValue === "agreed");
     };
   });
 }
 
 /** Closes all questions, because their view has ended. */
 export function dismissQuestions() {
-  for (const dialog of document.querySelectorAll('dialog')) if (dialog.matches('.question')) dialog.close();
+  for (const dialog of document.querySelectorAll("dialog")) if (dialog.matches(".question")) dialog.close();
 }

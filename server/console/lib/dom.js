@@ -35,7 +35,7 @@ export function h(tag, props, ...children) {
  * @param {...Content} children
  */
 export function svg(tag, props, ...children) {
-  return fill(document.createElementNS('http://www.w3.org/2000/svg', tag), props ?? {}, children);
+  return fill(document.createElementNS("http://www.w3.org/2000/svg", tag), props ?? {}, children);
 }
 
 /**
@@ -58,10 +58,10 @@ function fill(element, props, children) {
   const own = {};
   for (const [name, value] of Object.entries(props)) {
     if (value === false || value === null || value === undefined) continue;
-    if (typeof value === 'function') own[name.slice('on'.length)] = value;
-    else if (typeof value === 'object') Object.entries(value).forEach(([it, to]) => element.style.setProperty(it, to));
-    else if (name === 'key') keys.set(element, String(value));
-    else element.setAttribute(name, value === true ? '' : String(value));
+    if (typeof value === "function") own[name.slice("on".length)] = value;
+    else if (typeof value === "object") Object.entries(value).forEach(([it, to]) => element.style.setProperty(it, to));
+    else if (name === "key") keys.set(element, String(value));
+    else element.setAttribute(name, value === true ? "" : String(value));
   }
   listen(element, own);
   for (const node of nodes(children)) element.append(node);
@@ -88,7 +88,7 @@ function dispatch(event) {
  */
 function nodes(children) {
   return /** @type {Leaf[]} */ (children.flat(4))
-    .filter((child) => child !== false && child !== null && child !== undefined && child !== '')
+    .filter((child) => child !== false && child !== null && child !== undefined && child !== "")
     .map((child) => (child instanceof Node ? child : document.createTextNode(String(child))));
 }
 
@@ -97,7 +97,7 @@ function nodes(children) {
  * @param {Node[]} wanted
  */
 function patchChildren(parent, wanted) {
-  const identity = (/** @type {Node} */ node) => `${node.nodeName} ${keys.get(node) ?? ''}`;
+  const identity = (/** @type {Node} */ node) => `${node.nodeName} ${keys.get(node) ?? ""}`;
   /** @type {Map<string, ChildNode[]>} */
   const unused = new Map();
   for (const node of parent.childNodes) {
@@ -131,13 +131,13 @@ function patch(old, fresh) {
     return;
   }
   for (const name of old.getAttributeNames()) {
-    const isUsersChoice = name === 'open' && old instanceof HTMLDetailsElement;
+    const isUsersChoice = name === "open" && old instanceof HTMLDetailsElement;
     if (!fresh.hasAttribute(name) && !isUsersChoice) old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) === value) continue;
     // The Content-Security-Policy forbids the attribute `style`, but not the object model.
-    if (name === 'style') old.style.cssText = value;
+    if (name === "style") old.style.cssText = value;
     else old.setAttribute(name, value);
   }
   listen(old, handlers.get(fresh) ?? {});

@@ -5,7 +5,7 @@
  * @param {number} number
  */
 export function count(number) {
-  return Math.round(number).toLocaleString('en-US').replaceAll(',', '\u202f');
+  return Math.round(number).toLocaleString("en-US").replaceAll(",", "\u202f");
 }
 
 /**
@@ -24,7 +24,7 @@ export function plural(number, one, many = `${one}s`) {
 export function size(bytes) {
   const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), 5);
   const amount = bytes / 1024 ** power;
-  return `${amount.toFixed(power > 0 && amount < 100 ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'][power]}`;
+  return `${amount.toFixed(power > 0 && amount < 100 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
 }
 
 /**
@@ -34,10 +34,18 @@ export function size(bytes) {
 export function duration(ms) {
   if (ms < 1000) return `${ms < 10 ? Number(Math.max(ms, 0).toFixed(1)) : Math.floor(ms)} ms`;
   const seconds = Math.floor(ms / 1000);
-  const amounts = [Math.floor(seconds / 86400), Math.floor(seconds / 3600) % 24, Math.floor(seconds / 60) % 60, seconds % 60];
+  const amounts = [
+    Math.floor(seconds / 86400),
+    Math.floor(seconds / 3600) % 24,
+    Math.floor(seconds / 60) % 60,
+    seconds % 60,
+  ];
   const first = amounts.findIndex((amount) => amount > 0);
-  const parts = amounts.map((amount, at) => amount > 0 && `${amount} ${['d', 'h', 'min', 's'][at]}`);
-  return parts.slice(first, first + 2).filter(Boolean).join(' ');
+  const parts = amounts.map((amount, at) => amount > 0 && `${amount} ${["d", "h", "min", "s"][at]}`);
+  return parts
+    .slice(first, first + 2)
+    .filter(Boolean)
+    .join(" ");
 }
 
 /**
@@ -45,7 +53,7 @@ export function duration(ms) {
  * @param {number} ageMs
  */
 export function ago(ageMs) {
-  return ageMs < 2000 ? 'just now' : `${duration(ageMs).split(' ', 2).join(' ')} ago`;
+  return ageMs < 2000 ? "just now" : `${duration(ageMs).split(" ", 2).join(" ")} ago`;
 }
 
 /**
@@ -53,5 +61,5 @@ export function ago(ageMs) {
  * @param {number} unixMs
  */
 export function dateTime(unixMs) {
-  return new Date(unixMs).toLocaleString('sv-SE');
+  return new Date(unixMs).toLocaleString("sv-SE");
 }

@@ -4,8 +4,8 @@
 // - One load runs at a time. `reload` aborts the running one, so a late answer never overwrites a newer one.
 // - The pause after a load is at least as long as the load, so a slow member gets fewer requests.
 
-import { ApiError } from './api.js';
-import { state, subscribe } from './state.js';
+import { ApiError } from "./api.js";
+import { state, subscribe } from "./state.js";
 
 /** @typedef {{ reload: () => Promise<void> }} Live */
 /**
@@ -24,7 +24,7 @@ import { state, subscribe } from './state.js';
 export function live(load, { everyMs = Infinity, signal, report }) {
   /** @type {AbortController | null} */
   let running = null;
-  let loadedFor = '';
+  let loadedFor = "";
   let startedAt = 0;
   let restsUntil = 0;
 
@@ -40,7 +40,7 @@ export function live(load, { everyMs = Infinity, signal, report }) {
     } catch (error) {
       if (own.signal.aborted) return;
       // The banner and the login explain these failures. The view keeps its data, and tries again.
-      if (error instanceof ApiError && (error.isTemporary || error.kind === 'unauthenticated')) loadedFor = '';
+      if (error instanceof ApiError && (error.isTemporary || error.kind === "unauthenticated")) loadedFor = "";
       else report(error);
       if (!(error instanceof ApiError)) reportError(error);
     } finally {
@@ -52,10 +52,10 @@ export function live(load, { everyMs = Infinity, signal, report }) {
   }
 
   subscribe(() => {
-    if (running || state.link === 'lost' || state.needsLogin || performance.now() < restsUntil) return;
+    if (running || state.link === "lost" || state.needsLogin || performance.now() < restsUntil) return;
     if (loadedFor !== version() || performance.now() - startedAt >= everyMs) void reload();
   }, signal);
-  signal.addEventListener('abort', () => {
+  signal.addEventListener("abort", () => {
     running?.abort();
     report(null);
   });

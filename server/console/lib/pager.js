@@ -1,8 +1,8 @@
 // Pages through a list whose API continues after an entry. Only one page is requested and drawn at a time.
 
-import { h } from './dom.js';
-import { count } from './format.js';
-import { button } from './widgets.js';
+import { h } from "./dom.js";
+import { count } from "./format.js";
+import { button } from "./widgets.js";
 
 /** @template Position Where a page begins, such as the last name of the page before. */
 export class Pager {
@@ -43,10 +43,23 @@ export class Pager {
       this.onTurn();
     };
     const first = number * this.size;
-    const range = shown > 0 ? `${count(first + 1)}–${count(first + shown)}` : 'No more entries';
-    return h('div', { class: 'pager', key: 'pager' },
-      h('span', { class: 'muted' }, range, shown > 0 && total !== undefined && ` of ${count(total)}`),
-      button('', () => turn(before.slice(0, -1)), { icon: 'left', small: true, label: 'Previous page', disabled: number === 0 }),
-      button('', () => isLast || turn([...before, next]), { icon: 'right', small: true, label: 'Next page', disabled: isLast }));
+    const range = shown > 0 ? `${count(first + 1)}–${count(first + shown)}` : "No more entries";
+    return h(
+      "div",
+      { class: "pager", key: "pager" },
+      h("span", { class: "muted" }, range, shown > 0 && total !== undefined && ` of ${count(total)}`),
+      button("", () => turn(before.slice(0, -1)), {
+        icon: "left",
+        small: true,
+        label: "Previous page",
+        disabled: number === 0,
+      }),
+      button("", () => isLast || turn([...before, next]), {
+        icon: "right",
+        small: true,
+        label: "Next page",
+        disabled: isLast,
+      }),
+    );
   }
 }

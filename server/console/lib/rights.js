@@ -1,9 +1,9 @@
 // Finds the keys that the user may read. A read needs the right to all keys that it asks for, so a user with narrow
 // rights must begin at the roots of their own grants.
 
-import { call } from './api.js';
-import { bytesOf, compareBytes, prefixEnd, successor, toBytes, toText } from './bytes.js';
-import { state } from './state.js';
+import { call } from "./api.js";
+import { bytesOf, compareBytes, prefixEnd, successor, toBytes, toText } from "./bytes.js";
+import { state } from "./state.js";
 
 /** @typedef {{ start: Uint8Array, end: Uint8Array }} KeyRange An empty `end` means no end. */
 /**
@@ -14,7 +14,7 @@ import { state } from './state.js';
  */
 
 /** @type {Readable} */
-const EVERYTHING = { all: true, directories: ['/'], ranges: [{ start: new Uint8Array(), end: new Uint8Array() }] };
+const EVERYTHING = { all: true, directories: ["/"], ranges: [{ start: new Uint8Array(), end: new Uint8Array() }] };
 
 /** @type {{ version: string, readable: Readable } | null} */
 let cached = null;
@@ -40,8 +40,11 @@ export async function readable(signal) {
  * @param {KeyRange} inner
  */
 export function covers(ranges, inner) {
-  return ranges.some(({ start, end }) =>
-    compareBytes(start, inner.start) <= 0 && (end.length === 0 || (inner.end.length > 0 && compareBytes(inner.end, end) <= 0)));
+  return ranges.some(
+    ({ start, end }) =>
+      compareBytes(start, inner.start) <= 0 &&
+      (end.length === 0 || (inner.end.length > 0 && compareBytes(inner.end, end) <= 0)),
+  );
 }
 
 /**
@@ -50,7 +53,7 @@ export function covers(ranges, inner) {
  * @returns {KeyRange}
  */
 export function below(path) {
-  const start = toBytes(path === '/' ? path : `${path}/`);
+  const start = toBytes(path === "/" ? path : `${path}/`);
   return { start, end: prefixEnd(start) };
 }
 
@@ -72,10 +75,12 @@ async function ownGrants(auth, signal) {
   /** @type {(path: string, list: string) => Promise<any[]>} */
   const list = async (path, name) => (await call(path, {}, { signal }))[name];
   const names = auth.caller_token_id
-    ? (await list('auth/token-list', 'tokens')).filter((it) => it.id === auth.caller_token_id).map((it) => it.role)
-    : (await list('auth/user-list', 'users')).filter((it) => it.name === auth.caller).flatMap((it) => it.roles);
-  if (names.includes('root')) return null;
-  return (await list('auth/role-list', 'roles')).filter((role) => names.includes(role.name)).flatMap((role) => role.grants);
+    ? (await list("auth/token-list", "tokens")).filter((it) => it.id === auth.caller_token_id).map((it) => it.role)
+    : (await list("auth/user-list", "users")).filter((it) => it.name === auth.caller).flatMap((it) => it.roles);
+  if (names.includes("root")) return null;
+  return (await list("auth/role-list", "roles"))
+    .filter((role) => names.includes(role.name))
+    .flatMap((role) => role.grants);
 }
 
 /**
@@ -83,11 +88,14 @@ async function ownGrants(auth, signal) {
  * @returns {Readable}
  */
 function fromGrants(grants) {
-  const granted = grants.filter((grant) => ['read', 'read_write'].includes(grant.access)).flatMap(rangesOf);
+  const granted = grants.filter((grant) => ["read", "read_write"].includes(grant.access)).flatMap(rangesOf);
   const ranges = merge(granted);
-  if (ranges.some(({ start, end }) => end.length === 0 && compareBytes(start, Uint8Array.of(0)) <= 0)) return EVERYTHING;
-  const paths = granted.map(({ start }) => toText(start)?.replace(/(.)\/$/su, '$1') ?? '');
-  const listable = [...new Set(['/', ...paths])].filter((path) => /^(\/|(\/[^/]+)+)$/.test(path) && covers(ranges, below(path)));
+  if (ranges.some(({ start, end }) => end.length === 0 && compareBytes(start, Uint8Array.of(0)) <= 0))
+    return EVERYTHING;
+  const paths = granted.map(({ start }) => toText(start)?.replace(/(.)\/$/su, "$1") ?? "");
+  const listable = [...new Set(["/", ...paths])].filter(
+    (path) => /^(\/|(\/[^/]+)+)$/.test(path) && covers(ranges, below(path)),
+  );
   const isTop = (/** @type {string} */ path) => !listable.some((it) => it !== path && covers([below(it)], below(path)));
   return { all: false, directories: listable.filter(isTop).sort(), ranges };
 }
@@ -98,10 +106,10 @@ function fromGrants(grants) {
  */
 function rangesOf(grant) {
   const has = (/** @type {string} */ name) => name in grant || `${name}_base64` in grant;
-  if (has('key')) return [only(bytesOf(grant, 'key'))];
-  if (has('subtree')) return [only(toBytes(grant.subtree)), below(grant.subtree)];
-  if (has('prefix')) return [{ start: bytesOf(grant, 'prefix'), end: prefixEnd(bytesOf(grant, 'prefix')) }];
-  return has('range') ? [{ start: bytesOf(grant.range, 'start'), end: bytesOf(grant.range, 'end') }] : [];
+  if (has("key")) return [only(bytesOf(grant, "key"))];
+  if (has("subtree")) return [only(toBytes(grant.subtree)), below(grant.subtree)];
+  if (has("prefix")) return [{ start: bytesOf(grant, "prefix"), end: prefixEnd(bytesOf(grant, "prefix")) }];
+  return has("range") ? [{ start: bytesOf(grant.range, "start"), end: bytesOf(grant.range, "end") }] : [];
 }
 
 /** @param {KeyRange[]} ranges */

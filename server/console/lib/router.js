@@ -1,11 +1,11 @@
 // Shows the view that the URL names: `/ui/VIEW?PARAMETERS`. User data is always in the query, because a browser
 // rewrites `.` and `..` in a path.
 
-import { explain, isKind } from './api.js';
-import { h, render } from './dom.js';
-import { live } from './live.js';
-import { plainText, userText } from './text.js';
-import { notice } from './widgets.js';
+import { explain, isKind } from "./api.js";
+import { h, render } from "./dom.js";
+import { live } from "./live.js";
+import { plainText, userText } from "./text.js";
+import { notice } from "./widgets.js";
 
 /** @typedef {Record<string, string | number | null | undefined>} Params Empty values are left out. */
 /**
@@ -28,7 +28,7 @@ import { notice } from './widgets.js';
  * @property {(next: URL) => boolean | Promise<boolean>} [guard]
  */
 
-const BASE = '/ui/';
+const BASE = "/ui/";
 
 /** @type {{ outlet: HTMLElement, routeOf: (name: string) => Route, onShow: () => void } | null} */
 let setup = null;
@@ -42,9 +42,9 @@ let shownUrl = location.href;
  * @param {Params} [params]
  */
 export function href(view, params = {}) {
-  const given = Object.entries(params).filter(([, value]) => value !== null && value !== undefined && value !== '');
+  const given = Object.entries(params).filter(([, value]) => value !== null && value !== undefined && value !== "");
   const query = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
-  return BASE + view + (query && `?${query.replaceAll('%2F', '/')}`);
+  return BASE + view + (query && `?${query.replaceAll("%2F", "/")}`);
 }
 
 /**
@@ -54,20 +54,20 @@ export function href(view, params = {}) {
 export async function navigate(url, { replace = false } = {}) {
   const next = new URL(url, location.href);
   if (next.href === location.href || (mounted?.guard && !(await mounted.guard(next)))) return;
-  history[replace ? 'replaceState' : 'pushState'](null, '', next);
+  history[replace ? "replaceState" : "pushState"](null, "", next);
   show();
 }
 
 export function viewName() {
-  return location.pathname.slice(BASE.length).replace(/\/$/, '') || 'cluster';
+  return location.pathname.slice(BASE.length).replace(/\/$/, "") || "cluster";
 }
 
 /** @param {NonNullable<typeof setup>} given */
 export function startRouter(given) {
   setup = given;
-  document.addEventListener('click', followLink);
-  window.addEventListener('popstate', async () => {
-    if (mounted?.guard && !(await mounted.guard(new URL(location.href)))) history.pushState(null, '', shownUrl);
+  document.addEventListener("click", followLink);
+  window.addEventListener("popstate", async () => {
+    if (mounted?.guard && !(await mounted.guard(new URL(location.href)))) history.pushState(null, "", shownUrl);
     else show();
   });
   show();
@@ -82,9 +82,9 @@ export function remount() {
 
 /** @param {MouseEvent} event */
 function followLink(event) {
-  const link = event.target instanceof Element ? event.target.closest('a') : null;
+  const link = event.target instanceof Element ? event.target.closest("a") : null;
   const opensElsewhere = event.metaKey || event.ctrlKey || event.shiftKey || event.altKey;
-  if (opensElsewhere || event.defaultPrevented || !link?.getAttribute('href')?.startsWith(BASE)) return;
+  if (opensElsewhere || event.defaultPrevented || !link?.getAttribute("href")?.startsWith(BASE)) return;
   event.preventDefault();
   void navigate(link.href);
 }
@@ -97,8 +97,8 @@ function show() {
   const isFirst = mounted === null;
   mounted?.life.abort();
   mounted = { route, life: new AbortController() };
-  const problems = h('div', { class: 'problems' });
-  const root = h('div', { class: `view view-${route.name}` });
+  const problems = h("div", { class: "problems" });
+  const root = h("div", { class: `view view-${route.name}` });
   setup.outlet.replaceChildren(problems, root);
   document.title = `${route.title} · Quorate`;
   setup.onShow();
@@ -120,8 +120,11 @@ function pageOf(view, problems) {
   const report = (/** @type {unknown} */ source, /** @type {unknown} */ error) => {
     if (error) errors.set(source, error);
     else errors.delete(source);
-    const distinct = new Map([...errors.values()].map((it) => [explain(it), isKind(it, 'permission_denied')]));
-    render(problems, [...distinct].map(([text, isDenied]) => notice(isDenied ? 'warn' : 'bad', userText(text, { max: 1200 }))));
+    const distinct = new Map([...errors.values()].map((it) => [explain(it), isKind(it, "permission_denied")]));
+    render(
+      problems,
+      [...distinct].map(([text, isDenied]) => notice(isDenied ? "warn" : "bad", userText(text, { max: 1200 }))),
+    );
   };
   return {
     get params() {
@@ -132,14 +135,14 @@ function pageOf(view, problems) {
       const life = new AbortController();
       for (const end of [view.life.signal, signal]) {
         if (end?.aborted) life.abort();
-        end?.addEventListener('abort', () => life.abort(), { signal: life.signal });
+        end?.addEventListener("abort", () => life.abort(), { signal: life.signal });
       }
       return live(load, { everyMs, signal: life.signal, report: (error) => report(life, error) });
     },
     onParams: (handler) => void (view.onParams = handler),
     onLeave: (guard) => void (view.guard = guard),
     setTitle(subject) {
-      document.title = [plainText(subject, 80), view.route.title, 'Quorate'].filter(Boolean).join(' · ');
+      document.title = [plainText(subject, 80), view.route.title, "Quorate"].filter(Boolean).join(" · ");
     },
   };
 }

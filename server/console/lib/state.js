@@ -24,7 +24,7 @@
 
 export const state = {
   /** @type {'connecting' | 'live' | 'no-quorum' | 'lost'} */
-  link: 'connecting',
+  link: "connecting",
   /** @type {Status | null} */
   status: null,
   /** @type {Auth | null} */
@@ -51,7 +51,7 @@ export function update(changes) {
 export function subscribe(listener, signal) {
   if (signal?.aborted) return;
   listeners.add(listener);
-  signal?.addEventListener('abort', () => listeners.delete(listener));
+  signal?.addEventListener("abort", () => listeners.delete(listener));
 }
 
 /** The member's wall clock. Ages need it, because the browser's clock may be wrong. */

@@ -5,9 +5,9 @@
  * @param {string} name
  */
 function stored(area, name) {
-  let value = '';
+  let value = "";
   try {
-    value = window[area].getItem(name) ?? '';
+    value = window[area].getItem(name) ?? "";
   } catch {
     // The value starts empty.
   }
@@ -27,6 +27,6 @@ function stored(area, name) {
 }
 
 /** The session or API token. It is no cookie, so the browser never adds it to a request of another site. */
-export const token = stored('sessionStorage', 'quorate-token');
+export const token = stored("sessionStorage", "quorate-token");
 /** `light`, `dark`, or empty for the choice of the system. */
-export const theme = stored('localStorage', 'quorate-theme');
+export const theme = stored("localStorage", "quorate-theme");

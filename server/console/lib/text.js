@@ -4,13 +4,13 @@
 // - Control characters, invisible characters and bytes that are not UTF-8 appear as marked escapes.
 // - The direction of user text never changes the text around it.
 
-import { hex, toText } from './bytes.js';
-import { h } from './dom.js';
+import { hex, toText } from "./bytes.js";
+import { h } from "./dom.js";
 
 const HIDDEN = /([\p{Cc}\p{Cf}\p{Zl}\p{Zp}])/u;
 const HIDDEN_IN_LINES = /((?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])/u;
 /** @type {Record<string, string>} */
-const SHORT_ESCAPES = { '\n': '\\n', '\r': '\\r', '\t': '\\t' };
+const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 
 /**
  * @param {string | Uint8Array} data
@@ -18,8 +18,8 @@ const SHORT_ESCAPES = { '\n': '\\n', '\r': '\\r', '\t': '\\t' };
  *   `lines` keeps line breaks and tabs.
  */
 export function userText(data, { max = 300, lines = false, mono = false } = {}) {
-  const parts = split(data, max, lines).map((part, at) => (at % 2 ? h('span', { class: 'escape' }, part) : part));
-  return h('bdi', { class: `user${mono ? ' mono' : ''}${lines ? ' lines' : ''}`, dir: 'ltr' }, parts);
+  const parts = split(data, max, lines).map((part, at) => (at % 2 ? h("span", { class: "escape" }, part) : part));
+  return h("bdi", { class: `user${mono ? " mono" : ""}${lines ? " lines" : ""}`, dir: "ltr" }, parts);
 }
 
 /**
@@ -27,7 +27,7 @@ export function userText(data, { max = 300, lines = false, mono = false } = {}) 
  * @param {string | Uint8Array} data
  */
 export function plainText(data, max = 300) {
-  return split(data, max, false).join('');
+  return split(data, max, false).join("");
 }
 
 /**
@@ -43,12 +43,12 @@ export function hasHidden(text) {
  * @param {string | Uint8Array} data
  */
 export function shellWord(data) {
-  const text = typeof data === 'string' ? data : toText(data);
+  const text = typeof data === "string" ? data : toText(data);
   if (text !== null && /^[\w/.:@-]+$/.test(text)) return text;
   if (text !== null && !HIDDEN.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
-  const bytes = typeof data === 'string' ? new TextEncoder().encode(data) : data;
+  const bytes = typeof data === "string" ? new TextEncoder().encode(data) : data;
   const escape = (/** @type {number} */ byte) => String.fromCharCode(byte).replace(/[^\w/.-]/, `\\x${hex(byte)}`);
-  return `$'${Array.from(bytes, escape).join('')}'`;
+  return `$'${Array.from(bytes, escape).join("")}'`;
 }
 
 /**
@@ -58,12 +58,12 @@ export function shellWord(data) {
  * @param {boolean} lines
  */
 function split(data, max, lines) {
-  const text = typeof data === 'string' ? data : toText(data);
+  const text = typeof data === "string" ? data : toText(data);
   const whole = text ?? String.fromCharCode(.../** @type {Uint8Array} */ (data).subarray(0, max + 1));
-  const shown = whole.length > max ? whole.slice(0, max).replace(/[\ud800-\udbff]$/u, '') : whole;
+  const shown = whole.length > max ? whole.slice(0, max).replace(/[\ud800-\udbff]$/u, "") : whole;
   const pattern = text === null ? /([^ -~])/ : lines ? HIDDEN_IN_LINES : HIDDEN;
   const parts = shown.split(pattern).map((part, at) => (at % 2 ? escapeOf(part, text === null) : part));
-  if (whole.length > max) parts[parts.length - 1] += '…';
+  if (whole.length > max) parts[parts.length - 1] += "…";
   return parts;
 }
 

@@ -1,9 +1,9 @@
 // The parts that all views share. Each function returns new nodes, which suits `render`.
 
-import { h } from './dom.js';
-import { ago, dateTime } from './format.js';
-import { icon } from './icons.js';
-import { now } from './state.js';
+import { h } from "./dom.js";
+import { ago, dateTime } from "./format.js";
+import { icon } from "./icons.js";
+import { now } from "./state.js";
 
 /** @typedef {import('./dom.js').Content} Content */
 /** @typedef {import('./icons.js').IconName} IconName */
@@ -12,12 +12,21 @@ import { now } from './state.js';
  * @template Row
  * @typedef {{ title: string, cell: (row: Row) => Content, class?: string, hideTitle?: boolean }} Column
  */
+/**
+ * @typedef {object} ButtonOptions
+ * @property {IconName} [icon]
+ * @property {'primary' | 'danger' | 'quiet'} [kind]
+ * @property {boolean} [small]
+ * @property {boolean} [disabled] The button keeps the focus.
+ * @property {string} [label] The name for screen readers.
+ * @property {string} [key] Tells `render` that this button is not its neighbour.
+ */
 
 const TOAST_MS = 5000;
 /** A filter waits this long for the next letter. */
 const TYPING_MS = 200;
 
-export const toasts = h('div', { class: 'toasts', role: 'status' });
+export const toasts = h("div", { class: "toasts", role: "status" });
 
 /**
  * @param {Content} title
@@ -25,9 +34,12 @@ export const toasts = h('div', { class: 'toasts', role: 'status' });
  * @param {...Content} actions
  */
 export function pageHeader(title, subtitle, ...actions) {
-  return h('header', { class: 'page-header' },
-    h('div', null, h('h1', null, title), subtitle && h('p', { class: 'muted' }, subtitle)),
-    h('div', { class: 'actions' }, actions));
+  return h(
+    "header",
+    { class: "page-header" },
+    h("div", null, h("h1", null, title), subtitle && h("p", { class: "muted" }, subtitle)),
+    h("div", { class: "actions" }, actions),
+  );
 }
 
 /**
@@ -35,26 +47,34 @@ export function pageHeader(title, subtitle, ...actions) {
  * @param {...Content} content
  */
 export function card({ title, actions, flush = false, key }, ...content) {
-  return h('section', { class: 'card', key },
-    title && h('header', { class: 'card-header' }, h('h2', null, title), h('div', { class: 'actions' }, actions)),
-    h('div', { class: flush ? 'card-flush' : 'card-body' }, content));
+  return h(
+    "section",
+    { class: "card", key },
+    title && h("header", { class: "card-header" }, h("h2", null, title), h("div", { class: "actions" }, actions)),
+    h("div", { class: flush ? "card-flush" : "card-body" }, content),
+  );
 }
 
 /**
  * @param {Content} label
  * @param {(event: MouseEvent) => unknown} onclick
- * @param {{ icon?: IconName, kind?: 'primary' | 'danger' | 'quiet', small?: boolean, disabled?: boolean, label?: string }}
- *   [options] `label` is the name for screen readers. A disabled button keeps the focus.
+ * @param {ButtonOptions} [options]
  */
 export function button(label, onclick, options = {}) {
-  return h('button', {
-    type: 'button',
-    class: ['button', options.kind, options.small && 'small', !label && 'square'].filter(Boolean).join(' '),
-    'aria-label': options.label,
-    'aria-disabled': options.disabled && 'true',
-    title: !label && options.label,
-    onclick: !options.disabled && onclick,
-  }, options.icon && icon(options.icon), label);
+  return h(
+    "button",
+    {
+      type: "button",
+      key: options.key,
+      class: ["button", options.kind, options.small && "small", !label && "square"].filter(Boolean).join(" "),
+      "aria-label": options.label,
+      "aria-disabled": options.disabled && "true",
+      title: !label && options.label,
+      onclick: !options.disabled && onclick,
+    },
+    options.icon && icon(options.icon),
+    label,
+  );
 }
 
 /**
@@ -62,7 +82,7 @@ export function button(label, onclick, options = {}) {
  * @param {...Content} label
  */
 export function badge(tone, ...label) {
-  return h('span', { class: `badge ${tone}` }, label);
+  return h("span", { class: `badge ${tone}` }, label);
 }
 
 /**
@@ -70,9 +90,13 @@ export function badge(tone, ...label) {
  * @param {...Content} content
  */
 export function notice(tone, ...content) {
-  const isProblem = tone === 'bad' || tone === 'warn';
-  return h('div', { class: `notice ${tone}`, role: isProblem ? 'alert' : null },
-    icon(isProblem ? 'alert' : 'info'), h('div', null, content));
+  const isProblem = tone === "bad" || tone === "warn";
+  return h(
+    "div",
+    { class: `notice ${tone}`, role: isProblem ? "alert" : null },
+    icon(isProblem ? "alert" : "info"),
+    h("div", null, content),
+  );
 }
 
 /**
@@ -82,18 +106,32 @@ export function notice(tone, ...content) {
  */
 export function table({ label, columns, rows, key }) {
   const heads = columns.map((column) =>
-    h('th', { scope: 'col', class: column.class }, h('span', { class: column.hideTitle && 'sr-only' }, column.title)));
-  const cells = (/** @type {Row} */ row) => columns.map((column) => h('td', { class: column.class }, column.cell(row)));
-  return h('div', { class: 'table-scroll', tabindex: 0, role: 'group', 'aria-label': label },
-    h('table', { 'aria-label': label },
-      h('thead', null, h('tr', null, heads)),
-      h('tbody', null, rows.map((row) => h('tr', { key: key(row) }, cells(row))))));
+    h("th", { scope: "col", class: column.class }, h("span", { class: column.hideTitle && "sr-only" }, column.title)),
+  );
+  const cells = (/** @type {Row} */ row) => columns.map((column) => h("td", { class: column.class }, column.cell(row)));
+  return h(
+    "div",
+    { class: "table-scroll", tabindex: 0, role: "group", "aria-label": label },
+    h(
+      "table",
+      { "aria-label": label },
+      h("thead", null, h("tr", null, heads)),
+      h(
+        "tbody",
+        null,
+        rows.map((row) => h("tr", { key: key(row) }, cells(row))),
+      ),
+    ),
+  );
 }
 
 /** @param {([string, Content] | false | null | undefined)[]} entries */
 export function facts(entries) {
-  return h('dl', { class: 'facts' },
-    entries.map((entry) => entry && h('div', { key: entry[0] }, h('dt', null, entry[0]), h('dd', null, entry[1]))));
+  return h(
+    "dl",
+    { class: "facts" },
+    entries.map((entry) => entry && h("div", { key: entry[0] }, h("dt", null, entry[0]), h("dd", null, entry[1]))),
+  );
 }
 
 /**
@@ -104,40 +142,59 @@ export function facts(entries) {
  * @param {(choice: Choice) => unknown} choose
  */
 export function segmented(label, choices, chosen, choose) {
-  return h('div', { class: 'segmented', role: 'group', 'aria-label': label }, choices.map(([choice, text]) =>
-    h('button', { type: 'button', key: choice, 'aria-pressed': String(choice === chosen), onclick: () => choose(choice) }, text)));
+  return h(
+    "div",
+    { class: "segmented", role: "group", "aria-label": label },
+    choices.map(([choice, text]) =>
+      h(
+        "button",
+        { type: "button", key: choice, "aria-pressed": String(choice === chosen), onclick: () => choose(choice) },
+        text,
+      ),
+    ),
+  );
 }
 
 /**
  * Build it once, outside of `render`. The key `/` moves the focus to the first one of a view.
  * @param {{ label: string, value?: string, signal?: AbortSignal, onSearch: (text: string) => unknown }} options
  */
-export function searchBox({ label, value = '', signal, onSearch }) {
+export function searchBox({ label, value = "", signal, onSearch }) {
   let timer = 0;
   const oninput = () => {
     clearTimeout(timer);
     timer = window.setTimeout(() => input.isConnected && !signal?.aborted && onSearch(input.value), TYPING_MS);
   };
-  const input = h('input', { type: 'search', 'aria-label': label, placeholder: label, spellcheck: 'false', value, oninput });
-  return h('div', { class: 'search' }, icon('search'), input);
+  const input = h("input", {
+    type: "search",
+    "aria-label": label,
+    placeholder: label,
+    spellcheck: "false",
+    value,
+    oninput,
+  });
+  return h("div", { class: "search" }, icon("search"), input);
 }
 
 /** @param {{ icon: IconName, title: string, text?: Content, command?: string }} options `command` fills the view. */
 export function emptyState(options) {
-  return h('div', { class: 'empty', key: 'empty' },
-    h('div', { class: 'empty-icon' }, icon(options.icon)),
-    h('h2', null, options.title),
-    options.text && h('p', { class: 'muted' }, options.text),
-    options.command && command(options.command));
+  return h(
+    "div",
+    { class: "empty", key: "empty" },
+    h("div", { class: "empty-icon" }, icon(options.icon)),
+    h("h2", null, options.title),
+    options.text && h("p", { class: "muted" }, options.text),
+    options.command && command(options.command),
+  );
 }
 
 export function loading() {
-  return h('p', { class: 'loading muted', key: 'loading' }, 'Loading…');
+  return h("p", { class: "loading muted", key: "loading" }, "Loading…");
 }
 
 /** @param {string} text Quote user data in it with `shellWord`. */
 export function command(text) {
-  return h('div', { class: 'command' }, h('code', null, text), copyButton('Copy the command', text));
+  return h("div", { class: "command" }, h("code", null, text), copyButton("Copy the command", text));
 }
 
 /**
@@ -146,8 +203,12 @@ export function command(text) {
  * @param {string} text
  */
 export function copyButton(label, text) {
-  const copy = () => navigator.clipboard.writeText(text).then(() => toast('Copied.'), () => toast('The browser has refused to copy.'));
-  return window.isSecureContext && button('', copy, { icon: 'copy', kind: 'quiet', small: true, label });
+  const copy = () =>
+    navigator.clipboard.writeText(text).then(
+      () => toast("Copied."),
+      () => toast("The browser has refused to copy."),
+    );
+  return window.isSecureContext && button("", copy, { icon: "copy", kind: "quiet", small: true, label });
 }
 
 /**
@@ -155,7 +216,7 @@ export function copyButton(label, text) {
  * @param {number} unixMs
  */
 export function timeAgo(unixMs) {
-  return unixMs > 0 ? h('time', { title: dateTime(unixMs) }, ago(now() - unixMs)) : '–';
+  return unixMs > 0 ? h("time", { title: dateTime(unixMs) }, ago(now() - unixMs)) : "–";
 }
 
 /**
@@ -163,7 +224,7 @@ export function timeAgo(unixMs) {
  * @param {...Content} content
  */
 export function toast(...content) {
-  const element = h('div', { class: 'toast' }, content);
+  const element = h("div", { class: "toast" }, content);
   toasts.replaceChildren(element);
   setTimeout(() => element.remove(), TOAST_MS);
 }
