@@ -164,7 +164,7 @@ function memberTable({ leader_id, members }) {
         { title: "Role", cell: (entry) => role(entry, leader_id) },
         { title: "Address", class: "wide-only", cell: ({ member }) => userText(member.client_address, { mono: true }) },
         { title: "Lag", class: "num", cell: reported((it) => lag(committed - it.applied_index)) },
-        { title: "Store", class: "num", cell: reported(store) },
+        { title: "Store", class: "num wide-only", cell: reported(store) },
         { title: "Log", class: "num wide-only", cell: reported((it) => size(it.log_bytes)) },
         { title: "Free disk", class: "num", cell: reported(freeDisk) },
         { title: "Version", class: "num wide-only", cell: reported((it) => userText(it.version)) },

@@ -167,7 +167,7 @@ function holderCard(lock, reload) {
       columns: [
         { title: lock.is_election ? "Value" : "Owner", cell: (it) => [holderName(it, lock), metadata(it)] },
         { title: "Lease", class: "wide-only", cell: (it) => leaseLink(it.lease_id) },
-        { title: "Token", class: "num mono", cell: (it) => it.token },
+        { title: "Token", class: "num", cell: (it) => h("span", { class: "mono" }, it.token) },
         { title: "Age", class: "num", cell: age },
         { title: "Action", hideTitle: true, class: "num", cell: (it) => releaseButton(lock, it, reload) },
       ],

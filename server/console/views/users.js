@@ -40,7 +40,7 @@ const ROLE_COLUMNS = [
 ];
 /** @type {Column<Token>[]} */
 const TOKEN_COLUMNS = [
-  { title: "Id", class: "account-name mono", cell: ({ id }) => id },
+  { title: "Id", class: "account-name", cell: ({ id }) => h("span", { class: "mono" }, id) },
   { title: "Role", cell: ({ role }) => roleLink(role) },
   { title: "Note", cell: ({ note }) => userText(note) },
   { title: "Expires", class: "num", cell: expiry },

@@ -1,0 +1,62 @@
+// Renews the pictures of the console in the given folder, from the scene of `quorate demo --keep`.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdirSync } from "node:fs";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+
+import { closeBrowser, visit } from "./harness/browser.js";
+import { ENVIRONMENT, PROGRAM } from "./harness/cluster.js";
+
+/** The graphs need this long to fill their shortest time axis. */
+const GRAPH_MS = 33_000;
+
+const folder = process.argv[2];
+mkdirSync(folder, { recursive: true });
+const demo = spawn(PROGRAM, ["demo", "--keep", "-o", "json"], {
+  env: ENVIRONMENT,
+  stdio: ["ignore", "pipe", "inherit"],
+});
+const ended = once(demo, "exit");
+try {
+  const member = { url: await consoleOrigin() };
+  /** @type {(name: string, path: string, height: number, prepare: (page: import("playwright-core").Page) => Promise<unknown>, colorScheme?: "dark") => Promise<void>} */
+  const shoot = (name, path, height, prepare, colorScheme) =>
+    visit(
+      member,
+      path,
+      async (page) => {
+        await prepare(page);
+        await page.screenshot({ path: join(folder, `console-${name}.png`) });
+      },
+      { viewport: { width: 1280, height }, colorScheme },
+    );
+
+  await shoot("services", "/ui/services?name=orders", 520, (page) =>
+    page
+      .getByText(/^(Warning|Critical)$/)
+      .first()
+      .waitFor(),
+  );
+  await shoot("locks", "/ui/locks", 440, (page) => page.getByText("waiting").first().waitFor());
+  await shoot("keys", "/ui/keys?key=/config/features/checkout", 640, (page) =>
+    page.getByText("History").first().waitFor(),
+  );
+  await shoot("dark", "/ui/leases", 560, (page) => page.getByRole("table").waitFor(), "dark");
+  await shoot("cluster", "/ui/", 752, (page) => page.waitForTimeout(GRAPH_MS));
+} finally {
+  await closeBrowser();
+  demo.kill("SIGINT");
+  await ended;
+}
+
+async function consoleOrigin() {
+  for await (const line of createInterface({ input: demo.stdout })) {
+    const { kind, url } = JSON.parse(line);
+    if (kind !== "console") continue;
+    demo.stdout.resume();
+    return new URL(url).origin;
+  }
+  throw new Error("the demo has ended without the address of its console");
+}
