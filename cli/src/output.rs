@@ -168,8 +168,11 @@ pub fn json_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
 
 /// Makes bytes safe for one line on a terminal. Text with control characters and bytes that are not UTF-8 are escaped.
 pub fn printable(bytes: &[u8]) -> String {
+    // A bidirectional control in a name would reverse the columns behind it.
+    let is_bidi =
+        |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        Ok(text) if !text.chars().any(|c| c.is_control() || is_bidi(c)) => text.to_owned(),
         Ok(text) => text.escape_debug().to_string(),
         Err(_) => bytes.escape_ascii().to_string(),
     }

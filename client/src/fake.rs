@@ -299,6 +299,7 @@ impl v1::kv_server::Kv for Script {
     }
     missing! {
         list, ListRequest => ListResponse;
+        history, HistoryRequest => HistoryResponse;
         stat, StatRequest => StatResponse;
         copy, CopyRequest => CopyResponse;
         r#move, MoveRequest => MoveResponse;
@@ -437,6 +438,7 @@ impl v1::admin_server::Admin for Script {
     }
 
     missing! {
+        overview, OverviewRequest => OverviewResponse;
         digest, DigestRequest => DigestResponse;
         measure_disk, MeasureDiskRequest => MeasureDiskResponse;
         reload, ReloadRequest => ReloadResponse;

@@ -3,11 +3,13 @@
 //! Invariants:
 //! - A builder sends nothing until it is awaited, or until its stream is polled.
 
+mod history;
 mod point;
 mod range;
 mod tree;
 mod verbs;
 
+pub use history::{History, HistoryPage, KeyVersion};
 pub use point::{Delete, DeleteResponse, Get, GetResponse, Put, PutResponse};
 pub use range::{KeyValues, Range, RangeResponse};
 pub use tree::{

@@ -111,11 +111,13 @@ pub use fence::{FenceGate, FenceGates, Fenced};
 pub use fenced_write::Fence;
 pub use kv::{
     Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete, DeleteResponse, Directory, Get,
-    GetResponse, KeyValues, List, ListChildren, ListResponse, Put, PutResponse, Range, RangeResponse, Stat,
-    StatResponse,
+    GetResponse, History, HistoryPage, KeyValues, KeyVersion, List, ListChildren, ListResponse, Put, PutResponse,
+    Range, RangeResponse, Stat, StatResponse,
 };
 pub use lease::{GrantLease, GrantedLease, LeaseGuard, Leases, LeasesPage, TimeToLive, TimeToLiveResponse};
-pub use lock::{Contender, ForceRelease, Lock, LockGuard, LockInfo, LockInfoCall, LockMode};
+pub use lock::{
+    Contender, ForceRelease, ListLocks, ListedLock, Lock, LockGuard, LockInfo, LockInfoCall, LockMode, LocksPage,
+};
 pub use quorate_proto::{ApiTokenId, ClientId, Key, KeyError, LeaseId, MemberId, Path, PathError, Revision, Token};
 pub use recipes::{Barrier, Counter, DoubleBarrier, MultiLock, MultiLockGuard, Queue, QueueFull};
 pub use reflector::{Change, Changes, Reflector, ReflectorBuilder, Tree};

@@ -19,9 +19,11 @@ use crate::types::{IntoBytes, milliseconds};
 
 mod describe;
 mod guard;
+mod list;
 
 pub use describe::{Contender, ForceRelease, LockInfo, LockInfoCall};
 pub use guard::LockGuard;
+pub use list::{ListLocks, ListedLock, LocksPage};
 
 /// The mode in which a lock is held.
 ///

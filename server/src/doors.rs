@@ -4,6 +4,7 @@ use std::io;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use include_dir::{Dir, include_dir};
 use quorate_base::config::Config;
 use quorate_base::runtime::tasks::Task;
 use quorate_door_dns::Sockets;
@@ -16,6 +17,8 @@ use crate::server::StartError;
 
 /// A member that stops waits this long until all accepted requests are answered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+static CONSOLE: Dir<'static> = include_dir!("$CARGO_MANIFEST_DIR/console");
 
 /// Ports that are bound, but not served yet.
 pub(crate) struct BoundDoors {
@@ -60,7 +63,8 @@ impl Doors {
         if let Some(metrics) = &metrics {
             tracing::info!(address = %metrics.address(), "serving probes and metrics");
         }
-        Ok(Self { clients: GrpcDoor::open(member, bound.clients, &config.http, threads)?, metrics, dns })
+        let console = config.http.console.then_some(&CONSOLE);
+        Ok(Self { clients: GrpcDoor::open(member, bound.clients, &config.http, console, threads)?, metrics, dns })
     }
 
     /// Answers the requests in flight. DNS goes on until the member has stopped.

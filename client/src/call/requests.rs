@@ -132,6 +132,7 @@ calls! {
     kv.delete Delete, DeleteRequest => DeleteResponse, Id, write;
     kv.range Range, RangeRequest => RangeResponse, Read;
     kv.list, ListRequest => ListResponse, Read;
+    kv.history, HistoryRequest => HistoryResponse, Read;
     kv.stat, StatRequest => StatResponse, Read;
     kv.copy, CopyRequest => CopyResponse, Id, write;
     kv.r#move, MoveRequest => MoveResponse, Id, write;
@@ -146,6 +147,7 @@ calls! {
     cluster.member_remove, MemberRemoveRequest => MemberRemoveResponse, Once;
     cluster.transfer_leader, TransferLeaderRequest => TransferLeaderResponse, Once;
     lock.downgrade, DowngradeRequest => DowngradeResponse, Same;
+    lock.list, ListLocksRequest => ListLocksResponse, Read;
     lock.describe, DescribeLockRequest => DescribeLockResponse, Read;
     lock.force_release, ForceReleaseRequest => ForceReleaseResponse, Same;
     election.leader, LeaderRequest => LeaderResponse, Read;

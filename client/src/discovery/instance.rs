@@ -382,6 +382,7 @@ impl HealthCheck {
             passes: self.passes,
             failures: self.failures,
             remove_after_ms: self.remove_after.map_or(0, milliseconds),
+            ..Default::default()
         }
     }
 

@@ -111,7 +111,7 @@ impl Service {
             tags: self.tags,
             zone: self.only_zone,
             worst: self.worst.wire(),
-            read: None,
+            ..Default::default()
         };
         let answer = self.client.run(request, self.options).await?;
         let mut instances: Vec<Instance> = answer.instances.into_iter().map(Instance::from).collect();

@@ -123,6 +123,7 @@ impl v1::lock_server::Lock for Locks {
 
     missing! {
         downgrade, DowngradeRequest => DowngradeResponse;
+        list, ListLocksRequest => ListLocksResponse;
         describe, DescribeLockRequest => DescribeLockResponse;
         force_release, ForceReleaseRequest => ForceReleaseResponse;
     }

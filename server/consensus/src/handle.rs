@@ -35,6 +35,9 @@ use crate::{Committed, Leadership, LeaseClock};
 /// A refused call waits this long for a change of leadership, then it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// Describes this member to another one. `None`: the member has stopped.
+type Reporter = Box<dyn Fn() -> Option<bytes::Bytes> + Send + Sync>;
+
 /// The consensus of one member. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
@@ -55,6 +58,7 @@ pub(super) struct Parts {
     pub peers: Arc<dyn Peers>,
     pub disk: Arc<DiskSpace>,
     pub lease_clock: OnceLock<Arc<dyn LeaseClock>>,
+    pub reporter: OnceLock<Reporter>,
     pub contacts: Arc<Contacts>,
     /// Log index at which no digest has a majority. Writes are refused while it is set.
     pub diverged: Mutex<Option<u64>>,
@@ -247,6 +251,16 @@ impl Consensus {
     /// Connects the leader's lease clocks. Only the first call counts.
     pub fn set_lease_clock(&self, clock: Arc<dyn LeaseClock>) {
         let _ = self.parts.lease_clock.set(clock);
+    }
+
+    /// Says how this member describes itself to others. Only the first call counts.
+    pub fn set_reporter(&self, reporter: Reporter) {
+        let _ = self.parts.reporter.set(reporter);
+    }
+
+    /// What the reporter of another member says.
+    pub async fn report_of(&self, member: MemberId, peer_address: &str) -> Result<bytes::Bytes, String> {
+        self.parts.peers.report(member, peer_address).await
     }
 
     /// The store in force. Do not keep it: an installed snapshot replaces it.

@@ -22,6 +22,7 @@ mod fingerprint;
 pub mod flaw;
 mod hidden;
 mod history;
+mod key_history;
 mod leases;
 mod list;
 pub mod outcome;

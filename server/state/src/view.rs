@@ -308,6 +308,15 @@ impl<R: Read> View<R> {
         crate::leases::keys_of(&self.read, lease, after, limit)
     }
 
+    /// Visits all keys that have a lease, in order of the leases.
+    pub fn leased_keys(&self, mut visit: impl FnMut(LeaseId, &[u8]) -> Result<(), Fault>) -> Result<(), Fault> {
+        let table = [keys::table::ATTACHED];
+        visit_prefix(&self.read, &table, &table, |stored, _| {
+            let (lease, key) = stored.split_at(stored.len().min(keys::LEASE_KEY_BYTES));
+            visit(keys::split_lease(lease)?, key).map(|()| true)
+        })
+    }
+
     /// The version that a change replaced: `previous` is its [`Change::previous`], and `changed` its revision. `None`
     /// if the change created the key. Also `None` if the revision before is compacted, whether the version is purged
     /// yet or not.

@@ -326,6 +326,24 @@ async fn locks_and_elections_need_rights_on_the_keys_below_their_names() {
     secured.server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_are_listed_for_those_who_may_read_them() {
+    let secured = Secured::start().await;
+    for name in ["/admin/lock", LOCK, "/other/lock"] {
+        let acquire = v1::AcquireRequest { name: name.into(), acquire_id: 1, ..Default::default() };
+        LockClient::new(secured.services(ROOT)).acquire(acquire).await.unwrap();
+    }
+    let listed = async |user| {
+        let request = v1::ListLocksRequest { limit: 1, ..Default::default() };
+        let page = LockClient::new(secured.services(user)).list(request).await.unwrap().into_inner();
+        (page.locks.into_iter().map(|lock| lock.name).collect::<Vec<_>>(), page.more)
+    };
+    assert_eq!(listed(ROOT).await, (vec!["/admin/lock".into()], true));
+    assert_eq!(listed(ALICE).await, (vec![LOCK.into()], false));
+    assert_eq!(listed(BOB).await, (vec![], false));
+    secured.server.stop().await;
+}
+
 /// A stream that registers this instance, which stays when the stream ends.
 fn registration(service: &str) -> impl Stream<Item = v1::RegisterRequest> + Send + use<> {
     let register = v1::RegisterInstance { permanent: true, ..registration_of(instance(service, "a")) };

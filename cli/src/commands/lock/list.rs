@@ -72,9 +72,7 @@ fn row(lock: &ListedLock, holder: &Contender, now: SystemTime) -> Vec<String> {
     let name = if holder.delaying { format!("{name} (lock delay)") } else { name };
     // The leader's clock may be ahead of this one.
     let age = age_text(now.duration_since(holder.since()).unwrap_or_default());
-    let cells =
-        [printable(&lock.name), kind, name, render::id_text(holder.token), age, lock.waiting.to_string(), next(lock)];
-    cells.iter().map(|cell| without_direction_marks(cell)).collect()
+    vec![printable(&lock.name), kind, name, render::id_text(holder.token), age, lock.waiting.to_string(), next(lock)]
 }
 
 fn owner(contender: &Contender) -> String {
@@ -89,17 +87,6 @@ fn next(lock: &ListedLock) -> String {
     }
     let more = (lock.waiting > first.len() as u64).then(|| "…".to_owned());
     first.iter().map(owner).chain(more).collect::<Vec<_>>().join(", ")
-}
-
-/// Escapes Unicode's bidirectional controls. One of them in a name would reverse the token and the age behind it.
-fn without_direction_marks(text: &str) -> String {
-    let escape = |c: char| match c {
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-            c.escape_unicode().to_string()
-        }
-        _ => c.to_string(),
-    };
-    text.chars().map(escape).collect()
 }
 
 /// The two largest units, as in `3h 5m`.

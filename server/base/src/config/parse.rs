@@ -64,7 +64,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         slow_request: Some(settings.number("slow-request-ms")?).filter(|ms| *ms > 0).map(Duration::from_millis),
         traces: operations::traces(settings)?,
         backups: operations::backups(settings)?,
-        http: operations::http_access(settings),
+        http: operations::http_access(settings)?,
     })
 }
 
@@ -271,11 +271,7 @@ fn audit_log(settings: &Settings) -> AuditTarget {
 }
 
 fn audit_reads(settings: &Settings) -> Result<bool, ConfigError> {
-    let reads = match settings.text("audit-reads").as_str() {
-        "on" | "true" => true,
-        "off" | "false" => false,
-        _ => return Err(settings.refuse("audit-reads", "write on or off")),
-    };
+    let reads = operations::switch(settings, "audit-reads")?;
     if reads && audit_log(settings) == AuditTarget::Off {
         return Err(ConfigError::Contradiction(format!(
             "{} is on, but there is no audit log; name its file with audit-log",

@@ -270,8 +270,9 @@ pub const SETTINGS: &[Setting] = &[
         "http-hosts",
         "HOST,...",
         "*",
-        "Host names that JSON requests without TLS may name; IP addresses and localhost always work. List the names of the member to prevent DNS rebinding.",
+        "Host names that JSON requests without TLS may name; IP addresses and localhost always work. List the names of the member to prevent DNS rebinding. The console needs its name listed.",
     ),
+    text("console", "MODE", "on", "off: the client port does not serve the web console at /ui."),
     text(
         "audit-log",
         "FILE",

@@ -8,9 +8,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus::core::Collector;
+use prometheus::core::{Collector, Metric as _};
 use prometheus::proto::MetricFamily;
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+pub use prometheus::{Histogram, HistogramTimer};
+use prometheus::{HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use quorate_proto::v1;
 use tokio::time::Instant;
 
 use super::WriteStages;
@@ -31,6 +33,8 @@ pub struct Metrics {
     pub requests_started: IntCounterVec,
     pub requests_handled: IntCounterVec,
     pub request_seconds: HistogramVec,
+    pub read_seconds: Histogram,
+    pub write_seconds: Histogram,
     pub slow_requests: IntCounter,
     pub connections: IntGauge,
     pub client_sent_bytes: IntCounter,
@@ -92,6 +96,8 @@ impl Default for Metrics {
             requests_started: counters("grpc_server_started_total", "Requests that have arrived.", &METHOD),
             requests_handled: counters("grpc_server_handled_total", "Requests that have ended.", &METHOD_AND_CODE),
             request_seconds: histograms("grpc_server_handling_seconds", "Time of requests with one answer.", &METHOD),
+            read_seconds: histogram("quorate_read_duration_seconds", "Time of reads of keys, through all APIs."),
+            write_seconds: histogram("quorate_write_duration_seconds", "Time of writes, through all APIs."),
             slow_requests: counter("quorate_slow_requests_total", "Requests that took slow-request-ms or longer."),
             connections: gauge("quorate_client_connections", "Open connections of clients."),
             client_sent_bytes: counter("quorate_client_sent_bytes_total", "Bytes sent to clients."),
@@ -117,6 +123,19 @@ impl Default for Metrics {
             registry,
         }
     }
+}
+
+/// The present counts of a histogram of seconds.
+pub fn latencies(histogram: &Histogram) -> v1::Latencies {
+    let (mut latencies, metric) = (v1::Latencies::default(), histogram.metric());
+    let (histogram, mut below) = (metric.get_histogram(), 0);
+    for bucket in histogram.get_bucket() {
+        let bound = Duration::from_secs_f64(bucket.upper_bound());
+        latencies.bounds_us.push(u64::try_from(bound.as_micros()).unwrap_or(u64::MAX));
+        latencies.counts.push(bucket.cumulative_count() - std::mem::replace(&mut below, bucket.cumulative_count()));
+    }
+    latencies.counts.push(histogram.get_sample_count().saturating_sub(below));
+    latencies
 }
 
 #[expect(clippy::expect_used, reason = "the names are constants, and every test of a member registers them")]

@@ -8,6 +8,7 @@ mod command;
 pub(crate) mod server;
 pub(crate) mod stream;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::peer::MembershipChange;
@@ -61,6 +62,11 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Free bytes on the disk of a member. `None` without a recent report.
     fn free_bytes(&self, member: MemberId) -> Option<u64>;
+
+    /// Asks a member to describe itself. Members in one process have no peer port, and so no answer.
+    fn report<'a>(&'a self, _member: MemberId, _address: &'a str) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async { Err("the member has no peer port".to_owned()) })
+    }
 }
 
 impl LeaderCall {

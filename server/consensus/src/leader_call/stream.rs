@@ -110,6 +110,13 @@ impl Peers for LeaderStream {
     fn free_bytes(&self, member: MemberId) -> Option<u64> {
         self.disks.free_bytes(member)
     }
+
+    fn report<'a>(&'a self, member: MemberId, address: &'a str) -> BoxFuture<'a, Result<bytes::Bytes, String>> {
+        let (target, empty) = ((member.get(), address), quorate_proto::peer::Frame::default());
+        Box::pin(async move {
+            Ok(self.links.call(target, Purpose::Report, empty, async |mut peer, it| peer.report(it).await).await?.body)
+        })
+    }
 }
 
 impl LeaderStream {

@@ -68,6 +68,8 @@ pub enum Purpose {
     Heartbeat,
     Snapshot,
     Forward,
+    /// An older program refuses this call, and a failed call ends its connection.
+    Report,
 }
 
 type Client = PeerClient<Channel>;

@@ -267,6 +267,12 @@ impl Peer for PeerService {
         consensus.store_digests().map(Response::new).map_err(|fault| Status::internal(fault.to_string()))
     }
 
+    async fn report(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let (_, consensus, _) = self.take(request)?;
+        let body = consensus.parts.reporter.get().and_then(|report| report());
+        body.map(|body| Response::new(Frame { body })).ok_or_else(|| Status::unavailable("the member is starting"))
+    }
+
     async fn forward(
         &self,
         request: Request<Streaming<ForwardRequest>>,

@@ -139,6 +139,7 @@ impl Consensus {
             peers: params.peers,
             disk: params.disk,
             lease_clock: OnceLock::new(),
+            reporter: OnceLock::new(),
             contacts: params.contacts,
             diverged: Mutex::new(None),
             tasks,

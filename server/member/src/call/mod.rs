@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use quorate_base::error::{LimitReached, RequestError};
 use quorate_base::runtime::due;
+use quorate_base::telemetry::metrics::{Histogram, HistogramTimer, Metrics};
 use quorate_proto::Revision;
 use quorate_proto::v1::Header;
 use quorate_state::command::Principal;
@@ -137,6 +138,11 @@ impl Call {
     /// Notes keys that the call reads, for the audit log.
     pub(crate) fn reads(&self, note: impl FnOnce(&mut KeyNames)) {
         self.meter().inspect(|meter| meter.reads(note));
+    }
+
+    /// Measures the time until the result is dropped. The member's own calls do not count.
+    pub(crate) fn timed(&self, histogram: fn(&Metrics) -> &Histogram) -> Option<HistogramTimer> {
+        self.meter.is_some().then(|| histogram(&self.member.tasks.metrics).start_timer())
     }
 
     fn step(&self, name: &'static str) -> OpenStep<'_> {

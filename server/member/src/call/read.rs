@@ -72,6 +72,7 @@ impl Call {
         weight: Weight,
         read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, RequestError> {
+        let _timed = self.timed(|metrics| &metrics.read_seconds);
         self.wait_until_fresh(fresh).await?;
         self.reads(|names| names.add(&span));
         if self.who != Principal::Nobody {
@@ -92,6 +93,7 @@ impl Call {
         txn: Txn,
         weight: Weight,
     ) -> Result<(TxnDone, Revision), RequestError> {
+        let _timed = self.timed(|metrics| &metrics.read_seconds);
         self.wait_until_fresh(fresh).await?;
         self.reads(|names| names.add_read(&txn));
         let command = Command::Txn(txn.clone());

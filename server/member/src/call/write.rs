@@ -104,6 +104,7 @@ impl Call {
     pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {
         let member = &self.member;
         let (step, _pending) = (self.step("waiting for the leader"), member.tasks.metrics.pending_write());
+        let _timed = self.timed(|metrics| &metrics.write_seconds);
         let command = EncodedCommand { may_wait: self.may_wait, ..EncodedCommand::new(&envelope) };
         drop(envelope);
         let submitted =

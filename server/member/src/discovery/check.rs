@@ -124,6 +124,8 @@ impl Check {
             passes: self.passes,
             failures: self.failures,
             remove_after_ms: self.remove_after_ms,
+            status: v1::Health::from(self.status).into(),
+            note: self.note.clone(),
         }
     }
 

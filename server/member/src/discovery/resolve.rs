@@ -42,6 +42,10 @@ pub struct Filter {
     tags: Vec<String>,
     zone: String,
     worst: v1::Health,
+    /// Only ids after this one.
+    after: String,
+    limit: Option<usize>,
+    unhealthy_only: bool,
 }
 
 /// Who reads services.
@@ -60,6 +64,8 @@ pub struct Resolved {
     pub instances: Vec<v1::Instance>,
     /// The service is protected, so the list has expired instances.
     pub protected: bool,
+    /// The limit of the filter has left out instances.
+    pub more: bool,
     pub(super) records: Records,
 }
 
@@ -86,14 +92,42 @@ impl Filter {
         let worst = v1::Health::try_from(worst)
             .map_err(|_| DiscoveryError::invalid(format!("worst {worst} is not known to this version")))?;
         let worst = if worst == v1::Health::Unspecified { v1::Health::Warning } else { worst };
-        Ok(Self { service, tags, zone, worst })
+        Ok(Self { tags, zone, worst, ..Self::all(service) })
+    }
+
+    fn all(service: ServiceName) -> Self {
+        let worst = v1::Health::Maintenance;
+        Self {
+            service,
+            tags: Vec::new(),
+            zone: String::new(),
+            worst,
+            after: String::new(),
+            limit: None,
+            unhealthy_only: false,
+        }
+    }
+
+    /// Only the first `limit` instances after an id.
+    #[must_use]
+    pub fn page(self, after: String, limit: Option<usize>) -> Self {
+        Self { after, limit, ..self }
+    }
+
+    #[must_use]
+    pub fn unhealthy_only(self, unhealthy_only: bool) -> Self {
+        Self { unhealthy_only, ..self }
     }
 
     pub fn wants(&self, instance: &v1::Instance) -> bool {
+        if instance.id <= self.after {
+            return false;
+        }
         if !instance.malformed.is_empty() {
             return self.worst == v1::Health::Maintenance && self.tags.is_empty() && self.zone.is_empty();
         }
         instance.health <= self.worst.into()
+            && (!self.unhealthy_only || instance.expired || instance.health() != v1::Health::Passing)
             && (self.zone.is_empty() || self.zone == instance.zone)
             && self.tags.iter().all(|tag| instance.tags.contains(tag))
     }
@@ -154,12 +188,17 @@ impl Services {
     /// The instances that match the filter.
     pub async fn resolve(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
         let reader = Reader::of(&self.call);
+        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
         self.call.reads(|names| names.add(&filter.service.instances()));
         self.call.wait_until_fresh(fresh).await?;
         let (mut resolved, changed) = self.stored_instances(&reader, filter, None).await?;
         if let Some(protection) = self.protection(&filter.service, changed).await {
             resolved.add_expired(&protection, filter);
             self.check_reader(&reader, &filter.service).await?;
+        }
+        if let Some(limit) = filter.limit {
+            resolved.more = resolved.instances.len() > limit;
+            resolved.instances.truncate(limit);
         }
         Ok(resolved)
     }
@@ -178,7 +217,7 @@ impl Services {
             let records = maintenance::records(view, &wanted.service, at)?;
             let mut absent: BTreeSet<&str> = records.keys().map(String::as_str).collect();
             let (mut instances, mut bytes) = (Vec::new(), 0);
-            each(view, &cache, &wanted.service, at, |mut instance| {
+            each(view, &cache, (&wanted.service, &wanted.after), at, |mut instance| {
                 if let Some(record) = records.get(&instance.id) {
                     absent.remove(&*instance.id);
                     record.show(&mut instance);
@@ -187,14 +226,14 @@ impl Services {
                     bytes += instance.encoded_len();
                     instances.push(instance);
                 }
-                instances.len() <= INSTANCES_MAX && bytes <= ANSWER_BYTES_MAX
+                instances.len() <= wanted.limit.unwrap_or(INSTANCES_MAX).min(INSTANCES_MAX) && bytes <= ANSWER_BYTES_MAX
             })?;
             let fits = instances.len() <= INSTANCES_MAX && bytes <= ANSWER_BYTES_MAX;
             let absent = absent.into_iter().filter_map(|id| Some(records.get(id)?.absent(&wanted.service, id)));
             instances.extend(absent.filter(|instance| wanted.wants(instance)));
             instances.sort_by(|left, right| left.id.cmp(&right.id));
             let revision = at.unwrap_or(view.revision());
-            Ok((fits, Resolved { revision, instances, protected: false, records }, changed))
+            Ok((fits, Resolved { revision, instances, protected: false, more: false, records }, changed))
         });
         let (fits, resolved, changed) = read.await?;
         if !fits {
@@ -221,8 +260,7 @@ impl Services {
     /// Reads a service for DNS from this member's store, without a barrier. `None`: there is no such service. Refused if
     /// the caller may not read it.
     pub async fn find_service(&self, service: &ServiceName) -> Result<Option<FoundService>, DiscoveryError> {
-        let (service_name, worst) = (service.clone(), v1::Health::Maintenance);
-        let filter = Filter { service: service_name, tags: Vec::new(), zone: String::new(), worst };
+        let filter = Filter::all(service.clone());
         self.call.reads(|names| names.add(&service.instances()));
         let sender = Reader::of(&self.call);
         let (mut resolved, _) = self.stored_instances(&sender, &filter, None).await?;
@@ -305,7 +343,7 @@ fn some_services(
             name: name.as_str().to_owned(),
             ..v1::services_response::Service::default()
         };
-        each(view, cache, &name, None, |instance| {
+        each(view, cache, (&name, ""), None, |instance| {
             let in_maintenance = records.is_some_and(|records| records.contains_key(&instance.id));
             service.instances += 1;
             service.healthy += u64::from(is_healthy(&instance) && !in_maintenance);
@@ -323,15 +361,18 @@ fn some_services(
     Ok(page)
 }
 
-/// Visits the instances of a service in order of their ids, until `visit` says false.
+/// Visits the instances of a service in order of their ids, from an id on, until `visit` says false.
 fn each(
     view: &StoreView<'_>,
     cache: &InstanceCache,
-    service: &ServiceName,
+    (service, from): (&ServiceName, &str),
     at: Option<Revision>,
     mut visit: impl FnMut(v1::Instance) -> bool,
 ) -> Result<(), ReadError> {
-    scan(view, service.span(), at, |kv| cache.at(&kv.key, &kv.value, kv.meta).is_none_or(&mut visit))
+    let (start, end) = service.span();
+    scan(view, ([&start, from.as_bytes()].concat().into(), end), at, |kv| {
+        cache.at(&kv.key, &kv.value, kv.meta).is_none_or(&mut visit)
+    })
 }
 
 fn children_revision(view: &StoreView<'_>, service: &ServiceName) -> Result<Revision, ReadError> {

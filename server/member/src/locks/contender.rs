@@ -248,7 +248,7 @@ pub fn lease_of(segment: &str) -> Option<LeaseId> {
     })
 }
 
-fn is_contender(segment: &str) -> bool {
+pub(super) fn is_contender(segment: &str) -> bool {
     let digits = |text: &str| {
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         (1..=DIGITS_MAX).contains(&text.len()) && text.bytes().all(is_digit)

@@ -17,6 +17,7 @@ mod fence;
 mod follower;
 mod handle;
 mod leaders;
+mod list;
 mod pending;
 mod queue;
 mod queues;

@@ -4,6 +4,7 @@ mod backups;
 mod closing;
 pub(crate) mod contact;
 pub(crate) mod operations;
+mod overview;
 pub(crate) mod owner;
 pub(crate) mod status;
 

@@ -47,7 +47,7 @@ impl MemberOwner {
     pub fn new(parts: MemberParts) -> Self {
         let MemberParts { consensus, hub, identity, limits, election_timeout, tls, tasks, meters, check_networks } =
             parts;
-        Self(Arc::new(Member {
+        let member = Arc::new(Member {
             authenticator: Arc::new(Authenticator::new(Arc::clone(&consensus), tasks.clone())),
             consensus,
             hub,
@@ -64,7 +64,9 @@ impl MemberOwner {
             newest_answered: AtomicI64::new(Revision::ZERO.get()),
             wake_batchers: WakeBatchers::default(),
             closing: latest::Sender::new(false),
-        }))
+        });
+        member.answer_reports();
+        Self(member)
     }
 
     /// The handle for doors.

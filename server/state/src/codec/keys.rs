@@ -179,8 +179,11 @@ pub(crate) fn split_lease(stored: &[u8]) -> Result<LeaseId, DecodeError> {
     LeaseId::new((u64::from_be_bytes(number) ^ 1 << 63).cast_signed()).ok_or(DecodeError::Invalid("a lease of id 0"))
 }
 
+/// The table and the id: all of a key in `l`, and the start of a key in the table of attached keys.
+pub(crate) const LEASE_KEY_BYTES: usize = 9;
+
 pub(crate) fn attached(lease: LeaseId, key: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(9 + key.len());
+    let mut out = Vec::with_capacity(LEASE_KEY_BYTES + key.len());
     out.push(table::ATTACHED);
     out.extend_from_slice(&lease_number(lease));
     out.extend_from_slice(key);

@@ -216,7 +216,7 @@ impl ServerSetup {
         let (member, listener) = (owner.member().clone(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let serve_on = [(); 2].map(|()| tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap()).to_vec();
         let threads = PortThreads { accept_on: Handle::current(), serve_on };
-        let client_port = GrpcDoor::open(&member, listener, &counts.http, threads).unwrap();
+        let client_port = GrpcDoor::open(&member, listener, &counts.http, None, threads).unwrap();
         let channel = Endpoint::new(format!("http://{}", client_port.address())).unwrap().connect_lazy();
         TestServer { consensus, member, owner, client_port, tasks, channel, dir: None }
     }

@@ -345,6 +345,10 @@ impl Peer for FakePeer {
         Err(Status::unimplemented(""))
     }
 
+    async fn report(&self, _: Request<Frame>) -> Result<Response<Frame>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn forward(&self, _: Request<Streaming<ForwardRequest>>) -> Result<Response<Self::ForwardStream>, Status> {
         Err(Status::unimplemented(""))
     }

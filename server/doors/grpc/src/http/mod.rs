@@ -3,6 +3,7 @@
 //! | file | paths |
 //! |---|---|
 //! | `probes`, `metrics` | `/livez`, `/readyz`, `/health`, `/version`, `/metrics` |
+//! | `console` | `/ui/…`: the web console |
 //! | `etcd` | `/v3/…`: etcd's JSON gateway |
 //! | `native`, `openapi` | `/v1/…`: `quorate.v1` as people type it |
 //! | `transcoder`, `json`, `body`, `status` | turn JSON into a gRPC call of any method, and its answers into JSON |
@@ -10,9 +11,10 @@
 //! Invariants:
 //! - A JSON request becomes a gRPC request of the same connection. So rights, limits, the audit log and the metrics need
 //!   no code here.
-//! - A request from a web page reaches no API, unless `http-origins` has its origin.
+//! - A request from a web page reaches no API, unless it is the console or `http-origins` has its origin.
 
 mod body;
+pub mod console;
 mod etcd;
 mod json;
 mod metrics;
@@ -53,6 +55,8 @@ pub struct Gateway {
     /// `None` at the address of `metrics-listen`, which has only probes and metrics.
     pub grpc: Option<GrpcServices>,
     pub access: Arc<HttpAccess>,
+    /// `None` if the console is off.
+    pub console: Option<console::ConsoleFiles>,
     pub connection: Connection,
     pub has_tls: bool,
 }
@@ -67,7 +71,8 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 impl Gateway {
     pub async fn serve(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let origin = head.headers.get(header::ORIGIN);
+        let is_foreign = |origin: &&HeaderValue| !self.is_of_console(origin.to_str().unwrap_or_default(), &head);
+        let origin = head.headers.get(header::ORIGIN).filter(is_foreign);
         if let Some(origin) = origin.filter(|it| !is_listed(&self.access.origins, it.to_str().unwrap_or_default())) {
             let reason = "web pages of this origin may not use the member; see http-origins";
             return self.refuse(&head, StatusCode::FORBIDDEN, reason, Some(origin));
@@ -79,6 +84,8 @@ impl Gateway {
         }
         let headers = response.headers_mut();
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        // Another site may embed an answer without sending an `Origin`, and the browser adds the client certificate.
+        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
         if let Some(origin) = origin {
             let allowed = HeaderValue::from_static("accept, authorization, content-type, grpc-timeout, traceparent");
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
@@ -123,6 +130,9 @@ impl Gateway {
             Ok(call) => call,
             Err(refused) => return text(StatusCode::TOO_MANY_REQUESTS, format!("{}\n", refused.error)),
         };
+        if let (Some(files), ("" | "ui", file), true) = (self.console, path, is_get) {
+            return self.console_file(files, file, head);
+        }
         match path {
             (probe @ ("livez" | "readyz"), check) if is_get => probes::checks(&call, probe, check, head).await,
             ("health", "") if is_get => probes::health(&call, head).await,
@@ -145,10 +155,24 @@ impl Gateway {
     /// certificate prevents that with TLS, and browsers use HTTP/2 only with TLS.
     fn is_for_this_host(&self, head: &Parts) -> bool {
         let Some(named) = head.headers.get(header::HOST).filter(|_| !self.has_tls) else { return true };
-        let named = Authority::try_from(named.as_bytes()).ok();
-        let host = named.as_ref().map_or("", |named| named.host().trim_matches(['[', ']']));
-        is_listed(&self.access.hosts, host) || host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+        let host = named.to_str().ok().and_then(host_of).unwrap_or_default();
+        is_listed(&self.access.hosts, &host) || is_fixed(&host)
     }
+}
+
+/// The host and the port that the client has asked for.
+fn authority(head: &Parts) -> Option<&str> {
+    head.uri.authority().map(Authority::as_str).or_else(|| head.headers.get(header::HOST)?.to_str().ok())
+}
+
+/// In lower case.
+fn host_of(authority: &str) -> Option<String> {
+    Some(Authority::try_from(authority).ok()?.host().trim_matches(['[', ']']).to_ascii_lowercase())
+}
+
+/// Whether no DNS server decides where this host is.
+fn is_fixed(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok()
 }
 
 fn is_listed(list: &[String], name: &str) -> bool {

@@ -31,7 +31,7 @@ use routes::{ROUTES, Route, Shape};
 
 pub const PACKAGE: &str = "quorate.v1";
 /// Names in a query that choose a route or a scope, and are no fields.
-const FLAGS: [&str; 4] = ["watch", "recursive", "list", "raw"];
+const FLAGS: [&str; 5] = ["watch", "recursive", "list", "raw", "history"];
 
 /// The values of the `{names}` in a path.
 type Segments = Vec<(&'static str, Bytes)>;

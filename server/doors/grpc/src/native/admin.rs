@@ -21,7 +21,7 @@ use crate::answers::errors::{Refusal, Result};
 use crate::{Reply, ReplyStream};
 
 /// `StatusResponse.api_level` says what each level has.
-const API_LEVEL: u32 = 1;
+const API_LEVEL: u32 = 2;
 
 pub struct AdminService;
 
@@ -62,6 +62,17 @@ async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> 
         recent_leader_changes: tasks.metrics.leader_changes.recent(),
         api_level: API_LEVEL,
     })
+}
+
+async fn overview(call: Call, _: v1::OverviewRequest) -> Result<v1::OverviewResponse> {
+    let members = call.overview().await?.into_iter().map(|(record, report)| v1::overview_response::Entry {
+        member: Some(convert::member(record)),
+        error: report.as_ref().err().cloned().unwrap_or_default(),
+        report: report.ok(),
+    });
+    let status = call.member().status();
+    let (header, leader_id) = (Some(call.header(status.revision)), status.leader.map_or(0, MemberId::get));
+    Ok(v1::OverviewResponse { header, leader_id, members: members.collect() })
 }
 
 async fn digest(call: Call, v1::DigestRequest { log_index }: v1::DigestRequest) -> Result<v1::DigestResponse> {
@@ -108,6 +119,10 @@ impl Admin for AdminService {
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Reply<v1::StatusResponse> {
         unary(request, status).await
+    }
+
+    async fn overview(&self, request: Request<v1::OverviewRequest>) -> Reply<v1::OverviewResponse> {
+        unary(request, overview).await
     }
 
     async fn digest(&self, request: Request<v1::DigestRequest>) -> Reply<v1::DigestResponse> {

@@ -35,11 +35,14 @@ async fn deregister(call: Call, request: v1::DeregisterRequest) -> Result<v1::De
 
 async fn resolve(call: Call, request: v1::ResolveRequest) -> Result<v1::ResolveResponse> {
     let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
+    let filter = filter.unhealthy_only(request.unhealthy_only);
+    let filter = filter.page(request.after, (request.limit > 0).then_some(request.limit as usize));
     let resolved = call.services().resolve(&filter, request.read.into()).await?;
     Ok(v1::ResolveResponse {
         header: Some(call.header(resolved.revision)),
         instances: resolved.instances,
         protected: resolved.protected,
+        more: resolved.more,
     })
 }
 

@@ -122,6 +122,10 @@ impl Kv for KvService {
         unary(request, reads::list).await
     }
 
+    async fn history(&self, request: Request<v1::HistoryRequest>) -> Reply<v1::HistoryResponse> {
+        unary(request, reads::history).await
+    }
+
     async fn stat(&self, request: Request<v1::StatRequest>) -> Reply<v1::StatResponse> {
         unary(request, reads::stat).await
     }

@@ -1,8 +1,10 @@
-//! `Lock`: acquire, release, downgrade, describe, force release.
+//! `Lock`: acquire, release, downgrade, describe, list, force release.
 //!
 //! Invariants:
 //! - Only holders have a token.
 
+use bytes::Bytes;
+use prost::Message as _;
 use quorate_base::runtime::due;
 use quorate_member::locks::{self, AcquireSpec, LockDocument, LockHandle, LockMode, LockWait, Name, ReleaseTarget};
 use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
@@ -15,10 +17,17 @@ use tonic::{Request, Response};
 use super::{contenders, unary};
 use crate::answers::errors::{Refusal, Result};
 use crate::requests::limits::{
-    METADATA_BYTES_MAX, OWNER_BYTES_MAX, PERMITS_MAX, TTL_MS_MAX, WAITERS_DEFAULT, WAITERS_MAX,
+    ANSWER_BYTES_MAX, METADATA_BYTES_MAX, OWNER_BYTES_MAX, PERMITS_MAX, TTL_MS_MAX, WAITERS_DEFAULT, WAITERS_MAX,
 };
 use crate::requests::validate;
 use crate::{Reply, call_of};
+
+/// The bounds of `List`, which lock.proto states.
+const LISTED_DEFAULT: usize = 100;
+const LISTED_MAX: usize = 1_000;
+const LISTED_WAITERS_DEFAULT: usize = 10;
+const LISTED_WAITERS_MAX: usize = 100;
+const LEADER_VALUE_BYTES_MAX: usize = 1_024;
 
 pub struct LockService;
 
@@ -155,13 +164,60 @@ async fn downgrade(call: Call, request: v1::DowngradeRequest) -> Result<v1::Down
 
 async fn describe(call: Call, request: v1::DescribeLockRequest) -> Result<v1::DescribeLockResponse> {
     contenders::name(&request.name)?;
-    let waiters_max = match usize::try_from(request.waiters_max).unwrap_or(usize::MAX) {
-        0 => WAITERS_DEFAULT,
-        max if max <= WAITERS_MAX => max,
-        _ => return Err(Refusal::invalid(format!("waiters_max is over the bound of {WAITERS_MAX}"))),
-    };
+    let waiters_max = bounded("waiters_max", request.waiters_max, WAITERS_DEFAULT, WAITERS_MAX)?;
     call.wait_until_fresh(request.read.into()).await?;
-    let handle = call.lock(&request.name);
+    queue_of(&call, &request.name, waiters_max).await
+}
+
+/// A number of a request, in which 0 means the default.
+fn bounded(field: &str, number: u32, default: usize, max: usize) -> Result<usize> {
+    match number as usize {
+        0 => Ok(default),
+        number if number <= max => Ok(number),
+        _ => Err(Refusal::invalid(format!("{field} is over the bound of {max}"))),
+    }
+}
+
+/// Each lock has its own revision, which is at least that of the header.
+async fn list(call: Call, request: v1::ListLocksRequest) -> Result<v1::ListLocksResponse> {
+    let limit = bounded("limit", request.limit, LISTED_DEFAULT, LISTED_MAX)?;
+    let waiters_max = bounded("waiters_max", request.waiters_max, LISTED_WAITERS_DEFAULT, LISTED_WAITERS_MAX)?;
+    call.wait_until_fresh(request.read.into()).await?;
+    let mut page = v1::ListLocksResponse { header: Some(call.header(call.member().revision())), ..Default::default() };
+    let (mut after, mut bytes) = (request.after, 0);
+    // A lock may be released between the two reads, so one list of names may not fill the page.
+    loop {
+        let names = call.lock_names(request.prefix.clone(), after.clone(), limit + 1).await?;
+        let is_last = names.len() <= limit;
+        for name in names {
+            if let Some(entry) = listed(&call, name.clone(), waiters_max).await? {
+                bytes += entry.encoded_len();
+                if page.locks.len() == limit || bytes > ANSWER_BYTES_MAX && !page.locks.is_empty() {
+                    return Ok(v1::ListLocksResponse { more: true, ..page });
+                }
+                page.locks.push(entry);
+            }
+            after = name;
+        }
+        if is_last {
+            return Ok(page);
+        }
+    }
+}
+
+async fn listed(call: &Call, name: Bytes, waiters_max: usize) -> Result<Option<v1::list_locks_response::Entry>> {
+    let v1::DescribeLockResponse { holders, waiters, waiting, .. } = queue_of(call, &name, waiters_max).await?;
+    let Some(first) = holders.first().or(waiters.first()) else { return Ok(None) };
+    let leader = if first.foreign { call.election(&name).leader().await?.0 } else { None };
+    // A copy, so that the page does not keep the whole value in memory.
+    let value = leader.map(|kv| Bytes::copy_from_slice(&kv.value[..kv.value.len().min(LEADER_VALUE_BYTES_MAX)]));
+    let leader_value = value.unwrap_or_default();
+    let is_election = !leader_value.is_empty();
+    Ok(Some(v1::list_locks_response::Entry { name, holders, waiters, waiting, is_election, leader_value }))
+}
+
+async fn queue_of(call: &Call, name: &[u8], waiters_max: usize) -> Result<v1::DescribeLockResponse> {
+    let handle = call.lock(name);
     let view = handle.read_queue().await?;
     let (mut holders, mut waiters, mut waiting) = (Vec::new(), Vec::new(), 0);
     for entry in view.queue.entries() {
@@ -242,6 +298,10 @@ impl Lock for LockService {
 
     async fn describe(&self, request: Request<v1::DescribeLockRequest>) -> Reply<v1::DescribeLockResponse> {
         unary(request, describe).await
+    }
+
+    async fn list(&self, request: Request<v1::ListLocksRequest>) -> Reply<v1::ListLocksResponse> {
+        unary(request, list).await
     }
 
     async fn force_release(&self, request: Request<v1::ForceReleaseRequest>) -> Reply<v1::ForceReleaseResponse> {

@@ -54,10 +54,13 @@ pub async fn list(call: Call, request: v1::ListRequest) -> Result<v1::ListRespon
     {
         return Err(Refusal::invalid("revision differs from the one that the page cursor is for; leave it out"));
     }
+    if cursor.is_some() && !request.after.is_empty() {
+        return Err(Refusal::invalid("the request has both cursor and after; give one"));
+    }
     let query = ListQuery {
         dir: directory.clone(),
         revision: cursor.as_ref().map(|cursor| cursor.revision).or(at),
-        after: cursor.map(|cursor| cursor.after),
+        after: cursor.map(|cursor| cursor.after).or((!request.after.is_empty()).then(|| request.after.into())),
         limit,
         with_values: false,
     };
@@ -151,4 +154,37 @@ pub async fn stat(call: Call, request: v1::StatRequest) -> Result<v1::StatRespon
         }),
         value_bytes: convert::count(value_bytes),
     })
+}
+
+/// The versions of a key, the newest first.
+pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::HistoryResponse> {
+    let key = Key::new(request.key)?;
+    let (before, limit) = (validate::at_revision(request.before_revision)?, validate::page(request.limit)?);
+    let read = call.read(request.read.into(), Span::Key(key.clone()), Weight::Heavy, move |view| {
+        let mut page = v1::HistoryResponse { compact_revision: view.compact_revision().get(), ..Default::default() };
+        let mut bytes = 0;
+        view.versions(&key, before, |revision, kv| {
+            let value_bytes = kv.as_ref().map_or(0, |kv| kv.value.len());
+            bytes += key.as_bytes().len() + if request.keys_only { 0 } else { value_bytes };
+            page.more = page.versions.len() >= limit || bytes > ANSWER_BYTES_MAX && !page.versions.is_empty();
+            if page.more {
+                return false;
+            }
+            let deleted = kv.is_none();
+            let kv = match kv {
+                Some(kv) if request.keys_only => convert::meta(kv.key, &kv.meta),
+                Some(kv) => convert::key_value(kv),
+                None => v1::KeyValue { key: key.to_bytes(), mod_revision: revision.get(), ..Default::default() },
+            };
+            page.versions.push(v1::history_response::Version {
+                kv: Some(kv),
+                deleted,
+                value_bytes: value_bytes as u64,
+            });
+            true
+        })?;
+        Ok((page, view.revision()))
+    });
+    let (page, revision) = read.await?;
+    Ok(v1::HistoryResponse { header: Some(call.header(revision)), ..page })
 }

@@ -45,6 +45,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service as _;
 
+use crate::http::console::ConsoleFiles;
 use crate::http::{Gateway, is_grpc};
 use crate::native;
 use crate::port::authority::LenientSocket;
@@ -81,6 +82,7 @@ pub struct GrpcDoor {
     /// `None` at the address of `metrics-listen`, which has only probes and metrics.
     services: Option<Arc<(Routes, Methods)>>,
     access: Arc<HttpAccess>,
+    console: Option<ConsoleFiles>,
 }
 
 impl GrpcDoor {
@@ -89,11 +91,15 @@ impl GrpcDoor {
         member: &Arc<Member>,
         listener: TcpListener,
         access: &HttpAccess,
+        console: Option<ConsoleFiles>,
         threads: PortThreads,
     ) -> io::Result<Port> {
         let routes = native::with_reflection(native::routes(member)).map_err(io::Error::other)?;
-        let door =
-            Self { services: Some(Arc::new((routes, Methods::register(member)))), access: Arc::new(access.clone()) };
+        let door = Self {
+            services: Some(Arc::new((routes, Methods::register(member)))),
+            access: Arc::new(access.clone()),
+            console,
+        };
         let tls = member.tls().clients.clone();
         member.port(listener, PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls, threads }, door)
     }
@@ -107,7 +113,7 @@ impl GrpcDoor {
     ) -> io::Result<Port> {
         let rules =
             PortRules { connections_max: METRICS_CONNECTIONS_MAX, files: Caller::Member, tls: Tls::default(), threads };
-        member.port(listener, rules, Self { services: None, access: Arc::new(access.clone()) })
+        member.port(listener, rules, Self { services: None, access: Arc::new(access.clone()), console: None })
     }
 }
 
@@ -125,8 +131,10 @@ impl Door for GrpcDoor {
             .services
             .clone()
             .map(|services| CompatibleErrors(Admitted { services, connection: connection.clone() }));
-        let (gateway, place) =
-            (Arc::new(Gateway { grpc, access: Arc::clone(&self.access), connection, has_tls }), port.clone());
+        let (gateway, place) = (
+            Arc::new(Gateway { grpc, access: Arc::clone(&self.access), console: self.console, connection, has_tls }),
+            port.clone(),
+        );
         let service = service_fn(move |request: Request<Incoming>| {
             // A client of probes and metrics may always be displaced, because it only reads.
             if let Some(grpc) = &gateway.grpc {

@@ -97,7 +97,8 @@ impl TrackedCheck {
         // A check is critical until it is made. Its first failure gives the reason.
         let unexplained = self.check.note.is_empty() || self.check.note == NOT_CHECKED;
         let explains = status == Health::Critical && self.check.status == Health::Critical && unexplained;
-        (explains || enough && status != self.check.status).then(|| (status, note(&text)))
+        let confirms = status == self.check.status && self.check.note == NOT_CHECKED;
+        (explains || confirms || enough && status != self.check.status).then(|| (status, note(&text)))
     }
 
     /// The time at which the instance is removed.
@@ -119,6 +120,14 @@ mod tests {
 
     fn fail() -> Outcome {
         Outcome::Fail("no".to_owned())
+    }
+
+    #[test]
+    fn the_first_success_of_a_check_that_began_as_passing_clears_its_note() {
+        let mut check = tracked(2, 3, Health::Passing);
+        check.check.note = NOT_CHECKED.to_owned();
+        assert_eq!(check.count(fail()), None);
+        assert_eq!(check.count(Outcome::Pass), Some((Health::Passing, String::new())));
     }
 
     #[test]

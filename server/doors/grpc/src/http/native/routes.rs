@@ -67,6 +67,7 @@ pub const ROUTES: &[Route] = &[
     route("GET", KEY, "Kv/Range", Shape::Below, "Read all keys below a directory").when("recursive"),
     route("GET", KEY, "Kv/List", Shape::Directory("path"), "List a directory; a slash at the end does the same")
         .when("list"),
+    route("GET", KEY, "Kv/History", Shape::Plain, "List the versions of a key").when("history"),
     route("GET", KEY, "Kv/Get", Shape::RawValue, "Read only the value").when("raw"),
     route("GET", KEY, "Kv/Get", Shape::Needs("kv"), "Read a key"),
     route("PUT", KEY, "Kv/Put", Shape::BodyIsValue, "Write the body as the value of a key"),
@@ -76,6 +77,7 @@ pub const ROUTES: &[Route] = &[
     route("GET", LEASE, "Lease/TimeToLive", Shape::Needs("granted_ttl_ms"), "Read the remaining time of a lease"),
     route("PUT", LEASE, "Lease/KeepAlive", Shape::Needs("ttl_ms"), "Renew a lease"),
     route("DELETE", LEASE, "Lease/Revoke", Shape::Plain, "Revoke a lease"),
+    route("GET", "locks", "Lock/List", Shape::Plain, "List all locks and elections"),
     route("GET", LOCK, "Lock/Describe", Shape::Plain, "List the holders and waiters of a lock"),
     route("POST", LOCK, "Lock/Acquire", Shape::Acquire, "Wait for a lock, and get its fencing token"),
     route("DELETE", LOCK, "Lock/ForceRelease", Shape::Needs("released"), "End the hold with this `token`"),

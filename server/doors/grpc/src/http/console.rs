@@ -1,0 +1,73 @@
+//! `/ui/…`: the files of the web console, and which requests come from its pages.
+//!
+//! Invariants:
+//! - The files hold no data and need no credentials. The console reads and writes only through `/v1`.
+//! - A page may load and call only this member, and no other page may frame it.
+//! - An origin counts as the console's only if a stranger cannot point its name at this member (DNS rebinding).
+
+use http::header::{self, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Response, StatusCode};
+use include_dir::Dir;
+use tonic::body::Body;
+
+use super::{Gateway, authority, host_of, is_fixed, response, text, whole};
+
+pub type ConsoleFiles = &'static Dir<'static>;
+
+const HEADERS: [(HeaderName, &str); 5] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
+    ),
+    (header::X_FRAME_OPTIONS, "DENY"),
+    // `no-referrer` would make browsers send `Origin: null`.
+    (header::REFERRER_POLICY, "same-origin"),
+    (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+    // After an upgrade, a page must not mix modules of two versions.
+    (header::CACHE_CONTROL, "no-cache"),
+];
+const UNLISTED_HOST: &str = "Without TLS, the console works only at an IP address, at localhost, or at a name in the \
+    setting http-hosts.\nOpen it by the IP address of the member, or start the member with --http-hosts NAME.\n";
+
+impl Gateway {
+    /// `path` is the part after `/ui/`. Each view has a path, so an unknown one gets the page.
+    pub(super) fn console_file(&self, files: ConsoleFiles, path: &str, head: &Parts) -> Response<Body> {
+        if !self.has_own_name(head) {
+            return text(StatusCode::MISDIRECTED_REQUEST, UNLISTED_HOST);
+        }
+        if !head.uri.path().starts_with("/ui/") {
+            let mut moved = text(StatusCode::FOUND, "the console is at /ui/\n");
+            moved.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/ui/"));
+            return moved;
+        }
+        let Some(file) = files.get_file(path).or_else(|| files.get_file("index.html")) else {
+            return text(StatusCode::NOT_FOUND, "this program was built without the console\n");
+        };
+        let content_type = match file.path().extension().and_then(|extension| extension.to_str()) {
+            Some("html") => "text/html; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "application/octet-stream",
+        };
+        let mut served = response(StatusCode::OK, content_type, whole(file.contents()));
+        served.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        served
+    }
+
+    /// Whether a request with this `Origin` comes from a page that this member has served.
+    pub(super) fn is_of_console(&self, origin: &str, head: &Parts) -> bool {
+        // A proxy may end TLS in front of a plain port. But a plain page must not use a client certificate.
+        let named = origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !self.has_tls));
+        let is_same = named.zip(authority(head)).is_some_and(|(named, asked)| named.eq_ignore_ascii_case(asked));
+        self.console.is_some() && is_same && self.has_own_name(head)
+    }
+
+    /// With TLS, the certificate proves the name. The `*` of `http-hosts` proves nothing.
+    fn has_own_name(&self, head: &Parts) -> bool {
+        let host = authority(head).and_then(host_of).unwrap_or_default();
+        self.has_tls || is_fixed(&host) || host != "*" && self.access.hosts.contains(&host)
+    }
+}
