@@ -33,18 +33,18 @@ try {
       { viewport: { width: 1280, height }, colorScheme },
     );
 
-  await shoot("services", "/ui/services?name=orders", 520, (page) =>
+  await shoot("services", "/ui/services?name=orders", 460, (page) =>
     page
       .getByText(/^(Warning|Critical)$/)
       .first()
       .waitFor(),
   );
-  await shoot("locks", "/ui/locks", 440, (page) => page.getByText("waiting").first().waitFor());
-  await shoot("keys", "/ui/keys?key=/config/features/checkout", 640, (page) =>
+  await shoot("locks", "/ui/locks", 400, (page) => page.getByText("waiting").first().waitFor());
+  await shoot("keys", "/ui/keys?key=/config/features/checkout", 680, (page) =>
     page.getByText("History").first().waitFor(),
   );
-  await shoot("dark", "/ui/leases", 560, (page) => page.getByRole("table").waitFor(), "dark");
-  await shoot("cluster", "/ui/", 752, (page) => page.waitForTimeout(GRAPH_MS));
+  await shoot("dark", "/ui/leases", 530, (page) => page.getByRole("table").waitFor(), "dark");
+  await shoot("cluster", "/ui/", 734, (page) => page.waitForTimeout(GRAPH_MS));
 } finally {
   await closeBrowser();
   demo.kill("SIGINT");

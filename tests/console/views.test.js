@@ -107,6 +107,14 @@ describe("the views", () => {
       const reads = calls.filter(({ name }) => !/status$|^discovery\/services$/.test(name));
       assert.ok(reads.every(({ name, body }) => name === "discovery/resolve" && body.limit === 25));
       assert.deepEqual([...new Set(reads.map(({ body }) => body.after))], ["", "i-0024", "i-431~"]);
+
+      await cluster.call("discovery/report-health", { service: "big", id: "i-4999", health: "critical" });
+      await page.getByLabel("Id begins with").fill("i-4");
+      await row(page, "i-4000").waitFor();
+      await page.getByRole("button", { name: "Not passing" }).click();
+      await page.reload();
+      await row(page, "i-4999").waitFor();
+      assert.deepEqual(await shown(), ["i-4999"]);
     });
   });
 

@@ -1,25 +1,30 @@
 // One page of the instances of a service.
 
-import { call, isKind, read, writeOnce } from "../../lib/api.js";
+import { isKind, read, writeOnce } from "../../lib/api.js";
 import { ask } from "../../lib/dialog.js";
 import { h, render } from "../../lib/dom.js";
 import { duration } from "../../lib/format.js";
 import { Pager } from "../../lib/pager.js";
 import { href } from "../../lib/router.js";
-import { state } from "../../lib/state.js";
 import { plainText, shellWord, userText } from "../../lib/text.js";
-import { badge, button, emptyState, loading, notice, searchBox, table, toast } from "../../lib/widgets.js";
+import { badge, button, emptyState, loading, notice, searchBox, segmented, table, toast } from "../../lib/widgets.js";
 import { chips, denied } from "../shared.js";
 
 /**
- * @typedef {{ http?: string, tcp?: string, grpc?: string, ttl_ms?: number, status?: string, note?: string }} Check
+ * @typedef {{ http?: string, tcp?: string, grpc?: string, ttl_ms?: number, status: string, note: string }} Check
  * @typedef {{ service: string, id: string, address: string, port: number, tags: string[], zone: string, weight: number,
- *   metadata: Record<string, string>, health: string, health_note: string, checks: Check[], mod_revision: number,
+ *   metadata: Record<string, string>, health: string, health_note: string, checks: Check[],
  *   malformed: string, expired: boolean, absent: boolean }} Instance
  */
 
 const PAGE_SIZE = 25;
 const WEIGHT_DEFAULT = 100;
+const PROTECTED = "Most instances have expired at once. They stay listed, because they may still work.";
+/** @type {[string, string][]} */
+const CHOICES = [
+  ["all", "All"],
+  ["unhealthy", "Not passing"],
+];
 /** @type {Map<unknown, [import('../../lib/widgets.js').Tone, string]>} */
 const HEALTH = new Map([
   ["passing", ["ok", "Passing"]],
@@ -37,90 +42,59 @@ export function showInstances(parent, page, { name, signal: life, total }) {
   const body = h("div", { class: "card-flush" }, loading());
   /** @type {Pager<string>} */
   const pager = new Pager(PAGE_SIZE, () => updates.reload());
-  const results = new CheckResults();
-  let prefix = "";
-  const onSearch = (/** @type {string} */ text) => {
-    prefix = text.trim();
+  const { filter, element } = filterControls(page, name, life, () => {
     pager.reset();
     void updates.reload();
-  };
-  const search = searchBox({ label: "Id begins with", signal: life, onSearch });
-  parent.replaceChildren(
-    h("section", { class: "card" }, h("header", { class: "card-header" }, h("h2", null, userText(name)), search), body),
-  );
+  });
+  const header = h("header", { class: "card-header" }, h("h2", null, userText(name)), element);
+  parent.replaceChildren(h("section", { class: "card" }, header, body));
   page.setTitle(name);
 
   const load = async (/** @type {AbortSignal} */ signal) => {
-    const request = { service: name, worst: "maintenance", after: pager.after ?? before(prefix), limit: PAGE_SIZE };
-    const answer = await read("discovery/resolve", request, { signal });
+    const { prefix, unhealthy } = filter;
+    const request = { service: name, worst: "maintenance", unhealthy_only: unhealthy, limit: PAGE_SIZE };
+    const answer = await read("discovery/resolve", { ...request, after: pager.after ?? before(prefix) }, { signal });
     const rows = /** @type {Instance[]} */ (answer.instances).filter(({ id }) => id.startsWith(prefix));
-    await results.load(rows, signal);
     const next = answer.more && rows.length === answer.instances.length ? rows.at(-1)?.id : null;
+    const isFiltered = Boolean(prefix) || unhealthy;
     render(
       body,
-      answer.protected &&
-        notice("warn", "Most instances have expired at once. They stay listed, because they may still work."),
-      rows.length > 0
-        ? instanceTable(rows, results, updates.reload)
-        : noInstances(name, Boolean(prefix || pager.after)),
-      pager.controls({ shown: rows.length, next, total: prefix ? undefined : total() }),
+      answer.protected && notice("warn", PROTECTED),
+      rows.length > 0 ? instanceTable(rows, updates.reload) : noInstances(name, isFiltered || Boolean(pager.after)),
+      pager.controls({ shown: rows.length, next, total: isFiltered ? undefined : total() }),
     );
   };
-  const updates = page.live(
-    (signal) =>
-      load(signal).catch((error) => {
-        if (isKind(error, "permission_denied")) return render(body, denied("this service", error));
-        if (isKind(error, "invalid_argument")) render(body);
-        throw error;
-        // The protection of a service ends without a new revision.
-      }),
-    { signal: life, everyMs: 5000 },
-  );
+  const explainRefusal = (/** @type {unknown} */ error) => {
+    if (isKind(error, "permission_denied")) return render(body, denied("this service", error));
+    if (isKind(error, "invalid_argument")) render(body);
+    throw error;
+  };
+  // The protection of a service ends without a new revision.
+  const updates = page.live((signal) => load(signal).catch(explainRefusal), { signal: life, everyMs: 5000 });
 }
 
-/** The result of each check is only in the stored document. This reads the documents of a page that have changed. */
-class CheckResults {
-  /** @type {Map<string, { revision: number, checks: Check[] }>} */
-  #known = new Map();
-
-  /**
-   * @param {Instance[]} instances
-   * @param {AbortSignal} signal
-   */
-  async load(instances, signal) {
-    const isFresh = (/** @type {Instance} */ it) => this.#known.get(it.id)?.revision === it.mod_revision;
-    this.#known = new Map([...this.#known].filter(([id]) => instances.some((it) => it.id === id && isFresh(it))));
-    const missing = instances.filter((it) => it.checks.length > 0 && !isFresh(it));
-    // A transaction needs a quorum.
-    if (missing.length === 0 || state.link !== "live") return;
-    const { responses } = await call(
-      "kv/txn",
-      { then: missing.map((it) => ({ get: { key: keyOf(it) } })) },
-      { signal },
-    );
-    missing.forEach(({ id, mod_revision }, at) =>
-      this.#known.set(id, { revision: mod_revision, checks: checksOf(responses[at].get.kv?.value) }),
-    );
-  }
-
-  /**
-   * @param {Instance} instance
-   * @returns {Check[]}
-   */
-  of({ id, checks }) {
-    const stored = this.#known.get(id)?.checks ?? [];
-    return checks.map((check, at) => ({ ...check, status: stored[at]?.status, note: String(stored[at]?.note ?? "") }));
-  }
-}
-
-/** @param {string} [document] Any client may have written it. */
-function checksOf(document = "{}") {
-  try {
-    const { checks } = JSON.parse(document);
-    return Array.isArray(checks) ? checks : [];
-  } catch {
-    return [];
-  }
+/**
+ * The controls keep `filter` and the URL up to date.
+ * @param {import('../../lib/router.js').Page} page
+ * @param {string} name
+ * @param {AbortSignal} signal
+ * @param {() => void} onChange
+ */
+function filterControls(page, name, signal, onChange) {
+  const filter = { prefix: page.params.get("id") ?? "", unhealthy: page.params.has("unhealthy") };
+  const change = (/** @type {Partial<typeof filter>} */ changes) => {
+    Object.assign(filter, changes);
+    history.replaceState(null, "", href("services", { name, id: filter.prefix, unhealthy: filter.unhealthy ? 1 : "" }));
+    draw();
+    onChange();
+  };
+  const choice = h("div");
+  const choose = (/** @type {string} */ chosen) => change({ unhealthy: chosen === "unhealthy" });
+  const draw = () => render(choice, segmented("Health", CHOICES, filter.unhealthy ? "unhealthy" : "all", choose));
+  const onSearch = (/** @type {string} */ text) => change({ prefix: text.trim() });
+  const search = searchBox({ label: "Id begins with", value: filter.prefix, signal, onSearch });
+  draw();
+  return { filter, element: h("div", { class: "actions" }, choice, search) };
 }
 
 /** @param {Instance} instance */
@@ -139,17 +113,16 @@ function before(prefix) {
 
 /**
  * @param {Instance[]} rows
- * @param {CheckResults} results
  * @param {() => unknown} reload
  */
-function instanceTable(rows, results, reload) {
+function instanceTable(rows, reload) {
   return table({
     label: "Instances",
     rows,
     key: ({ id }) => id,
     columns: [
       { title: "Instance", class: "instance", cell: identity },
-      { title: "Health", cell: (it) => health(it, results.of(it)) },
+      { title: "Health", cell: health },
       { title: "Labels", class: "wide-only", cell: labels },
       {
         title: "Maintenance",
@@ -176,11 +149,8 @@ function identity(instance) {
   ];
 }
 
-/**
- * @param {Instance} instance
- * @param {Check[]} checks
- */
-function health({ health, health_note, malformed, expired, absent }, checks) {
+/** @param {Instance} instance */
+function health({ health, health_note, malformed, expired, absent, checks }) {
   const [tone, label] = (!malformed && HEALTH.get(health)) || ["bad", "Unreadable"];
   const note = malformed || (checks.some((check) => check.note === health_note) ? "" : health_note);
   return [
