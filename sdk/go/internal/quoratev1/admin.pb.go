@@ -106,6 +106,7 @@ type StatusResponse struct {
 	LastLogTerm uint64 `protobuf:"varint,24,opt,name=last_log_term,json=lastLogTerm,proto3" json:"last_log_term,omitempty"`
 	// Rises with additions that an older member would ignore without an error. 1: `fence`, `snapshot` and `cluster_id` of
 	// watches, `explicit_leave`, `adopt`, `lease_id` of Deregister, `ErrorDetail.action` and the metadata `quorate-idle-ms`.
+	// 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve.
 	ApiLevel      uint32 `protobuf:"varint,29,opt,name=api_level,json=apiLevel,proto3" json:"api_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -330,6 +331,316 @@ func (x *StatusResponse) GetApiLevel() uint32 {
 	return 0
 }
 
+type OverviewRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewRequest) Reset() {
+	*x = OverviewRequest{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewRequest) ProtoMessage() {}
+
+func (x *OverviewRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewRequest.ProtoReflect.Descriptor instead.
+func (*OverviewRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{2}
+}
+
+type OverviewResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The leader that this member has recently heard from, or 0.
+	LeaderId      uint64                    `protobuf:"fixed64,2,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
+	Members       []*OverviewResponse_Entry `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewResponse) Reset() {
+	*x = OverviewResponse{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewResponse) ProtoMessage() {}
+
+func (x *OverviewResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewResponse.ProtoReflect.Descriptor instead.
+func (*OverviewResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *OverviewResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetLeaderId() uint64 {
+	if x != nil {
+		return x.LeaderId
+	}
+	return 0
+}
+
+func (x *OverviewResponse) GetMembers() []*OverviewResponse_Entry {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+// What a member says about itself. Fields with a namesake in StatusResponse mean the same.
+type MemberReport struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Version          string                 `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	LeaderId         uint64                 `protobuf:"fixed64,2,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
+	Revision         int64                  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	AppliedIndex     uint64                 `protobuf:"varint,4,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	CommittedIndex   uint64                 `protobuf:"varint,5,opt,name=committed_index,json=committedIndex,proto3" json:"committed_index,omitempty"`
+	StoreBytes       uint64                 `protobuf:"varint,6,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`
+	LogBytes         uint64                 `protobuf:"varint,7,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
+	DiskFreeBytes    uint64                 `protobuf:"varint,8,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
+	DiskReserveBytes uint64                 `protobuf:"varint,9,opt,name=disk_reserve_bytes,json=diskReserveBytes,proto3" json:"disk_reserve_bytes,omitempty"`
+	QuotaBytes       uint64                 `protobuf:"varint,10,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	Watches          uint64                 `protobuf:"varint,11,opt,name=watches,proto3" json:"watches,omitempty"`
+	Alarms           []string               `protobuf:"bytes,12,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	NowUnixMs        int64                  `protobuf:"varint,13,opt,name=now_unix_ms,json=nowUnixMs,proto3" json:"now_unix_ms,omitempty"`
+	// The reads and writes of this member's clients since its start, through all APIs.
+	Reads         *Latencies `protobuf:"bytes,14,opt,name=reads,proto3" json:"reads,omitempty"`
+	Writes        *Latencies `protobuf:"bytes,15,opt,name=writes,proto3" json:"writes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberReport) Reset() {
+	*x = MemberReport{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberReport) ProtoMessage() {}
+
+func (x *MemberReport) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberReport.ProtoReflect.Descriptor instead.
+func (*MemberReport) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MemberReport) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *MemberReport) GetLeaderId() uint64 {
+	if x != nil {
+		return x.LeaderId
+	}
+	return 0
+}
+
+func (x *MemberReport) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *MemberReport) GetAppliedIndex() uint64 {
+	if x != nil {
+		return x.AppliedIndex
+	}
+	return 0
+}
+
+func (x *MemberReport) GetCommittedIndex() uint64 {
+	if x != nil {
+		return x.CommittedIndex
+	}
+	return 0
+}
+
+func (x *MemberReport) GetStoreBytes() uint64 {
+	if x != nil {
+		return x.StoreBytes
+	}
+	return 0
+}
+
+func (x *MemberReport) GetLogBytes() uint64 {
+	if x != nil {
+		return x.LogBytes
+	}
+	return 0
+}
+
+func (x *MemberReport) GetDiskFreeBytes() uint64 {
+	if x != nil {
+		return x.DiskFreeBytes
+	}
+	return 0
+}
+
+func (x *MemberReport) GetDiskReserveBytes() uint64 {
+	if x != nil {
+		return x.DiskReserveBytes
+	}
+	return 0
+}
+
+func (x *MemberReport) GetQuotaBytes() uint64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *MemberReport) GetWatches() uint64 {
+	if x != nil {
+		return x.Watches
+	}
+	return 0
+}
+
+func (x *MemberReport) GetAlarms() []string {
+	if x != nil {
+		return x.Alarms
+	}
+	return nil
+}
+
+func (x *MemberReport) GetNowUnixMs() int64 {
+	if x != nil {
+		return x.NowUnixMs
+	}
+	return 0
+}
+
+func (x *MemberReport) GetReads() *Latencies {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *MemberReport) GetWrites() *Latencies {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+// A histogram. The difference between two of them gives the rate and the latency for the time between.
+type Latencies struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The upper bounds of the buckets in microseconds, ascending.
+	BoundsUs []uint64 `protobuf:"varint,1,rep,packed,name=bounds_us,json=boundsUs,proto3" json:"bounds_us,omitempty"`
+	// The number of requests in each bucket. It has one more element, for requests above the last bound.
+	Counts        []uint64 `protobuf:"varint,2,rep,packed,name=counts,proto3" json:"counts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Latencies) Reset() {
+	*x = Latencies{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Latencies) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Latencies) ProtoMessage() {}
+
+func (x *Latencies) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Latencies.ProtoReflect.Descriptor instead.
+func (*Latencies) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Latencies) GetBoundsUs() []uint64 {
+	if x != nil {
+		return x.BoundsUs
+	}
+	return nil
+}
+
+func (x *Latencies) GetCounts() []uint64 {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
 type MeasureDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -338,7 +649,7 @@ type MeasureDiskRequest struct {
 
 func (x *MeasureDiskRequest) Reset() {
 	*x = MeasureDiskRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[2]
+	mi := &file_quorate_v1_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -350,7 +661,7 @@ func (x *MeasureDiskRequest) String() string {
 func (*MeasureDiskRequest) ProtoMessage() {}
 
 func (x *MeasureDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[2]
+	mi := &file_quorate_v1_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -363,7 +674,7 @@ func (x *MeasureDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureDiskRequest.ProtoReflect.Descriptor instead.
 func (*MeasureDiskRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{2}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{6}
 }
 
 type MeasureDiskResponse struct {
@@ -376,7 +687,7 @@ type MeasureDiskResponse struct {
 
 func (x *MeasureDiskResponse) Reset() {
 	*x = MeasureDiskResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[3]
+	mi := &file_quorate_v1_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -388,7 +699,7 @@ func (x *MeasureDiskResponse) String() string {
 func (*MeasureDiskResponse) ProtoMessage() {}
 
 func (x *MeasureDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[3]
+	mi := &file_quorate_v1_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -401,7 +712,7 @@ func (x *MeasureDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureDiskResponse.ProtoReflect.Descriptor instead.
 func (*MeasureDiskResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{3}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MeasureDiskResponse) GetSyncUs() uint64 {
@@ -419,7 +730,7 @@ type ReloadRequest struct {
 
 func (x *ReloadRequest) Reset() {
 	*x = ReloadRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[4]
+	mi := &file_quorate_v1_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +742,7 @@ func (x *ReloadRequest) String() string {
 func (*ReloadRequest) ProtoMessage() {}
 
 func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[4]
+	mi := &file_quorate_v1_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +755,7 @@ func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadRequest.ProtoReflect.Descriptor instead.
 func (*ReloadRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{4}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
 // The names of the settings whose values have changed.
@@ -460,7 +771,7 @@ type ReloadResponse struct {
 
 func (x *ReloadResponse) Reset() {
 	*x = ReloadResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[5]
+	mi := &file_quorate_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +783,7 @@ func (x *ReloadResponse) String() string {
 func (*ReloadResponse) ProtoMessage() {}
 
 func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[5]
+	mi := &file_quorate_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +796,7 @@ func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadResponse.ProtoReflect.Descriptor instead.
 func (*ReloadResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{5}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReloadResponse) GetApplied() []string {
@@ -512,7 +823,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[6]
+	mi := &file_quorate_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +835,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[6]
+	mi := &file_quorate_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +848,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DigestRequest) GetLogIndex() uint64 {
@@ -558,7 +869,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[7]
+	mi := &file_quorate_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +881,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[7]
+	mi := &file_quorate_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +894,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DigestResponse) GetHeader() *Header {
@@ -617,7 +928,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[8]
+	mi := &file_quorate_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -629,7 +940,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[8]
+	mi := &file_quorate_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -642,7 +953,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SnapshotRequest) GetSerializable() bool {
@@ -666,7 +977,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[9]
+	mi := &file_quorate_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -678,7 +989,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[9]
+	mi := &file_quorate_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -691,7 +1002,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SnapshotChunk) GetData() []byte {
@@ -713,6 +1024,68 @@ func (x *SnapshotChunk) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+type OverviewResponse_Entry struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Member *Member                `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
+	// Missing if the member has not answered within half a second, or runs an older program.
+	Report *MemberReport `protobuf:"bytes,2,opt,name=report,proto3,oneof" json:"report,omitempty"`
+	// Why the report is missing.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewResponse_Entry) Reset() {
+	*x = OverviewResponse_Entry{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewResponse_Entry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewResponse_Entry) ProtoMessage() {}
+
+func (x *OverviewResponse_Entry) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewResponse_Entry.ProtoReflect.Descriptor instead.
+func (*OverviewResponse_Entry) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{3, 0}
+}
+
+func (x *OverviewResponse_Entry) GetMember() *Member {
+	if x != nil {
+		return x.Member
+	}
+	return nil
+}
+
+func (x *OverviewResponse_Entry) GetReport() *MemberReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+func (x *OverviewResponse_Entry) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
 }
 
 var File_quorate_v1_admin_proto protoreflect.FileDescriptor
@@ -752,7 +1125,39 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x06voters\x18\x1b \x01(\x04R\x06voters\x122\n" +
 	"\x15recent_leader_changes\x18\x1c \x01(\x04R\x13recentLeaderChanges\x12\"\n" +
 	"\rlast_log_term\x18\x18 \x01(\x04R\vlastLogTerm\x12\x1b\n" +
-	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\"\x14\n" +
+	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\"\x11\n" +
+	"\x0fOverviewRequest\"\xa7\x02\n" +
+	"\x10OverviewResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tleader_id\x18\x02 \x01(\x06R\bleaderId\x12<\n" +
+	"\amembers\x18\x03 \x03(\v2\".quorate.v1.OverviewResponse.EntryR\amembers\x1a\x8b\x01\n" +
+	"\x05Entry\x12*\n" +
+	"\x06member\x18\x01 \x01(\v2\x12.quorate.v1.MemberR\x06member\x125\n" +
+	"\x06report\x18\x02 \x01(\v2\x18.quorate.v1.MemberReportH\x00R\x06report\x88\x01\x01\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05errorB\t\n" +
+	"\a_report\"\x92\x04\n" +
+	"\fMemberReport\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1b\n" +
+	"\tleader_id\x18\x02 \x01(\x06R\bleaderId\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12#\n" +
+	"\rapplied_index\x18\x04 \x01(\x04R\fappliedIndex\x12'\n" +
+	"\x0fcommitted_index\x18\x05 \x01(\x04R\x0ecommittedIndex\x12\x1f\n" +
+	"\vstore_bytes\x18\x06 \x01(\x04R\n" +
+	"storeBytes\x12\x1b\n" +
+	"\tlog_bytes\x18\a \x01(\x04R\blogBytes\x12&\n" +
+	"\x0fdisk_free_bytes\x18\b \x01(\x04R\rdiskFreeBytes\x12,\n" +
+	"\x12disk_reserve_bytes\x18\t \x01(\x04R\x10diskReserveBytes\x12\x1f\n" +
+	"\vquota_bytes\x18\n" +
+	" \x01(\x04R\n" +
+	"quotaBytes\x12\x18\n" +
+	"\awatches\x18\v \x01(\x04R\awatches\x12\x16\n" +
+	"\x06alarms\x18\f \x03(\tR\x06alarms\x12\x1e\n" +
+	"\vnow_unix_ms\x18\r \x01(\x03R\tnowUnixMs\x12+\n" +
+	"\x05reads\x18\x0e \x01(\v2\x15.quorate.v1.LatenciesR\x05reads\x12-\n" +
+	"\x06writes\x18\x0f \x01(\v2\x15.quorate.v1.LatenciesR\x06writes\"@\n" +
+	"\tLatencies\x12\x1b\n" +
+	"\tbounds_us\x18\x01 \x03(\x04R\bboundsUs\x12\x16\n" +
+	"\x06counts\x18\x02 \x03(\x04R\x06counts\"\x14\n" +
 	"\x12MeasureDiskRequest\".\n" +
 	"\x13MeasureDiskResponse\x12\x17\n" +
 	"\async_us\x18\x01 \x01(\x04R\x06syncUs\"\x0f\n" +
@@ -772,9 +1177,10 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1f\n" +
 	"\vtotal_bytes\x18\x02 \x01(\x04R\n" +
 	"totalBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision2\xe0\x02\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision2\xa7\x03\n" +
 	"\x05Admin\x12?\n" +
-	"\x06Status\x12\x19.quorate.v1.StatusRequest\x1a\x1a.quorate.v1.StatusResponse\x12?\n" +
+	"\x06Status\x12\x19.quorate.v1.StatusRequest\x1a\x1a.quorate.v1.StatusResponse\x12E\n" +
+	"\bOverview\x12\x1b.quorate.v1.OverviewRequest\x1a\x1c.quorate.v1.OverviewResponse\x12?\n" +
 	"\x06Digest\x12\x19.quorate.v1.DigestRequest\x1a\x1a.quorate.v1.DigestResponse\x12D\n" +
 	"\bSnapshot\x12\x1b.quorate.v1.SnapshotRequest\x1a\x19.quorate.v1.SnapshotChunk0\x01\x12N\n" +
 	"\vMeasureDisk\x12\x1e.quorate.v1.MeasureDiskRequest\x1a\x1f.quorate.v1.MeasureDiskResponse\x12?\n" +
@@ -794,40 +1200,53 @@ func file_quorate_v1_admin_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_admin_proto_rawDescData
 }
 
-var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_quorate_v1_admin_proto_goTypes = []any{
-	(*StatusRequest)(nil),       // 0: quorate.v1.StatusRequest
-	(*StatusResponse)(nil),      // 1: quorate.v1.StatusResponse
-	(*MeasureDiskRequest)(nil),  // 2: quorate.v1.MeasureDiskRequest
-	(*MeasureDiskResponse)(nil), // 3: quorate.v1.MeasureDiskResponse
-	(*ReloadRequest)(nil),       // 4: quorate.v1.ReloadRequest
-	(*ReloadResponse)(nil),      // 5: quorate.v1.ReloadResponse
-	(*DigestRequest)(nil),       // 6: quorate.v1.DigestRequest
-	(*DigestResponse)(nil),      // 7: quorate.v1.DigestResponse
-	(*SnapshotRequest)(nil),     // 8: quorate.v1.SnapshotRequest
-	(*SnapshotChunk)(nil),       // 9: quorate.v1.SnapshotChunk
-	(*Header)(nil),              // 10: quorate.v1.Header
-	(*Member)(nil),              // 11: quorate.v1.Member
+	(*StatusRequest)(nil),          // 0: quorate.v1.StatusRequest
+	(*StatusResponse)(nil),         // 1: quorate.v1.StatusResponse
+	(*OverviewRequest)(nil),        // 2: quorate.v1.OverviewRequest
+	(*OverviewResponse)(nil),       // 3: quorate.v1.OverviewResponse
+	(*MemberReport)(nil),           // 4: quorate.v1.MemberReport
+	(*Latencies)(nil),              // 5: quorate.v1.Latencies
+	(*MeasureDiskRequest)(nil),     // 6: quorate.v1.MeasureDiskRequest
+	(*MeasureDiskResponse)(nil),    // 7: quorate.v1.MeasureDiskResponse
+	(*ReloadRequest)(nil),          // 8: quorate.v1.ReloadRequest
+	(*ReloadResponse)(nil),         // 9: quorate.v1.ReloadResponse
+	(*DigestRequest)(nil),          // 10: quorate.v1.DigestRequest
+	(*DigestResponse)(nil),         // 11: quorate.v1.DigestResponse
+	(*SnapshotRequest)(nil),        // 12: quorate.v1.SnapshotRequest
+	(*SnapshotChunk)(nil),          // 13: quorate.v1.SnapshotChunk
+	(*OverviewResponse_Entry)(nil), // 14: quorate.v1.OverviewResponse.Entry
+	(*Header)(nil),                 // 15: quorate.v1.Header
+	(*Member)(nil),                 // 16: quorate.v1.Member
 }
 var file_quorate_v1_admin_proto_depIdxs = []int32{
-	10, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
-	11, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
-	10, // 2: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
-	0,  // 3: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
-	6,  // 4: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
-	8,  // 5: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
-	2,  // 6: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
-	4,  // 7: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
-	1,  // 8: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
-	7,  // 9: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
-	9,  // 10: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
-	3,  // 11: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
-	5,  // 12: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
-	8,  // [8:13] is the sub-list for method output_type
-	3,  // [3:8] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	15, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
+	16, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
+	15, // 2: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
+	14, // 3: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
+	5,  // 4: quorate.v1.MemberReport.reads:type_name -> quorate.v1.Latencies
+	5,  // 5: quorate.v1.MemberReport.writes:type_name -> quorate.v1.Latencies
+	15, // 6: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
+	16, // 7: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
+	4,  // 8: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
+	0,  // 9: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
+	2,  // 10: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
+	10, // 11: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
+	12, // 12: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
+	6,  // 13: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
+	8,  // 14: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
+	1,  // 15: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
+	3,  // 16: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
+	11, // 17: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
+	13, // 18: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
+	7,  // 19: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
+	9,  // 20: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
+	15, // [15:21] is the sub-list for method output_type
+	9,  // [9:15] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_admin_proto_init() }
@@ -837,13 +1256,14 @@ func file_quorate_v1_admin_proto_init() {
 	}
 	file_quorate_v1_cluster_proto_init()
 	file_quorate_v1_common_proto_init()
+	file_quorate_v1_admin_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_admin_proto_rawDesc), len(file_quorate_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

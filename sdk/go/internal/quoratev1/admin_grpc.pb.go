@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Admin_Status_FullMethodName      = "/quorate.v1.Admin/Status"
+	Admin_Overview_FullMethodName    = "/quorate.v1.Admin/Overview"
 	Admin_Digest_FullMethodName      = "/quorate.v1.Admin/Digest"
 	Admin_Snapshot_FullMethodName    = "/quorate.v1.Admin/Snapshot"
 	Admin_MeasureDisk_FullMethodName = "/quorate.v1.Admin/MeasureDisk"
@@ -33,6 +34,8 @@ const (
 type AdminClient interface {
 	// Describes the state of this member. Works without a quorum.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// Describes all members, as this member can reach them. Works without a quorum. With access control it needs a user.
+	Overview(ctx context.Context, in *OverviewRequest, opts ...grpc.CallOption) (*OverviewResponse, error)
 	// Returns a digest of everything that was applied up to a log index. All members must have the same digest.
 	Digest(ctx context.Context, in *DigestRequest, opts ...grpc.CallOption) (*DigestResponse, error)
 	// Returns a snapshot of the store, as an archive. It has all writes that were acknowledged before the request.
@@ -55,6 +58,16 @@ func (c *adminClient) Status(ctx context.Context, in *StatusRequest, opts ...grp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StatusResponse)
 	err := c.cc.Invoke(ctx, Admin_Status_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Overview(ctx context.Context, in *OverviewRequest, opts ...grpc.CallOption) (*OverviewResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OverviewResponse)
+	err := c.cc.Invoke(ctx, Admin_Overview_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -116,6 +129,8 @@ func (c *adminClient) Reload(ctx context.Context, in *ReloadRequest, opts ...grp
 type AdminServer interface {
 	// Describes the state of this member. Works without a quorum.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// Describes all members, as this member can reach them. Works without a quorum. With access control it needs a user.
+	Overview(context.Context, *OverviewRequest) (*OverviewResponse, error)
 	// Returns a digest of everything that was applied up to a log index. All members must have the same digest.
 	Digest(context.Context, *DigestRequest) (*DigestResponse, error)
 	// Returns a snapshot of the store, as an archive. It has all writes that were acknowledged before the request.
@@ -136,6 +151,9 @@ type UnimplementedAdminServer struct{}
 
 func (UnimplementedAdminServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedAdminServer) Overview(context.Context, *OverviewRequest) (*OverviewResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Overview not implemented")
 }
 func (UnimplementedAdminServer) Digest(context.Context, *DigestRequest) (*DigestResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Digest not implemented")
@@ -184,6 +202,24 @@ func _Admin_Status_Handler(srv interface{}, ctx context.Context, dec func(interf
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).Status(ctx, req.(*StatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Overview_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OverviewRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Overview(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Overview_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Overview(ctx, req.(*OverviewRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -263,6 +299,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _Admin_Status_Handler,
+		},
+		{
+			MethodName: "Overview",
+			Handler:    _Admin_Overview_Handler,
 		},
 		{
 			MethodName: "Digest",

@@ -289,6 +289,9 @@ type HealthCheck struct {
 	Failures uint32 `protobuf:"varint,8,opt,name=failures,proto3" json:"failures,omitempty"`
 	// Deregister the instance after it was CRITICAL for this time, at least 10 000. 0 never does.
 	RemoveAfterMs uint64 `protobuf:"varint,9,opt,name=remove_after_ms,json=removeAfterMs,proto3" json:"remove_after_ms,omitempty"`
+	// The cluster sets both: the latest result, and its reason for people.
+	Status        Health `protobuf:"varint,10,opt,name=status,proto3,enum=quorate.v1.Health" json:"status,omitempty"`
+	Note          string `protobuf:"bytes,11,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -399,6 +402,20 @@ func (x *HealthCheck) GetRemoveAfterMs() uint64 {
 		return x.RemoveAfterMs
 	}
 	return 0
+}
+
+func (x *HealthCheck) GetStatus() Health {
+	if x != nil {
+		return x.Status
+	}
+	return Health_HEALTH_UNSPECIFIED
+}
+
+func (x *HealthCheck) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
 }
 
 type isHealthCheck_Kind interface {
@@ -911,8 +928,14 @@ type ResolveRequest struct {
 	Zone string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	// Only instances with this health or better. HEALTH_UNSPECIFIED means WARNING. MAINTENANCE returns all instances,
 	// also those with unreadable documents.
-	Worst         Health       `protobuf:"varint,4,opt,name=worst,proto3,enum=quorate.v1.Health" json:"worst,omitempty"`
-	Read          *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	Worst Health       `protobuf:"varint,4,opt,name=worst,proto3,enum=quorate.v1.Health" json:"worst,omitempty"`
+	Read  *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	// Begin after this id, which need not exist.
+	After string `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`
+	// The largest number of instances. 0 means all.
+	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Leave out instances that are PASSING, unless they have expired. Use it with `worst` = MAINTENANCE.
+	UnhealthyOnly bool `protobuf:"varint,8,opt,name=unhealthy_only,json=unhealthyOnly,proto3" json:"unhealthy_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -982,6 +1005,27 @@ func (x *ResolveRequest) GetRead() *ReadOptions {
 	return nil
 }
 
+func (x *ResolveRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *ResolveRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ResolveRequest) GetUnhealthyOnly() bool {
+	if x != nil {
+		return x.UnhealthyOnly
+	}
+	return false
+}
+
 type ResolveResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -989,7 +1033,9 @@ type ResolveResponse struct {
 	Instances []*Instance `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Most instances of the service have expired at once, so the cluster may have lost contact with them. They are still
 	// listed, with `expired`. Use those that answer.
-	Protected     bool `protobuf:"varint,3,opt,name=protected,proto3" json:"protected,omitempty"`
+	Protected bool `protobuf:"varint,3,opt,name=protected,proto3" json:"protected,omitempty"`
+	// `limit` has left out matching instances.
+	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1041,6 +1087,13 @@ func (x *ResolveResponse) GetInstances() []*Instance {
 func (x *ResolveResponse) GetProtected() bool {
 	if x != nil {
 		return x.Protected
+	}
+	return false
+}
+
+func (x *ResolveResponse) GetMore() bool {
+	if x != nil {
+		return x.More
 	}
 	return false
 }
@@ -1683,7 +1736,7 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\x06absent\x18\x11 \x01(\bR\x06absent\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8a\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +
 	"\vHealthCheck\x12\x14\n" +
 	"\x04http\x18\x01 \x01(\tH\x00R\x04http\x12\x12\n" +
 	"\x03tcp\x18\x02 \x01(\tH\x00R\x03tcp\x12\x14\n" +
@@ -1695,7 +1748,10 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"timeout_ms\x18\x06 \x01(\x04R\ttimeoutMs\x12\x16\n" +
 	"\x06passes\x18\a \x01(\rR\x06passes\x12\x1a\n" +
 	"\bfailures\x18\b \x01(\rR\bfailures\x12&\n" +
-	"\x0fremove_after_ms\x18\t \x01(\x04R\rremoveAfterMsB\x06\n" +
+	"\x0fremove_after_ms\x18\t \x01(\x04R\rremoveAfterMs\x12*\n" +
+	"\x06status\x18\n" +
+	" \x01(\x0e2\x12.quorate.v1.HealthR\x06status\x12\x12\n" +
+	"\x04note\x18\v \x01(\tR\x04noteB\x06\n" +
 	"\x04kind\"\xba\x01\n" +
 	"\x0fRegisterRequest\x12:\n" +
 	"\bregister\x18\x01 \x01(\v2\x1c.quorate.v1.RegisterInstanceH\x00R\bregister\x125\n" +
@@ -1724,17 +1780,21 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\blease_id\x18\x03 \x01(\x03R\aleaseId\"d\n" +
 	"\x12DeregisterResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\"\n" +
-	"\fderegistered\x18\x02 \x01(\bR\fderegistered\"\xa9\x01\n" +
+	"\fderegistered\x18\x02 \x01(\bR\fderegistered\"\xfc\x01\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12(\n" +
 	"\x05worst\x18\x04 \x01(\x0e2\x12.quorate.v1.HealthR\x05worst\x12+\n" +
-	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\x8f\x01\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12\x14\n" +
+	"\x05after\x18\x06 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\a \x01(\rR\x05limit\x12%\n" +
+	"\x0eunhealthy_only\x18\b \x01(\bR\runhealthyOnly\"\xa3\x01\n" +
 	"\x0fResolveResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x122\n" +
 	"\tinstances\x18\x02 \x03(\v2\x14.quorate.v1.InstanceR\tinstances\x12\x1c\n" +
-	"\tprotected\x18\x03 \x01(\bR\tprotected\"\xc7\x01\n" +
+	"\tprotected\x18\x03 \x01(\bR\tprotected\x12\x12\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\"\xc7\x01\n" +
 	"\x13WatchServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x12\n" +
@@ -1843,47 +1903,48 @@ var file_quorate_v1_discovery_proto_depIdxs = []int32{
 	20, // 0: quorate.v1.Instance.metadata:type_name -> quorate.v1.Instance.MetadataEntry
 	0,  // 1: quorate.v1.Instance.health:type_name -> quorate.v1.Health
 	2,  // 2: quorate.v1.Instance.checks:type_name -> quorate.v1.HealthCheck
-	4,  // 3: quorate.v1.RegisterRequest.register:type_name -> quorate.v1.RegisterInstance
-	5,  // 4: quorate.v1.RegisterRequest.heartbeat:type_name -> quorate.v1.Heartbeat
-	6,  // 5: quorate.v1.RegisterRequest.leave:type_name -> quorate.v1.Leave
-	1,  // 6: quorate.v1.RegisterInstance.instance:type_name -> quorate.v1.Instance
-	22, // 7: quorate.v1.RegisterResponse.header:type_name -> quorate.v1.Header
-	1,  // 8: quorate.v1.RegisterResponse.instance:type_name -> quorate.v1.Instance
-	22, // 9: quorate.v1.DeregisterResponse.header:type_name -> quorate.v1.Header
-	0,  // 10: quorate.v1.ResolveRequest.worst:type_name -> quorate.v1.Health
-	23, // 11: quorate.v1.ResolveRequest.read:type_name -> quorate.v1.ReadOptions
-	22, // 12: quorate.v1.ResolveResponse.header:type_name -> quorate.v1.Header
-	1,  // 13: quorate.v1.ResolveResponse.instances:type_name -> quorate.v1.Instance
-	0,  // 14: quorate.v1.WatchServiceRequest.worst:type_name -> quorate.v1.Health
-	22, // 15: quorate.v1.WatchServiceResponse.header:type_name -> quorate.v1.Header
-	1,  // 16: quorate.v1.WatchServiceResponse.changed:type_name -> quorate.v1.Instance
-	23, // 17: quorate.v1.ServicesRequest.read:type_name -> quorate.v1.ReadOptions
-	22, // 18: quorate.v1.ServicesResponse.header:type_name -> quorate.v1.Header
-	21, // 19: quorate.v1.ServicesResponse.services:type_name -> quorate.v1.ServicesResponse.Service
-	0,  // 20: quorate.v1.ReportHealthRequest.health:type_name -> quorate.v1.Health
-	22, // 21: quorate.v1.ReportHealthResponse.header:type_name -> quorate.v1.Header
-	0,  // 22: quorate.v1.ReportHealthResponse.health:type_name -> quorate.v1.Health
-	22, // 23: quorate.v1.SetMaintenanceResponse.header:type_name -> quorate.v1.Header
-	0,  // 24: quorate.v1.SetMaintenanceResponse.health:type_name -> quorate.v1.Health
-	3,  // 25: quorate.v1.Discovery.Register:input_type -> quorate.v1.RegisterRequest
-	8,  // 26: quorate.v1.Discovery.Deregister:input_type -> quorate.v1.DeregisterRequest
-	10, // 27: quorate.v1.Discovery.Resolve:input_type -> quorate.v1.ResolveRequest
-	12, // 28: quorate.v1.Discovery.Watch:input_type -> quorate.v1.WatchServiceRequest
-	14, // 29: quorate.v1.Discovery.Services:input_type -> quorate.v1.ServicesRequest
-	16, // 30: quorate.v1.Discovery.ReportHealth:input_type -> quorate.v1.ReportHealthRequest
-	18, // 31: quorate.v1.Discovery.SetMaintenance:input_type -> quorate.v1.SetMaintenanceRequest
-	7,  // 32: quorate.v1.Discovery.Register:output_type -> quorate.v1.RegisterResponse
-	9,  // 33: quorate.v1.Discovery.Deregister:output_type -> quorate.v1.DeregisterResponse
-	11, // 34: quorate.v1.Discovery.Resolve:output_type -> quorate.v1.ResolveResponse
-	13, // 35: quorate.v1.Discovery.Watch:output_type -> quorate.v1.WatchServiceResponse
-	15, // 36: quorate.v1.Discovery.Services:output_type -> quorate.v1.ServicesResponse
-	17, // 37: quorate.v1.Discovery.ReportHealth:output_type -> quorate.v1.ReportHealthResponse
-	19, // 38: quorate.v1.Discovery.SetMaintenance:output_type -> quorate.v1.SetMaintenanceResponse
-	32, // [32:39] is the sub-list for method output_type
-	25, // [25:32] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	0,  // 3: quorate.v1.HealthCheck.status:type_name -> quorate.v1.Health
+	4,  // 4: quorate.v1.RegisterRequest.register:type_name -> quorate.v1.RegisterInstance
+	5,  // 5: quorate.v1.RegisterRequest.heartbeat:type_name -> quorate.v1.Heartbeat
+	6,  // 6: quorate.v1.RegisterRequest.leave:type_name -> quorate.v1.Leave
+	1,  // 7: quorate.v1.RegisterInstance.instance:type_name -> quorate.v1.Instance
+	22, // 8: quorate.v1.RegisterResponse.header:type_name -> quorate.v1.Header
+	1,  // 9: quorate.v1.RegisterResponse.instance:type_name -> quorate.v1.Instance
+	22, // 10: quorate.v1.DeregisterResponse.header:type_name -> quorate.v1.Header
+	0,  // 11: quorate.v1.ResolveRequest.worst:type_name -> quorate.v1.Health
+	23, // 12: quorate.v1.ResolveRequest.read:type_name -> quorate.v1.ReadOptions
+	22, // 13: quorate.v1.ResolveResponse.header:type_name -> quorate.v1.Header
+	1,  // 14: quorate.v1.ResolveResponse.instances:type_name -> quorate.v1.Instance
+	0,  // 15: quorate.v1.WatchServiceRequest.worst:type_name -> quorate.v1.Health
+	22, // 16: quorate.v1.WatchServiceResponse.header:type_name -> quorate.v1.Header
+	1,  // 17: quorate.v1.WatchServiceResponse.changed:type_name -> quorate.v1.Instance
+	23, // 18: quorate.v1.ServicesRequest.read:type_name -> quorate.v1.ReadOptions
+	22, // 19: quorate.v1.ServicesResponse.header:type_name -> quorate.v1.Header
+	21, // 20: quorate.v1.ServicesResponse.services:type_name -> quorate.v1.ServicesResponse.Service
+	0,  // 21: quorate.v1.ReportHealthRequest.health:type_name -> quorate.v1.Health
+	22, // 22: quorate.v1.ReportHealthResponse.header:type_name -> quorate.v1.Header
+	0,  // 23: quorate.v1.ReportHealthResponse.health:type_name -> quorate.v1.Health
+	22, // 24: quorate.v1.SetMaintenanceResponse.header:type_name -> quorate.v1.Header
+	0,  // 25: quorate.v1.SetMaintenanceResponse.health:type_name -> quorate.v1.Health
+	3,  // 26: quorate.v1.Discovery.Register:input_type -> quorate.v1.RegisterRequest
+	8,  // 27: quorate.v1.Discovery.Deregister:input_type -> quorate.v1.DeregisterRequest
+	10, // 28: quorate.v1.Discovery.Resolve:input_type -> quorate.v1.ResolveRequest
+	12, // 29: quorate.v1.Discovery.Watch:input_type -> quorate.v1.WatchServiceRequest
+	14, // 30: quorate.v1.Discovery.Services:input_type -> quorate.v1.ServicesRequest
+	16, // 31: quorate.v1.Discovery.ReportHealth:input_type -> quorate.v1.ReportHealthRequest
+	18, // 32: quorate.v1.Discovery.SetMaintenance:input_type -> quorate.v1.SetMaintenanceRequest
+	7,  // 33: quorate.v1.Discovery.Register:output_type -> quorate.v1.RegisterResponse
+	9,  // 34: quorate.v1.Discovery.Deregister:output_type -> quorate.v1.DeregisterResponse
+	11, // 35: quorate.v1.Discovery.Resolve:output_type -> quorate.v1.ResolveResponse
+	13, // 36: quorate.v1.Discovery.Watch:output_type -> quorate.v1.WatchServiceResponse
+	15, // 37: quorate.v1.Discovery.Services:output_type -> quorate.v1.ServicesResponse
+	17, // 38: quorate.v1.Discovery.ReportHealth:output_type -> quorate.v1.ReportHealthResponse
+	19, // 39: quorate.v1.Discovery.SetMaintenance:output_type -> quorate.v1.SetMaintenanceResponse
+	33, // [33:40] is the sub-list for method output_type
+	26, // [26:33] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_discovery_proto_init() }

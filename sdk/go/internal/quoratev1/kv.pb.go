@@ -172,7 +172,7 @@ func (x Compare_Relation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Compare_Relation.Descriptor instead.
 func (Compare_Relation) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{15, 0}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17, 0}
 }
 
 type GetRequest struct {
@@ -1075,8 +1075,10 @@ type ListRequest struct {
 	WithValues bool `protobuf:"varint,4,opt,name=with_values,json=withValues,proto3" json:"with_values,omitempty"`
 	// List the directory at this revision. 0 is the newest. A past revision is slower, because the member scans all keys
 	// below the directory.
-	Revision      int64        `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	Read          *ReadOptions `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	Revision int64        `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	Read     *ReadOptions `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	// Begin after this name, which need not exist. Unlike `cursor`, this does not tie the page to an earlier revision.
+	After         string `protobuf:"bytes,7,opt,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1153,6 +1155,13 @@ func (x *ListRequest) GetRead() *ReadOptions {
 	return nil
 }
 
+func (x *ListRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
 type ListResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Header   *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1214,6 +1223,156 @@ func (x *ListResponse) GetNextCursor() []byte {
 	return nil
 }
 
+type HistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Only versions before this revision. 0 begins with the newest. For the next page, pass the last `mod_revision`.
+	BeforeRevision int64 `protobuf:"varint,2,opt,name=before_revision,json=beforeRevision,proto3" json:"before_revision,omitempty"`
+	// The largest number of versions, at most 10 000. 0 means 1 000. The response also ends when the values have 3 MiB.
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Leave out the values.
+	KeysOnly      bool         `protobuf:"varint,4,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	Read          *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryRequest) Reset() {
+	*x = HistoryRequest{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryRequest) ProtoMessage() {}
+
+func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
+func (*HistoryRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *HistoryRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *HistoryRequest) GetBeforeRevision() int64 {
+	if x != nil {
+		return x.BeforeRevision
+	}
+	return 0
+}
+
+func (x *HistoryRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *HistoryRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *HistoryRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+type HistoryResponse struct {
+	state    protoimpl.MessageState     `protogen:"open.v1"`
+	Header   *Header                    `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Versions []*HistoryResponse_Version `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"`
+	// Older versions follow.
+	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	// Versions that had been replaced or deleted by this revision are gone. To read the value of a version below it, use
+	// this call, or Get at `compact_revision`.
+	CompactRevision int64 `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *HistoryResponse) Reset() {
+	*x = HistoryResponse{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryResponse) ProtoMessage() {}
+
+func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
+func (*HistoryResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *HistoryResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetVersions() []*HistoryResponse_Version {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *HistoryResponse) GetCompactRevision() int64 {
+	if x != nil {
+		return x.CompactRevision
+	}
+	return 0
+}
+
 type StatRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A path, or "/" for the root.
@@ -1225,7 +1384,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[12]
+	mi := &file_quorate_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +1396,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[12]
+	mi := &file_quorate_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +1409,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StatRequest) GetPath() string {
@@ -1282,7 +1441,7 @@ type StatResponse struct {
 
 func (x *StatResponse) Reset() {
 	*x = StatResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[13]
+	mi := &file_quorate_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1294,7 +1453,7 @@ func (x *StatResponse) String() string {
 func (*StatResponse) ProtoMessage() {}
 
 func (x *StatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[13]
+	mi := &file_quorate_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1307,7 +1466,7 @@ func (x *StatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatResponse.ProtoReflect.Descriptor instead.
 func (*StatResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StatResponse) GetHeader() *Header {
@@ -1352,7 +1511,7 @@ type Directory struct {
 
 func (x *Directory) Reset() {
 	*x = Directory{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[14]
+	mi := &file_quorate_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1523,7 @@ func (x *Directory) String() string {
 func (*Directory) ProtoMessage() {}
 
 func (x *Directory) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[14]
+	mi := &file_quorate_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1536,7 @@ func (x *Directory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Directory.ProtoReflect.Descriptor instead.
 func (*Directory) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Directory) GetChildren() int64 {
@@ -1428,7 +1587,7 @@ type Compare struct {
 
 func (x *Compare) Reset() {
 	*x = Compare{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[15]
+	mi := &file_quorate_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1440,7 +1599,7 @@ func (x *Compare) String() string {
 func (*Compare) ProtoMessage() {}
 
 func (x *Compare) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[15]
+	mi := &file_quorate_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1453,7 +1612,7 @@ func (x *Compare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Compare.ProtoReflect.Descriptor instead.
 func (*Compare) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Compare) GetKey() []byte {
@@ -1604,7 +1763,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[16]
+	mi := &file_quorate_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1775,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[16]
+	mi := &file_quorate_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1788,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TxnRequest) GetId() *WriteId {
@@ -1691,7 +1850,7 @@ type TxnOp struct {
 
 func (x *TxnOp) Reset() {
 	*x = TxnOp{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[17]
+	mi := &file_quorate_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1703,7 +1862,7 @@ func (x *TxnOp) String() string {
 func (*TxnOp) ProtoMessage() {}
 
 func (x *TxnOp) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[17]
+	mi := &file_quorate_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1716,7 +1875,7 @@ func (x *TxnOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnOp.ProtoReflect.Descriptor instead.
 func (*TxnOp) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TxnOp) GetOp() isTxnOp_Op {
@@ -1823,7 +1982,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[18]
+	mi := &file_quorate_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1994,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[18]
+	mi := &file_quorate_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +2007,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TxnResponse) GetHeader() *Header {
@@ -1902,7 +2061,7 @@ type TxnOpResponse struct {
 
 func (x *TxnOpResponse) Reset() {
 	*x = TxnOpResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[19]
+	mi := &file_quorate_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1914,7 +2073,7 @@ func (x *TxnOpResponse) String() string {
 func (*TxnOpResponse) ProtoMessage() {}
 
 func (x *TxnOpResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[19]
+	mi := &file_quorate_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1927,7 +2086,7 @@ func (x *TxnOpResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnOpResponse.ProtoReflect.Descriptor instead.
 func (*TxnOpResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TxnOpResponse) GetResponse() isTxnOpResponse_Response {
@@ -2031,7 +2190,7 @@ type CopyRequest struct {
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[20]
+	mi := &file_quorate_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2202,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[20]
+	mi := &file_quorate_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2215,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CopyRequest) GetId() *WriteId {
@@ -2099,7 +2258,7 @@ type CopyResponse struct {
 
 func (x *CopyResponse) Reset() {
 	*x = CopyResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[21]
+	mi := &file_quorate_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2270,7 @@ func (x *CopyResponse) String() string {
 func (*CopyResponse) ProtoMessage() {}
 
 func (x *CopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[21]
+	mi := &file_quorate_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2283,7 @@ func (x *CopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyResponse.ProtoReflect.Descriptor instead.
 func (*CopyResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CopyResponse) GetHeader() *Header {
@@ -2161,7 +2320,7 @@ type MoveRequest struct {
 
 func (x *MoveRequest) Reset() {
 	*x = MoveRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[22]
+	mi := &file_quorate_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2332,7 @@ func (x *MoveRequest) String() string {
 func (*MoveRequest) ProtoMessage() {}
 
 func (x *MoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[22]
+	mi := &file_quorate_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2345,7 @@ func (x *MoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRequest.ProtoReflect.Descriptor instead.
 func (*MoveRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MoveRequest) GetId() *WriteId {
@@ -2229,7 +2388,7 @@ type MoveResponse struct {
 
 func (x *MoveResponse) Reset() {
 	*x = MoveResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[23]
+	mi := &file_quorate_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2241,7 +2400,7 @@ func (x *MoveResponse) String() string {
 func (*MoveResponse) ProtoMessage() {}
 
 func (x *MoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[23]
+	mi := &file_quorate_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2254,7 +2413,7 @@ func (x *MoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveResponse.ProtoReflect.Descriptor instead.
 func (*MoveResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MoveResponse) GetHeader() *Header {
@@ -2289,7 +2448,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[24]
+	mi := &file_quorate_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2460,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[24]
+	mi := &file_quorate_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2473,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CompactRequest) GetId() *WriteId {
@@ -2341,7 +2500,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[25]
+	mi := &file_quorate_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2512,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[25]
+	mi := &file_quorate_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2525,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CompactResponse) GetHeader() *Header {
@@ -2398,7 +2557,7 @@ type ListResponse_Child struct {
 
 func (x *ListResponse_Child) Reset() {
 	*x = ListResponse_Child{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[26]
+	mi := &file_quorate_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2569,7 @@ func (x *ListResponse_Child) String() string {
 func (*ListResponse_Child) ProtoMessage() {}
 
 func (x *ListResponse_Child) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[26]
+	mi := &file_quorate_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2452,6 +2611,68 @@ func (x *ListResponse_Child) GetKv() *KeyValue {
 		return x.Kv
 	}
 	return nil
+}
+
+type HistoryResponse_Version struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For a deletion, only `key` and `mod_revision` are set.
+	Kv      *KeyValue `protobuf:"bytes,1,opt,name=kv,proto3" json:"kv,omitempty"`
+	Deleted bool      `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// The size of the value, also with `keys_only`.
+	ValueBytes    uint64 `protobuf:"varint,3,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryResponse_Version) Reset() {
+	*x = HistoryResponse_Version{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryResponse_Version) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryResponse_Version) ProtoMessage() {}
+
+func (x *HistoryResponse_Version) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryResponse_Version.ProtoReflect.Descriptor instead.
+func (*HistoryResponse_Version) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{13, 0}
+}
+
+func (x *HistoryResponse_Version) GetKv() *KeyValue {
+	if x != nil {
+		return x.Kv
+	}
+	return nil
+}
+
+func (x *HistoryResponse_Version) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+func (x *HistoryResponse_Version) GetValueBytes() uint64 {
+	if x != nil {
+		return x.ValueBytes
+	}
+	return 0
 }
 
 var File_quorate_v1_kv_proto protoreflect.FileDescriptor
@@ -2540,7 +2761,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12&\n" +
 	"\x03kvs\x18\x02 \x03(\v2\x14.quorate.v1.KeyValueR\x03kvs\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
-	"\x05count\x18\x04 \x01(\x03R\x05count\"\xc0\x01\n" +
+	"\x05count\x18\x04 \x01(\x03R\x05count\"\xd6\x01\n" +
 	"\vListRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x16\n" +
@@ -2548,7 +2769,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\vwith_values\x18\x04 \x01(\bR\n" +
 	"withValues\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x03R\brevision\x12+\n" +
-	"\x04read\x18\x06 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xa1\x02\n" +
+	"\x04read\x18\x06 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\x12\x14\n" +
+	"\x05after\x18\a \x01(\tR\x05after\"\xa1\x02\n" +
 	"\fListResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12:\n" +
 	"\bchildren\x18\x02 \x03(\v2\x1e.quorate.v1.ListResponse.ChildR\bchildren\x12\x1f\n" +
@@ -2559,7 +2781,23 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x06is_key\x18\x02 \x01(\bR\x05isKey\x12!\n" +
 	"\fis_directory\x18\x03 \x01(\bR\visDirectory\x12)\n" +
 	"\x02kv\x18\x04 \x01(\v2\x14.quorate.v1.KeyValueH\x00R\x02kv\x88\x01\x01B\x05\n" +
-	"\x03_kv\"N\n" +
+	"\x03_kv\"\xab\x01\n" +
+	"\x0eHistoryRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
+	"\x0fbefore_revision\x18\x02 \x01(\x03R\x0ebeforeRevision\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1b\n" +
+	"\tkeys_only\x18\x04 \x01(\bR\bkeysOnly\x12+\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xa9\x02\n" +
+	"\x0fHistoryResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12?\n" +
+	"\bversions\x18\x02 \x03(\v2#.quorate.v1.HistoryResponse.VersionR\bversions\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12)\n" +
+	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x1aj\n" +
+	"\aVersion\x12$\n" +
+	"\x02kv\x18\x01 \x01(\v2\x14.quorate.v1.KeyValueR\x02kv\x12\x18\n" +
+	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x1f\n" +
+	"\vvalue_bytes\x18\x03 \x01(\x04R\n" +
+	"valueBytes\"N\n" +
 	"\vStatRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12+\n" +
 	"\x04read\x18\x02 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xd5\x01\n" +
@@ -2648,7 +2886,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"Z\n" +
 	"\x0fCompactResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xdb\x04\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\x9f\x05\n" +
 	"\x02Kv\x126\n" +
 	"\x03Get\x12\x16.quorate.v1.GetRequest\x1a\x17.quorate.v1.GetResponse\x126\n" +
 	"\x03Put\x12\x16.quorate.v1.PutRequest\x1a\x17.quorate.v1.PutResponse\x12?\n" +
@@ -2659,6 +2897,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x03Txn\x12\x16.quorate.v1.TxnRequest\x1a\x17.quorate.v1.TxnResponse\x129\n" +
 	"\x04Copy\x12\x17.quorate.v1.CopyRequest\x1a\x18.quorate.v1.CopyResponse\x129\n" +
 	"\x04Move\x12\x17.quorate.v1.MoveRequest\x1a\x18.quorate.v1.MoveResponse\x12B\n" +
+	"\aHistory\x12\x1a.quorate.v1.HistoryRequest\x1a\x1b.quorate.v1.HistoryResponse\x12B\n" +
 	"\aCompact\x12\x1a.quorate.v1.CompactRequest\x1a\x1b.quorate.v1.CompactResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
@@ -2676,120 +2915,129 @@ func file_quorate_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_quorate_v1_kv_proto_goTypes = []any{
-	(DeleteRequest_Scope)(0),   // 0: quorate.v1.DeleteRequest.Scope
-	(RangeRequest_Order)(0),    // 1: quorate.v1.RangeRequest.Order
-	(Compare_Relation)(0),      // 2: quorate.v1.Compare.Relation
-	(*GetRequest)(nil),         // 3: quorate.v1.GetRequest
-	(*GetResponse)(nil),        // 4: quorate.v1.GetResponse
-	(*Expect)(nil),             // 5: quorate.v1.Expect
-	(*Fence)(nil),              // 6: quorate.v1.Fence
-	(*PutRequest)(nil),         // 7: quorate.v1.PutRequest
-	(*PutResponse)(nil),        // 8: quorate.v1.PutResponse
-	(*DeleteRequest)(nil),      // 9: quorate.v1.DeleteRequest
-	(*DeleteResponse)(nil),     // 10: quorate.v1.DeleteResponse
-	(*RangeRequest)(nil),       // 11: quorate.v1.RangeRequest
-	(*RangeResponse)(nil),      // 12: quorate.v1.RangeResponse
-	(*ListRequest)(nil),        // 13: quorate.v1.ListRequest
-	(*ListResponse)(nil),       // 14: quorate.v1.ListResponse
-	(*StatRequest)(nil),        // 15: quorate.v1.StatRequest
-	(*StatResponse)(nil),       // 16: quorate.v1.StatResponse
-	(*Directory)(nil),          // 17: quorate.v1.Directory
-	(*Compare)(nil),            // 18: quorate.v1.Compare
-	(*TxnRequest)(nil),         // 19: quorate.v1.TxnRequest
-	(*TxnOp)(nil),              // 20: quorate.v1.TxnOp
-	(*TxnResponse)(nil),        // 21: quorate.v1.TxnResponse
-	(*TxnOpResponse)(nil),      // 22: quorate.v1.TxnOpResponse
-	(*CopyRequest)(nil),        // 23: quorate.v1.CopyRequest
-	(*CopyResponse)(nil),       // 24: quorate.v1.CopyResponse
-	(*MoveRequest)(nil),        // 25: quorate.v1.MoveRequest
-	(*MoveResponse)(nil),       // 26: quorate.v1.MoveResponse
-	(*CompactRequest)(nil),     // 27: quorate.v1.CompactRequest
-	(*CompactResponse)(nil),    // 28: quorate.v1.CompactResponse
-	(*ListResponse_Child)(nil), // 29: quorate.v1.ListResponse.Child
-	(*ReadOptions)(nil),        // 30: quorate.v1.ReadOptions
-	(*Header)(nil),             // 31: quorate.v1.Header
-	(*KeyValue)(nil),           // 32: quorate.v1.KeyValue
-	(*WriteId)(nil),            // 33: quorate.v1.WriteId
+	(DeleteRequest_Scope)(0),        // 0: quorate.v1.DeleteRequest.Scope
+	(RangeRequest_Order)(0),         // 1: quorate.v1.RangeRequest.Order
+	(Compare_Relation)(0),           // 2: quorate.v1.Compare.Relation
+	(*GetRequest)(nil),              // 3: quorate.v1.GetRequest
+	(*GetResponse)(nil),             // 4: quorate.v1.GetResponse
+	(*Expect)(nil),                  // 5: quorate.v1.Expect
+	(*Fence)(nil),                   // 6: quorate.v1.Fence
+	(*PutRequest)(nil),              // 7: quorate.v1.PutRequest
+	(*PutResponse)(nil),             // 8: quorate.v1.PutResponse
+	(*DeleteRequest)(nil),           // 9: quorate.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 10: quorate.v1.DeleteResponse
+	(*RangeRequest)(nil),            // 11: quorate.v1.RangeRequest
+	(*RangeResponse)(nil),           // 12: quorate.v1.RangeResponse
+	(*ListRequest)(nil),             // 13: quorate.v1.ListRequest
+	(*ListResponse)(nil),            // 14: quorate.v1.ListResponse
+	(*HistoryRequest)(nil),          // 15: quorate.v1.HistoryRequest
+	(*HistoryResponse)(nil),         // 16: quorate.v1.HistoryResponse
+	(*StatRequest)(nil),             // 17: quorate.v1.StatRequest
+	(*StatResponse)(nil),            // 18: quorate.v1.StatResponse
+	(*Directory)(nil),               // 19: quorate.v1.Directory
+	(*Compare)(nil),                 // 20: quorate.v1.Compare
+	(*TxnRequest)(nil),              // 21: quorate.v1.TxnRequest
+	(*TxnOp)(nil),                   // 22: quorate.v1.TxnOp
+	(*TxnResponse)(nil),             // 23: quorate.v1.TxnResponse
+	(*TxnOpResponse)(nil),           // 24: quorate.v1.TxnOpResponse
+	(*CopyRequest)(nil),             // 25: quorate.v1.CopyRequest
+	(*CopyResponse)(nil),            // 26: quorate.v1.CopyResponse
+	(*MoveRequest)(nil),             // 27: quorate.v1.MoveRequest
+	(*MoveResponse)(nil),            // 28: quorate.v1.MoveResponse
+	(*CompactRequest)(nil),          // 29: quorate.v1.CompactRequest
+	(*CompactResponse)(nil),         // 30: quorate.v1.CompactResponse
+	(*ListResponse_Child)(nil),      // 31: quorate.v1.ListResponse.Child
+	(*HistoryResponse_Version)(nil), // 32: quorate.v1.HistoryResponse.Version
+	(*ReadOptions)(nil),             // 33: quorate.v1.ReadOptions
+	(*Header)(nil),                  // 34: quorate.v1.Header
+	(*KeyValue)(nil),                // 35: quorate.v1.KeyValue
+	(*WriteId)(nil),                 // 36: quorate.v1.WriteId
 }
 var file_quorate_v1_kv_proto_depIdxs = []int32{
-	30, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
-	31, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
-	32, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
-	33, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
+	33, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
+	34, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
+	35, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
+	36, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
 	5,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
 	6,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
-	31, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
-	32, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
-	33, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
+	34, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
+	35, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
+	36, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
 	0,  // 9: quorate.v1.DeleteRequest.scope:type_name -> quorate.v1.DeleteRequest.Scope
 	5,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
 	6,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
-	31, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
-	32, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
+	34, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
+	35, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
 	1,  // 14: quorate.v1.RangeRequest.order:type_name -> quorate.v1.RangeRequest.Order
-	30, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
-	31, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
-	32, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
-	30, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
-	31, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
-	29, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
-	30, // 21: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
-	31, // 22: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
-	32, // 23: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
-	17, // 24: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
-	2,  // 25: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
-	33, // 26: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
-	18, // 27: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
-	20, // 28: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
-	20, // 29: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
-	30, // 30: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
-	6,  // 31: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
-	3,  // 32: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
-	11, // 33: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
-	7,  // 34: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
-	9,  // 35: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
-	19, // 36: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
-	31, // 37: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
-	22, // 38: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
-	4,  // 39: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
-	12, // 40: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
-	8,  // 41: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
-	10, // 42: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
-	21, // 43: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
-	33, // 44: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
-	31, // 45: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
-	33, // 46: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
-	31, // 47: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
-	33, // 48: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
-	31, // 49: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
-	32, // 50: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
-	3,  // 51: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
-	7,  // 52: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
-	9,  // 53: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
-	11, // 54: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
-	13, // 55: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
-	15, // 56: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
-	19, // 57: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
-	23, // 58: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
-	25, // 59: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
-	27, // 60: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
-	4,  // 61: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
-	8,  // 62: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
-	10, // 63: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
-	12, // 64: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
-	14, // 65: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
-	16, // 66: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
-	21, // 67: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
-	24, // 68: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
-	26, // 69: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
-	28, // 70: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
-	61, // [61:71] is the sub-list for method output_type
-	51, // [51:61] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	33, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
+	34, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
+	35, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
+	33, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
+	34, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
+	31, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
+	33, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
+	34, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
+	32, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
+	33, // 24: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
+	34, // 25: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
+	35, // 26: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
+	19, // 27: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
+	2,  // 28: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
+	36, // 29: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
+	20, // 30: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
+	22, // 31: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
+	22, // 32: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
+	33, // 33: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
+	6,  // 34: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
+	3,  // 35: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
+	11, // 36: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
+	7,  // 37: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
+	9,  // 38: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
+	21, // 39: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
+	34, // 40: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
+	24, // 41: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
+	4,  // 42: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
+	12, // 43: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
+	8,  // 44: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
+	10, // 45: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
+	23, // 46: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
+	36, // 47: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
+	34, // 48: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
+	36, // 49: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
+	34, // 50: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
+	36, // 51: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
+	34, // 52: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
+	35, // 53: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
+	35, // 54: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
+	3,  // 55: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
+	7,  // 56: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
+	9,  // 57: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
+	11, // 58: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
+	13, // 59: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
+	17, // 60: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
+	21, // 61: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
+	25, // 62: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
+	27, // 63: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
+	15, // 64: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
+	29, // 65: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
+	4,  // 66: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
+	8,  // 67: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
+	10, // 68: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
+	12, // 69: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
+	14, // 70: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
+	18, // 71: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
+	23, // 72: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
+	26, // 73: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
+	28, // 74: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
+	16, // 75: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
+	30, // 76: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
+	66, // [66:77] is the sub-list for method output_type
+	55, // [55:66] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_kv_proto_init() }
@@ -2810,8 +3058,8 @@ func file_quorate_v1_kv_proto_init() {
 		(*PutRequest_KeepLease)(nil),
 	}
 	file_quorate_v1_kv_proto_msgTypes[5].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[13].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[15].OneofWrappers = []any{
+	file_quorate_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[17].OneofWrappers = []any{
 		(*Compare_Version)(nil),
 		(*Compare_CreateRevision)(nil),
 		(*Compare_ModRevision)(nil),
@@ -2819,28 +3067,28 @@ func file_quorate_v1_kv_proto_init() {
 		(*Compare_Value)(nil),
 		(*Compare_Exists)(nil),
 	}
-	file_quorate_v1_kv_proto_msgTypes[17].OneofWrappers = []any{
+	file_quorate_v1_kv_proto_msgTypes[19].OneofWrappers = []any{
 		(*TxnOp_Get)(nil),
 		(*TxnOp_Range)(nil),
 		(*TxnOp_Put)(nil),
 		(*TxnOp_Delete)(nil),
 		(*TxnOp_Txn)(nil),
 	}
-	file_quorate_v1_kv_proto_msgTypes[19].OneofWrappers = []any{
+	file_quorate_v1_kv_proto_msgTypes[21].OneofWrappers = []any{
 		(*TxnOpResponse_Get)(nil),
 		(*TxnOpResponse_Range)(nil),
 		(*TxnOpResponse_Put)(nil),
 		(*TxnOpResponse_Delete)(nil),
 		(*TxnOpResponse_Txn)(nil),
 	}
-	file_quorate_v1_kv_proto_msgTypes[26].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_kv_proto_rawDesc), len(file_quorate_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   27,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

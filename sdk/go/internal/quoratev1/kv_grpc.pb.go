@@ -32,6 +32,7 @@ const (
 	Kv_Txn_FullMethodName     = "/quorate.v1.Kv/Txn"
 	Kv_Copy_FullMethodName    = "/quorate.v1.Kv/Copy"
 	Kv_Move_FullMethodName    = "/quorate.v1.Kv/Move"
+	Kv_History_FullMethodName = "/quorate.v1.Kv/History"
 	Kv_Compact_FullMethodName = "/quorate.v1.Kv/Compact"
 )
 
@@ -55,6 +56,8 @@ type KvClient interface {
 	Copy(ctx context.Context, in *CopyRequest, opts ...grpc.CallOption) (*CopyResponse, error)
 	// The same, and deletes the source in this revision.
 	Move(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*MoveResponse, error)
+	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
+	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
 	// Removes history before a revision.
 	Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error)
 }
@@ -157,6 +160,16 @@ func (c *kvClient) Move(ctx context.Context, in *MoveRequest, opts ...grpc.CallO
 	return out, nil
 }
 
+func (c *kvClient) History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HistoryResponse)
+	err := c.cc.Invoke(ctx, Kv_History_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kvClient) Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CompactResponse)
@@ -187,6 +200,8 @@ type KvServer interface {
 	Copy(context.Context, *CopyRequest) (*CopyResponse, error)
 	// The same, and deletes the source in this revision.
 	Move(context.Context, *MoveRequest) (*MoveResponse, error)
+	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
+	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
 	// Removes history before a revision.
 	Compact(context.Context, *CompactRequest) (*CompactResponse, error)
 	mustEmbedUnimplementedKvServer()
@@ -225,6 +240,9 @@ func (UnimplementedKvServer) Copy(context.Context, *CopyRequest) (*CopyResponse,
 }
 func (UnimplementedKvServer) Move(context.Context, *MoveRequest) (*MoveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedKvServer) History(context.Context, *HistoryRequest) (*HistoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method History not implemented")
 }
 func (UnimplementedKvServer) Compact(context.Context, *CompactRequest) (*CompactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Compact not implemented")
@@ -412,6 +430,24 @@ func _Kv_Move_Handler(srv interface{}, ctx context.Context, dec func(interface{}
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Kv_History_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).History(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Kv_History_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).History(ctx, req.(*HistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Kv_Compact_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CompactRequest)
 	if err := dec(in); err != nil {
@@ -472,6 +508,10 @@ var Kv_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Move",
 			Handler:    _Kv_Move_Handler,
+		},
+		{
+			MethodName: "History",
+			Handler:    _Kv_History_Handler,
 		},
 		{
 			MethodName: "Compact",

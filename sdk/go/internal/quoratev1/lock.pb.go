@@ -671,6 +671,148 @@ func (x *DescribeLockResponse) GetWaiting() uint64 {
 	return 0
 }
 
+type ListLocksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only names that begin with these bytes.
+	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Begin after this name. For the next page, pass the last name of the page before.
+	After []byte `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	// The largest number of locks, at most 1 000. 0 means 100.
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The largest number of waiters of each lock, at most 100. 0 means 10.
+	WaitersMax    uint32       `protobuf:"varint,4,opt,name=waiters_max,json=waitersMax,proto3" json:"waiters_max,omitempty"`
+	Read          *ReadOptions `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLocksRequest) Reset() {
+	*x = ListLocksRequest{}
+	mi := &file_quorate_v1_lock_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLocksRequest) ProtoMessage() {}
+
+func (x *ListLocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_lock_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLocksRequest.ProtoReflect.Descriptor instead.
+func (*ListLocksRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListLocksRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *ListLocksRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *ListLocksRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListLocksRequest) GetWaitersMax() uint32 {
+	if x != nil {
+		return x.WaitersMax
+	}
+	return 0
+}
+
+func (x *ListLocksRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+type ListLocksResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// In byte order of their names.
+	Locks []*ListLocksResponse_Entry `protobuf:"bytes,2,rep,name=locks,proto3" json:"locks,omitempty"`
+	// More locks follow.
+	More          bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLocksResponse) Reset() {
+	*x = ListLocksResponse{}
+	mi := &file_quorate_v1_lock_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLocksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLocksResponse) ProtoMessage() {}
+
+func (x *ListLocksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_lock_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLocksResponse.ProtoReflect.Descriptor instead.
+func (*ListLocksResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListLocksResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ListLocksResponse) GetLocks() []*ListLocksResponse_Entry {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
+func (x *ListLocksResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
 type Contender struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -693,7 +835,7 @@ type Contender struct {
 
 func (x *Contender) Reset() {
 	*x = Contender{}
-	mi := &file_quorate_v1_lock_proto_msgTypes[8]
+	mi := &file_quorate_v1_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +847,7 @@ func (x *Contender) String() string {
 func (*Contender) ProtoMessage() {}
 
 func (x *Contender) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_lock_proto_msgTypes[8]
+	mi := &file_quorate_v1_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +860,7 @@ func (x *Contender) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Contender.ProtoReflect.Descriptor instead.
 func (*Contender) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{8}
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Contender) GetKey() []byte {
@@ -805,7 +947,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_quorate_v1_lock_proto_msgTypes[9]
+	mi := &file_quorate_v1_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -817,7 +959,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_lock_proto_msgTypes[9]
+	mi := &file_quorate_v1_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -830,7 +972,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{9}
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ForceReleaseRequest) GetName() []byte {
@@ -894,7 +1036,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_quorate_v1_lock_proto_msgTypes[10]
+	mi := &file_quorate_v1_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1048,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_lock_proto_msgTypes[10]
+	mi := &file_quorate_v1_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1061,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{10}
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ForceReleaseResponse) GetHeader() *Header {
@@ -932,6 +1074,94 @@ func (x *ForceReleaseResponse) GetHeader() *Header {
 func (x *ForceReleaseResponse) GetReleased() *Contender {
 	if x != nil {
 		return x.Released
+	}
+	return nil
+}
+
+type ListLocksResponse_Entry struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Holders []*Contender           `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	// In the order of the queue.
+	Waiters []*Contender `protobuf:"bytes,3,rep,name=waiters,proto3" json:"waiters,omitempty"`
+	// The number of all waiters.
+	Waiting uint64 `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The first contender has a value that no lock writes. An election whose leader has an empty value looks like a lock.
+	IsElection bool `protobuf:"varint,5,opt,name=is_election,json=isElection,proto3" json:"is_election,omitempty"`
+	// For an election: the first 1 024 bytes of the leader's value.
+	LeaderValue   []byte `protobuf:"bytes,6,opt,name=leader_value,json=leaderValue,proto3" json:"leader_value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLocksResponse_Entry) Reset() {
+	*x = ListLocksResponse_Entry{}
+	mi := &file_quorate_v1_lock_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLocksResponse_Entry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLocksResponse_Entry) ProtoMessage() {}
+
+func (x *ListLocksResponse_Entry) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_lock_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLocksResponse_Entry.ProtoReflect.Descriptor instead.
+func (*ListLocksResponse_Entry) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{9, 0}
+}
+
+func (x *ListLocksResponse_Entry) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *ListLocksResponse_Entry) GetHolders() []*Contender {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+func (x *ListLocksResponse_Entry) GetWaiters() []*Contender {
+	if x != nil {
+		return x.Waiters
+	}
+	return nil
+}
+
+func (x *ListLocksResponse_Entry) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *ListLocksResponse_Entry) GetIsElection() bool {
+	if x != nil {
+		return x.IsElection
+	}
+	return false
+}
+
+func (x *ListLocksResponse_Entry) GetLeaderValue() []byte {
+	if x != nil {
+		return x.LeaderValue
 	}
 	return nil
 }
@@ -992,7 +1222,26 @@ const file_quorate_v1_lock_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12/\n" +
 	"\aholders\x18\x02 \x03(\v2\x15.quorate.v1.ContenderR\aholders\x12/\n" +
 	"\awaiters\x18\x03 \x03(\v2\x15.quorate.v1.ContenderR\awaiters\x12\x18\n" +
-	"\awaiting\x18\x04 \x01(\x04R\awaiting\"\x80\x03\n" +
+	"\awaiting\x18\x04 \x01(\x04R\awaiting\"\xa4\x01\n" +
+	"\x10ListLocksRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1f\n" +
+	"\vwaiters_max\x18\x04 \x01(\rR\n" +
+	"waitersMax\x12+\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xec\x02\n" +
+	"\x11ListLocksResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x129\n" +
+	"\x05locks\x18\x02 \x03(\v2#.quorate.v1.ListLocksResponse.EntryR\x05locks\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x1a\xdb\x01\n" +
+	"\x05Entry\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12/\n" +
+	"\aholders\x18\x02 \x03(\v2\x15.quorate.v1.ContenderR\aholders\x12/\n" +
+	"\awaiters\x18\x03 \x03(\v2\x15.quorate.v1.ContenderR\awaiters\x12\x18\n" +
+	"\awaiting\x18\x04 \x01(\x04R\awaiting\x12\x1f\n" +
+	"\vis_election\x18\x05 \x01(\bR\n" +
+	"isElection\x12!\n" +
+	"\fleader_value\x18\x06 \x01(\fR\vleaderValue\"\x80\x03\n" +
 	"\tContender\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x19\n" +
 	"\blease_id\x18\x02 \x01(\x03R\aleaseId\x12(\n" +
@@ -1022,12 +1271,13 @@ const file_quorate_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"\x06SHARED\x10\x01\x12\n" +
 	"\n" +
-	"\x06PERMIT\x10\x022\xfa\x02\n" +
+	"\x06PERMIT\x10\x022\xbf\x03\n" +
 	"\x04Lock\x12B\n" +
 	"\aAcquire\x12\x1a.quorate.v1.AcquireRequest\x1a\x1b.quorate.v1.AcquireResponse\x12B\n" +
 	"\aRelease\x12\x1a.quorate.v1.ReleaseRequest\x1a\x1b.quorate.v1.ReleaseResponse\x12H\n" +
 	"\tDowngrade\x12\x1c.quorate.v1.DowngradeRequest\x1a\x1d.quorate.v1.DowngradeResponse\x12M\n" +
-	"\bDescribe\x12\x1f.quorate.v1.DescribeLockRequest\x1a .quorate.v1.DescribeLockResponse\x12Q\n" +
+	"\bDescribe\x12\x1f.quorate.v1.DescribeLockRequest\x1a .quorate.v1.DescribeLockResponse\x12C\n" +
+	"\x04List\x12\x1c.quorate.v1.ListLocksRequest\x1a\x1d.quorate.v1.ListLocksResponse\x12Q\n" +
 	"\fForceRelease\x12\x1f.quorate.v1.ForceReleaseRequest\x1a .quorate.v1.ForceReleaseResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
@@ -1045,54 +1295,64 @@ func file_quorate_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quorate_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_quorate_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_quorate_v1_lock_proto_goTypes = []any{
-	(LockMode)(0),                // 0: quorate.v1.LockMode
-	(*AcquireRequest)(nil),       // 1: quorate.v1.AcquireRequest
-	(*AcquireResponse)(nil),      // 2: quorate.v1.AcquireResponse
-	(*ReleaseRequest)(nil),       // 3: quorate.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),      // 4: quorate.v1.ReleaseResponse
-	(*DowngradeRequest)(nil),     // 5: quorate.v1.DowngradeRequest
-	(*DowngradeResponse)(nil),    // 6: quorate.v1.DowngradeResponse
-	(*DescribeLockRequest)(nil),  // 7: quorate.v1.DescribeLockRequest
-	(*DescribeLockResponse)(nil), // 8: quorate.v1.DescribeLockResponse
-	(*Contender)(nil),            // 9: quorate.v1.Contender
-	(*ForceReleaseRequest)(nil),  // 10: quorate.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil), // 11: quorate.v1.ForceReleaseResponse
-	nil,                          // 12: quorate.v1.AcquireRequest.MetadataEntry
-	nil,                          // 13: quorate.v1.Contender.MetadataEntry
-	(*Header)(nil),               // 14: quorate.v1.Header
-	(*ReadOptions)(nil),          // 15: quorate.v1.ReadOptions
+	(LockMode)(0),                   // 0: quorate.v1.LockMode
+	(*AcquireRequest)(nil),          // 1: quorate.v1.AcquireRequest
+	(*AcquireResponse)(nil),         // 2: quorate.v1.AcquireResponse
+	(*ReleaseRequest)(nil),          // 3: quorate.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),         // 4: quorate.v1.ReleaseResponse
+	(*DowngradeRequest)(nil),        // 5: quorate.v1.DowngradeRequest
+	(*DowngradeResponse)(nil),       // 6: quorate.v1.DowngradeResponse
+	(*DescribeLockRequest)(nil),     // 7: quorate.v1.DescribeLockRequest
+	(*DescribeLockResponse)(nil),    // 8: quorate.v1.DescribeLockResponse
+	(*ListLocksRequest)(nil),        // 9: quorate.v1.ListLocksRequest
+	(*ListLocksResponse)(nil),       // 10: quorate.v1.ListLocksResponse
+	(*Contender)(nil),               // 11: quorate.v1.Contender
+	(*ForceReleaseRequest)(nil),     // 12: quorate.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),    // 13: quorate.v1.ForceReleaseResponse
+	nil,                             // 14: quorate.v1.AcquireRequest.MetadataEntry
+	(*ListLocksResponse_Entry)(nil), // 15: quorate.v1.ListLocksResponse.Entry
+	nil,                             // 16: quorate.v1.Contender.MetadataEntry
+	(*Header)(nil),                  // 17: quorate.v1.Header
+	(*ReadOptions)(nil),             // 18: quorate.v1.ReadOptions
 }
 var file_quorate_v1_lock_proto_depIdxs = []int32{
 	0,  // 0: quorate.v1.AcquireRequest.mode:type_name -> quorate.v1.LockMode
-	12, // 1: quorate.v1.AcquireRequest.metadata:type_name -> quorate.v1.AcquireRequest.MetadataEntry
-	14, // 2: quorate.v1.AcquireResponse.header:type_name -> quorate.v1.Header
-	14, // 3: quorate.v1.ReleaseResponse.header:type_name -> quorate.v1.Header
-	14, // 4: quorate.v1.DowngradeResponse.header:type_name -> quorate.v1.Header
-	15, // 5: quorate.v1.DescribeLockRequest.read:type_name -> quorate.v1.ReadOptions
-	14, // 6: quorate.v1.DescribeLockResponse.header:type_name -> quorate.v1.Header
-	9,  // 7: quorate.v1.DescribeLockResponse.holders:type_name -> quorate.v1.Contender
-	9,  // 8: quorate.v1.DescribeLockResponse.waiters:type_name -> quorate.v1.Contender
-	0,  // 9: quorate.v1.Contender.mode:type_name -> quorate.v1.LockMode
-	13, // 10: quorate.v1.Contender.metadata:type_name -> quorate.v1.Contender.MetadataEntry
-	14, // 11: quorate.v1.ForceReleaseResponse.header:type_name -> quorate.v1.Header
-	9,  // 12: quorate.v1.ForceReleaseResponse.released:type_name -> quorate.v1.Contender
-	1,  // 13: quorate.v1.Lock.Acquire:input_type -> quorate.v1.AcquireRequest
-	3,  // 14: quorate.v1.Lock.Release:input_type -> quorate.v1.ReleaseRequest
-	5,  // 15: quorate.v1.Lock.Downgrade:input_type -> quorate.v1.DowngradeRequest
-	7,  // 16: quorate.v1.Lock.Describe:input_type -> quorate.v1.DescribeLockRequest
-	10, // 17: quorate.v1.Lock.ForceRelease:input_type -> quorate.v1.ForceReleaseRequest
-	2,  // 18: quorate.v1.Lock.Acquire:output_type -> quorate.v1.AcquireResponse
-	4,  // 19: quorate.v1.Lock.Release:output_type -> quorate.v1.ReleaseResponse
-	6,  // 20: quorate.v1.Lock.Downgrade:output_type -> quorate.v1.DowngradeResponse
-	8,  // 21: quorate.v1.Lock.Describe:output_type -> quorate.v1.DescribeLockResponse
-	11, // 22: quorate.v1.Lock.ForceRelease:output_type -> quorate.v1.ForceReleaseResponse
-	18, // [18:23] is the sub-list for method output_type
-	13, // [13:18] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	14, // 1: quorate.v1.AcquireRequest.metadata:type_name -> quorate.v1.AcquireRequest.MetadataEntry
+	17, // 2: quorate.v1.AcquireResponse.header:type_name -> quorate.v1.Header
+	17, // 3: quorate.v1.ReleaseResponse.header:type_name -> quorate.v1.Header
+	17, // 4: quorate.v1.DowngradeResponse.header:type_name -> quorate.v1.Header
+	18, // 5: quorate.v1.DescribeLockRequest.read:type_name -> quorate.v1.ReadOptions
+	17, // 6: quorate.v1.DescribeLockResponse.header:type_name -> quorate.v1.Header
+	11, // 7: quorate.v1.DescribeLockResponse.holders:type_name -> quorate.v1.Contender
+	11, // 8: quorate.v1.DescribeLockResponse.waiters:type_name -> quorate.v1.Contender
+	18, // 9: quorate.v1.ListLocksRequest.read:type_name -> quorate.v1.ReadOptions
+	17, // 10: quorate.v1.ListLocksResponse.header:type_name -> quorate.v1.Header
+	15, // 11: quorate.v1.ListLocksResponse.locks:type_name -> quorate.v1.ListLocksResponse.Entry
+	0,  // 12: quorate.v1.Contender.mode:type_name -> quorate.v1.LockMode
+	16, // 13: quorate.v1.Contender.metadata:type_name -> quorate.v1.Contender.MetadataEntry
+	17, // 14: quorate.v1.ForceReleaseResponse.header:type_name -> quorate.v1.Header
+	11, // 15: quorate.v1.ForceReleaseResponse.released:type_name -> quorate.v1.Contender
+	11, // 16: quorate.v1.ListLocksResponse.Entry.holders:type_name -> quorate.v1.Contender
+	11, // 17: quorate.v1.ListLocksResponse.Entry.waiters:type_name -> quorate.v1.Contender
+	1,  // 18: quorate.v1.Lock.Acquire:input_type -> quorate.v1.AcquireRequest
+	3,  // 19: quorate.v1.Lock.Release:input_type -> quorate.v1.ReleaseRequest
+	5,  // 20: quorate.v1.Lock.Downgrade:input_type -> quorate.v1.DowngradeRequest
+	7,  // 21: quorate.v1.Lock.Describe:input_type -> quorate.v1.DescribeLockRequest
+	9,  // 22: quorate.v1.Lock.List:input_type -> quorate.v1.ListLocksRequest
+	12, // 23: quorate.v1.Lock.ForceRelease:input_type -> quorate.v1.ForceReleaseRequest
+	2,  // 24: quorate.v1.Lock.Acquire:output_type -> quorate.v1.AcquireResponse
+	4,  // 25: quorate.v1.Lock.Release:output_type -> quorate.v1.ReleaseResponse
+	6,  // 26: quorate.v1.Lock.Downgrade:output_type -> quorate.v1.DowngradeResponse
+	8,  // 27: quorate.v1.Lock.Describe:output_type -> quorate.v1.DescribeLockResponse
+	10, // 28: quorate.v1.Lock.List:output_type -> quorate.v1.ListLocksResponse
+	13, // 29: quorate.v1.Lock.ForceRelease:output_type -> quorate.v1.ForceReleaseResponse
+	24, // [24:30] is the sub-list for method output_type
+	18, // [18:24] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_lock_proto_init() }
@@ -1101,18 +1361,18 @@ func file_quorate_v1_lock_proto_init() {
 		return
 	}
 	file_quorate_v1_common_proto_init()
-	file_quorate_v1_lock_proto_msgTypes[9].OneofWrappers = []any{
+	file_quorate_v1_lock_proto_msgTypes[11].OneofWrappers = []any{
 		(*ForceReleaseRequest_Token)(nil),
 		(*ForceReleaseRequest_Key)(nil),
 	}
-	file_quorate_v1_lock_proto_msgTypes[10].OneofWrappers = []any{}
+	file_quorate_v1_lock_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_lock_proto_rawDesc), len(file_quorate_v1_lock_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,6 +28,7 @@ const (
 	Lock_Release_FullMethodName      = "/quorate.v1.Lock/Release"
 	Lock_Downgrade_FullMethodName    = "/quorate.v1.Lock/Downgrade"
 	Lock_Describe_FullMethodName     = "/quorate.v1.Lock/Describe"
+	Lock_List_FullMethodName         = "/quorate.v1.Lock/List"
 	Lock_ForceRelease_FullMethodName = "/quorate.v1.Lock/ForceRelease"
 )
 
@@ -47,6 +48,8 @@ type LockClient interface {
 	Downgrade(ctx context.Context, in *DowngradeRequest, opts ...grpc.CallOption) (*DowngradeResponse, error)
 	// Lists the holders and the waiters.
 	Describe(ctx context.Context, in *DescribeLockRequest, opts ...grpc.CallOption) (*DescribeLockResponse, error)
+	// Lists the locks and elections that have a contender, and that the caller may read. It looks at every key of a lease.
+	List(ctx context.Context, in *ListLocksRequest, opts ...grpc.CallOption) (*ListLocksResponse, error)
 	// Removes a holder or a waiter. This is for operators: the old holder may still be working.
 	ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error)
 }
@@ -99,6 +102,16 @@ func (c *lockClient) Describe(ctx context.Context, in *DescribeLockRequest, opts
 	return out, nil
 }
 
+func (c *lockClient) List(ctx context.Context, in *ListLocksRequest, opts ...grpc.CallOption) (*ListLocksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListLocksResponse)
+	err := c.cc.Invoke(ctx, Lock_List_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockClient) ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ForceReleaseResponse)
@@ -125,6 +138,8 @@ type LockServer interface {
 	Downgrade(context.Context, *DowngradeRequest) (*DowngradeResponse, error)
 	// Lists the holders and the waiters.
 	Describe(context.Context, *DescribeLockRequest) (*DescribeLockResponse, error)
+	// Lists the locks and elections that have a contender, and that the caller may read. It looks at every key of a lease.
+	List(context.Context, *ListLocksRequest) (*ListLocksResponse, error)
 	// Removes a holder or a waiter. This is for operators: the old holder may still be working.
 	ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error)
 	mustEmbedUnimplementedLockServer()
@@ -148,6 +163,9 @@ func (UnimplementedLockServer) Downgrade(context.Context, *DowngradeRequest) (*D
 }
 func (UnimplementedLockServer) Describe(context.Context, *DescribeLockRequest) (*DescribeLockResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Describe not implemented")
+}
+func (UnimplementedLockServer) List(context.Context, *ListLocksRequest) (*ListLocksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method List not implemented")
 }
 func (UnimplementedLockServer) ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ForceRelease not implemented")
@@ -245,6 +263,24 @@ func _Lock_Describe_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Lock_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListLocksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).List(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_List_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).List(ctx, req.(*ListLocksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Lock_ForceRelease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ForceReleaseRequest)
 	if err := dec(in); err != nil {
@@ -285,6 +321,10 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Describe",
 			Handler:    _Lock_Describe_Handler,
+		},
+		{
+			MethodName: "List",
+			Handler:    _Lock_List_Handler,
 		},
 		{
 			MethodName: "ForceRelease",

@@ -24,6 +24,14 @@ class DigestResponse(_message.Message):
     log_index: int
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ..., digest: _Optional[int] = ...) -> None: ...
 
+class Latencies(_message.Message):
+    __slots__ = ["bounds_us", "counts"]
+    BOUNDS_US_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    bounds_us: _containers.RepeatedScalarFieldContainer[int]
+    counts: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, bounds_us: _Optional[_Iterable[int]] = ..., counts: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class MeasureDiskRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
@@ -33,6 +41,63 @@ class MeasureDiskResponse(_message.Message):
     SYNC_US_FIELD_NUMBER: _ClassVar[int]
     sync_us: int
     def __init__(self, sync_us: _Optional[int] = ...) -> None: ...
+
+class MemberReport(_message.Message):
+    __slots__ = ["alarms", "applied_index", "committed_index", "disk_free_bytes", "disk_reserve_bytes", "leader_id", "log_bytes", "now_unix_ms", "quota_bytes", "reads", "revision", "store_bytes", "version", "watches", "writes"]
+    ALARMS_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_RESERVE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ID_FIELD_NUMBER: _ClassVar[int]
+    LOG_BYTES_FIELD_NUMBER: _ClassVar[int]
+    NOW_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    STORE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    WATCHES_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    alarms: _containers.RepeatedScalarFieldContainer[str]
+    applied_index: int
+    committed_index: int
+    disk_free_bytes: int
+    disk_reserve_bytes: int
+    leader_id: int
+    log_bytes: int
+    now_unix_ms: int
+    quota_bytes: int
+    reads: Latencies
+    revision: int
+    store_bytes: int
+    version: str
+    watches: int
+    writes: Latencies
+    def __init__(self, version: _Optional[str] = ..., leader_id: _Optional[int] = ..., revision: _Optional[int] = ..., applied_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., store_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_reserve_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., watches: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., now_unix_ms: _Optional[int] = ..., reads: _Optional[_Union[Latencies, _Mapping]] = ..., writes: _Optional[_Union[Latencies, _Mapping]] = ...) -> None: ...
+
+class OverviewRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class OverviewResponse(_message.Message):
+    __slots__ = ["header", "leader_id", "members"]
+    class Entry(_message.Message):
+        __slots__ = ["error", "member", "report"]
+        ERROR_FIELD_NUMBER: _ClassVar[int]
+        MEMBER_FIELD_NUMBER: _ClassVar[int]
+        REPORT_FIELD_NUMBER: _ClassVar[int]
+        error: str
+        member: _cluster_pb2.Member
+        report: MemberReport
+        def __init__(self, member: _Optional[_Union[_cluster_pb2.Member, _Mapping]] = ..., report: _Optional[_Union[MemberReport, _Mapping]] = ..., error: _Optional[str] = ...) -> None: ...
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ID_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    leader_id: int
+    members: _containers.RepeatedCompositeFieldContainer[OverviewResponse.Entry]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., leader_id: _Optional[int] = ..., members: _Optional[_Iterable[_Union[OverviewResponse.Entry, _Mapping]]] = ...) -> None: ...
 
 class ReloadRequest(_message.Message):
     __slots__ = []

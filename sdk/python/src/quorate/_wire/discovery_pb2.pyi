@@ -32,13 +32,15 @@ class DeregisterResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., deregistered: bool = ...) -> None: ...
 
 class HealthCheck(_message.Message):
-    __slots__ = ["failures", "grpc", "http", "interval_ms", "passes", "remove_after_ms", "tcp", "timeout_ms", "ttl_ms"]
+    __slots__ = ["failures", "grpc", "http", "interval_ms", "note", "passes", "remove_after_ms", "status", "tcp", "timeout_ms", "ttl_ms"]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     GRPC_FIELD_NUMBER: _ClassVar[int]
     HTTP_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     PASSES_FIELD_NUMBER: _ClassVar[int]
     REMOVE_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
     TCP_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -46,12 +48,14 @@ class HealthCheck(_message.Message):
     grpc: str
     http: str
     interval_ms: int
+    note: str
     passes: int
     remove_after_ms: int
+    status: Health
     tcp: str
     timeout_ms: int
     ttl_ms: int
-    def __init__(self, http: _Optional[str] = ..., tcp: _Optional[str] = ..., grpc: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., interval_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., passes: _Optional[int] = ..., failures: _Optional[int] = ..., remove_after_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, http: _Optional[str] = ..., tcp: _Optional[str] = ..., grpc: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., interval_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., passes: _Optional[int] = ..., failures: _Optional[int] = ..., remove_after_ms: _Optional[int] = ..., status: _Optional[_Union[Health, str]] = ..., note: _Optional[str] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = []
@@ -169,28 +173,36 @@ class ReportHealthResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., health: _Optional[_Union[Health, str]] = ...) -> None: ...
 
 class ResolveRequest(_message.Message):
-    __slots__ = ["read", "service", "tags", "worst", "zone"]
+    __slots__ = ["after", "limit", "read", "service", "tags", "unhealthy_only", "worst", "zone"]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
+    UNHEALTHY_ONLY_FIELD_NUMBER: _ClassVar[int]
     WORST_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
+    after: str
+    limit: int
     read: _common_pb2.ReadOptions
     service: str
     tags: _containers.RepeatedScalarFieldContainer[str]
+    unhealthy_only: bool
     worst: Health
     zone: str
-    def __init__(self, service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., worst: _Optional[_Union[Health, str]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., worst: _Optional[_Union[Health, str]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., unhealthy_only: bool = ...) -> None: ...
 
 class ResolveResponse(_message.Message):
-    __slots__ = ["header", "instances", "protected"]
+    __slots__ = ["header", "instances", "more", "protected"]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     INSTANCES_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
     PROTECTED_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.Header
     instances: _containers.RepeatedCompositeFieldContainer[Instance]
+    more: bool
     protected: bool
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., instances: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., protected: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., instances: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., protected: bool = ..., more: bool = ...) -> None: ...
 
 class ServicesRequest(_message.Message):
     __slots__ = ["cursor", "page_size", "read"]

@@ -160,21 +160,58 @@ class GetResponse(_message.Message):
     kv: _common_pb2.KeyValue
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ...) -> None: ...
 
+class HistoryRequest(_message.Message):
+    __slots__ = ["before_revision", "key", "keys_only", "limit", "read"]
+    BEFORE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    before_revision: int
+    key: bytes
+    keys_only: bool
+    limit: int
+    read: _common_pb2.ReadOptions
+    def __init__(self, key: _Optional[bytes] = ..., before_revision: _Optional[int] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+
+class HistoryResponse(_message.Message):
+    __slots__ = ["compact_revision", "header", "more", "versions"]
+    class Version(_message.Message):
+        __slots__ = ["deleted", "kv", "value_bytes"]
+        DELETED_FIELD_NUMBER: _ClassVar[int]
+        KV_FIELD_NUMBER: _ClassVar[int]
+        VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
+        deleted: bool
+        kv: _common_pb2.KeyValue
+        value_bytes: int
+        def __init__(self, kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., deleted: bool = ..., value_bytes: _Optional[int] = ...) -> None: ...
+    COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    compact_revision: int
+    header: _common_pb2.Header
+    more: bool
+    versions: _containers.RepeatedCompositeFieldContainer[HistoryResponse.Version]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., versions: _Optional[_Iterable[_Union[HistoryResponse.Version, _Mapping]]] = ..., more: bool = ..., compact_revision: _Optional[int] = ...) -> None: ...
+
 class ListRequest(_message.Message):
-    __slots__ = ["cursor", "page_size", "path", "read", "revision", "with_values"]
+    __slots__ = ["after", "cursor", "page_size", "path", "read", "revision", "with_values"]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     WITH_VALUES_FIELD_NUMBER: _ClassVar[int]
+    after: str
     cursor: bytes
     page_size: int
     path: str
     read: _common_pb2.ReadOptions
     revision: int
     with_values: bool
-    def __init__(self, path: _Optional[str] = ..., page_size: _Optional[int] = ..., cursor: _Optional[bytes] = ..., with_values: bool = ..., revision: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, path: _Optional[str] = ..., page_size: _Optional[int] = ..., cursor: _Optional[bytes] = ..., with_values: bool = ..., revision: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., after: _Optional[str] = ...) -> None: ...
 
 class ListResponse(_message.Message):
     __slots__ = ["children", "header", "next_cursor"]

@@ -149,6 +149,45 @@ class ForceReleaseResponse(_message.Message):
     released: Contender
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., released: _Optional[_Union[Contender, _Mapping]] = ...) -> None: ...
 
+class ListLocksRequest(_message.Message):
+    __slots__ = ["after", "limit", "prefix", "read", "waiters_max"]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_MAX_FIELD_NUMBER: _ClassVar[int]
+    after: bytes
+    limit: int
+    prefix: bytes
+    read: _common_pb2.ReadOptions
+    waiters_max: int
+    def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., waiters_max: _Optional[int] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+
+class ListLocksResponse(_message.Message):
+    __slots__ = ["header", "locks", "more"]
+    class Entry(_message.Message):
+        __slots__ = ["holders", "is_election", "leader_value", "name", "waiters", "waiting"]
+        HOLDERS_FIELD_NUMBER: _ClassVar[int]
+        IS_ELECTION_FIELD_NUMBER: _ClassVar[int]
+        LEADER_VALUE_FIELD_NUMBER: _ClassVar[int]
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        WAITERS_FIELD_NUMBER: _ClassVar[int]
+        WAITING_FIELD_NUMBER: _ClassVar[int]
+        holders: _containers.RepeatedCompositeFieldContainer[Contender]
+        is_election: bool
+        leader_value: bytes
+        name: bytes
+        waiters: _containers.RepeatedCompositeFieldContainer[Contender]
+        waiting: int
+        def __init__(self, name: _Optional[bytes] = ..., holders: _Optional[_Iterable[_Union[Contender, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Contender, _Mapping]]] = ..., waiting: _Optional[int] = ..., is_election: bool = ..., leader_value: _Optional[bytes] = ...) -> None: ...
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    locks: _containers.RepeatedCompositeFieldContainer[ListLocksResponse.Entry]
+    more: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., locks: _Optional[_Iterable[_Union[ListLocksResponse.Entry, _Mapping]]] = ..., more: bool = ...) -> None: ...
+
 class ReleaseRequest(_message.Message):
     __slots__ = ["acquire_id", "lease_id", "name", "token"]
     ACQUIRE_ID_FIELD_NUMBER: _ClassVar[int]

@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/admin.proto.
  */
 export const file_quorate_v1_admin: GenFile = /*@__PURE__*/
-  fileDesc("ChZxdW9yYXRlL3YxL2FkbWluLnByb3RvEgpxdW9yYXRlLnYxIg8KDVN0YXR1c1JlcXVlc3Qi4QQKDlN0YXR1c1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiIKBm1lbWJlchgCIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEhEKCWxlYWRlcl9pZBgDIAEoBhIVCg1hcHBsaWVkX2luZGV4GAQgASgEEhcKD2NvbW1pdHRlZF9pbmRleBgFIAEoBBIWCg5sYXN0X2xvZ19pbmRleBgGIAEoBBIYChBjb21wYWN0X3JldmlzaW9uGAcgASgDEg4KBmRpZ2VzdBgIIAEoBBIUCgxkaWdlc3RfaW5kZXgYCSABKAQSEwoLc3RvcmVfYnl0ZXMYCiABKAQSEQoJbG9nX2J5dGVzGAsgASgEEhcKD2Rpc2tfZnJlZV9ieXRlcxgMIAEoBBIPCgd2ZXJzaW9uGA0gASgJEhUKDXN0YXRlX3ZlcnNpb24YDiABKA0SDAoEa2V5cxgPIAEoBBIOCgZsZWFzZXMYECABKAQSDwoHd2F0Y2hlcxgRIAEoBBIOCgZhbGFybXMYEiADKAkSDwoHbGVhcm5lchgTIAEoCBITCgtub3dfdW5peF9tcxgUIAEoAxIUCgxzbG93X3dhdGNoZXMYFSABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGBYgASgEEhMKC3F1b3RhX2J5dGVzGBcgASgEEg4KBnZvdGVycxgbIAEoBBIdChVyZWNlbnRfbGVhZGVyX2NoYW5nZXMYHCABKAQSFQoNbGFzdF9sb2dfdGVybRgYIAEoBBIRCglhcGlfbGV2ZWwYHSABKA0iFAoSTWVhc3VyZURpc2tSZXF1ZXN0IiYKE01lYXN1cmVEaXNrUmVzcG9uc2USDwoHc3luY191cxgBIAEoBCIPCg1SZWxvYWRSZXF1ZXN0IjcKDlJlbG9hZFJlc3BvbnNlEg8KB2FwcGxpZWQYASADKAkSFAoMbmVlZF9yZXN0YXJ0GAIgAygJIiIKDURpZ2VzdFJlcXVlc3QSEQoJbG9nX2luZGV4GAEgASgEIlcKDkRpZ2VzdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBBIOCgZkaWdlc3QYAyABKAQiJwoPU25hcHNob3RSZXF1ZXN0EhQKDHNlcmlhbGl6YWJsZRgBIAEoCCJECg1TbmFwc2hvdENodW5rEgwKBGRhdGEYASABKAwSEwoLdG90YWxfYnl0ZXMYAiABKAQSEAoIcmV2aXNpb24YAyABKAMy4AIKBUFkbWluEj8KBlN0YXR1cxIZLnF1b3JhdGUudjEuU3RhdHVzUmVxdWVzdBoaLnF1b3JhdGUudjEuU3RhdHVzUmVzcG9uc2USPwoGRGlnZXN0EhkucXVvcmF0ZS52MS5EaWdlc3RSZXF1ZXN0GhoucXVvcmF0ZS52MS5EaWdlc3RSZXNwb25zZRJECghTbmFwc2hvdBIbLnF1b3JhdGUudjEuU25hcHNob3RSZXF1ZXN0GhkucXVvcmF0ZS52MS5TbmFwc2hvdENodW5rMAESTgoLTWVhc3VyZURpc2sSHi5xdW9yYXRlLnYxLk1lYXN1cmVEaXNrUmVxdWVzdBofLnF1b3JhdGUudjEuTWVhc3VyZURpc2tSZXNwb25zZRI/CgZSZWxvYWQSGS5xdW9yYXRlLnYxLlJlbG9hZFJlcXVlc3QaGi5xdW9yYXRlLnYxLlJlbG9hZFJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_cluster, file_quorate_v1_common]);
+  fileDesc("ChZxdW9yYXRlL3YxL2FkbWluLnByb3RvEgpxdW9yYXRlLnYxIg8KDVN0YXR1c1JlcXVlc3Qi4QQKDlN0YXR1c1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiIKBm1lbWJlchgCIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEhEKCWxlYWRlcl9pZBgDIAEoBhIVCg1hcHBsaWVkX2luZGV4GAQgASgEEhcKD2NvbW1pdHRlZF9pbmRleBgFIAEoBBIWCg5sYXN0X2xvZ19pbmRleBgGIAEoBBIYChBjb21wYWN0X3JldmlzaW9uGAcgASgDEg4KBmRpZ2VzdBgIIAEoBBIUCgxkaWdlc3RfaW5kZXgYCSABKAQSEwoLc3RvcmVfYnl0ZXMYCiABKAQSEQoJbG9nX2J5dGVzGAsgASgEEhcKD2Rpc2tfZnJlZV9ieXRlcxgMIAEoBBIPCgd2ZXJzaW9uGA0gASgJEhUKDXN0YXRlX3ZlcnNpb24YDiABKA0SDAoEa2V5cxgPIAEoBBIOCgZsZWFzZXMYECABKAQSDwoHd2F0Y2hlcxgRIAEoBBIOCgZhbGFybXMYEiADKAkSDwoHbGVhcm5lchgTIAEoCBITCgtub3dfdW5peF9tcxgUIAEoAxIUCgxzbG93X3dhdGNoZXMYFSABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGBYgASgEEhMKC3F1b3RhX2J5dGVzGBcgASgEEg4KBnZvdGVycxgbIAEoBBIdChVyZWNlbnRfbGVhZGVyX2NoYW5nZXMYHCABKAQSFQoNbGFzdF9sb2dfdGVybRgYIAEoBBIRCglhcGlfbGV2ZWwYHSABKA0iEQoPT3ZlcnZpZXdSZXF1ZXN0IvQBChBPdmVydmlld1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxlYWRlcl9pZBgCIAEoBhIzCgdtZW1iZXJzGAMgAygLMiIucXVvcmF0ZS52MS5PdmVydmlld1Jlc3BvbnNlLkVudHJ5GnQKBUVudHJ5EiIKBm1lbWJlchgBIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEi0KBnJlcG9ydBgCIAEoCzIYLnF1b3JhdGUudjEuTWVtYmVyUmVwb3J0SACIAQESDQoFZXJyb3IYAyABKAlCCQoHX3JlcG9ydCLpAgoMTWVtYmVyUmVwb3J0Eg8KB3ZlcnNpb24YASABKAkSEQoJbGVhZGVyX2lkGAIgASgGEhAKCHJldmlzaW9uGAMgASgDEhUKDWFwcGxpZWRfaW5kZXgYBCABKAQSFwoPY29tbWl0dGVkX2luZGV4GAUgASgEEhMKC3N0b3JlX2J5dGVzGAYgASgEEhEKCWxvZ19ieXRlcxgHIAEoBBIXCg9kaXNrX2ZyZWVfYnl0ZXMYCCABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGAkgASgEEhMKC3F1b3RhX2J5dGVzGAogASgEEg8KB3dhdGNoZXMYCyABKAQSDgoGYWxhcm1zGAwgAygJEhMKC25vd191bml4X21zGA0gASgDEiQKBXJlYWRzGA4gASgLMhUucXVvcmF0ZS52MS5MYXRlbmNpZXMSJQoGd3JpdGVzGA8gASgLMhUucXVvcmF0ZS52MS5MYXRlbmNpZXMiLgoJTGF0ZW5jaWVzEhEKCWJvdW5kc191cxgBIAMoBBIOCgZjb3VudHMYAiADKAQiFAoSTWVhc3VyZURpc2tSZXF1ZXN0IiYKE01lYXN1cmVEaXNrUmVzcG9uc2USDwoHc3luY191cxgBIAEoBCIPCg1SZWxvYWRSZXF1ZXN0IjcKDlJlbG9hZFJlc3BvbnNlEg8KB2FwcGxpZWQYASADKAkSFAoMbmVlZF9yZXN0YXJ0GAIgAygJIiIKDURpZ2VzdFJlcXVlc3QSEQoJbG9nX2luZGV4GAEgASgEIlcKDkRpZ2VzdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBBIOCgZkaWdlc3QYAyABKAQiJwoPU25hcHNob3RSZXF1ZXN0EhQKDHNlcmlhbGl6YWJsZRgBIAEoCCJECg1TbmFwc2hvdENodW5rEgwKBGRhdGEYASABKAwSEwoLdG90YWxfYnl0ZXMYAiABKAQSEAoIcmV2aXNpb24YAyABKAMypwMKBUFkbWluEj8KBlN0YXR1cxIZLnF1b3JhdGUudjEuU3RhdHVzUmVxdWVzdBoaLnF1b3JhdGUudjEuU3RhdHVzUmVzcG9uc2USRQoIT3ZlcnZpZXcSGy5xdW9yYXRlLnYxLk92ZXJ2aWV3UmVxdWVzdBocLnF1b3JhdGUudjEuT3ZlcnZpZXdSZXNwb25zZRI/CgZEaWdlc3QSGS5xdW9yYXRlLnYxLkRpZ2VzdFJlcXVlc3QaGi5xdW9yYXRlLnYxLkRpZ2VzdFJlc3BvbnNlEkQKCFNuYXBzaG90EhsucXVvcmF0ZS52MS5TbmFwc2hvdFJlcXVlc3QaGS5xdW9yYXRlLnYxLlNuYXBzaG90Q2h1bmswARJOCgtNZWFzdXJlRGlzaxIeLnF1b3JhdGUudjEuTWVhc3VyZURpc2tSZXF1ZXN0Gh8ucXVvcmF0ZS52MS5NZWFzdXJlRGlza1Jlc3BvbnNlEj8KBlJlbG9hZBIZLnF1b3JhdGUudjEuUmVsb2FkUmVxdWVzdBoaLnF1b3JhdGUudjEuUmVsb2FkUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_cluster, file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.StatusRequest
@@ -204,6 +204,7 @@ export type StatusResponse = Message<"quorate.v1.StatusResponse"> & {
   /**
    * Rises with additions that an older member would ignore without an error. 1: `fence`, `snapshot` and `cluster_id` of
    * watches, `explicit_leave`, `adopt`, `lease_id` of Deregister, `ErrorDetail.action` and the metadata `quorate-idle-ms`.
+   * 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve.
    *
    * @generated from field: uint32 api_level = 29;
    */
@@ -218,6 +219,198 @@ export const StatusResponseSchema: GenMessage<StatusResponse> = /*@__PURE__*/
   messageDesc(file_quorate_v1_admin, 1);
 
 /**
+ * @generated from message quorate.v1.OverviewRequest
+ */
+export type OverviewRequest = Message<"quorate.v1.OverviewRequest"> & {
+};
+
+/**
+ * Describes the message quorate.v1.OverviewRequest.
+ * Use `create(OverviewRequestSchema)` to create a new message.
+ */
+export const OverviewRequestSchema: GenMessage<OverviewRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 2);
+
+/**
+ * @generated from message quorate.v1.OverviewResponse
+ */
+export type OverviewResponse = Message<"quorate.v1.OverviewResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * The leader that this member has recently heard from, or 0.
+   *
+   * @generated from field: fixed64 leader_id = 2;
+   */
+  leaderId: bigint;
+
+  /**
+   * @generated from field: repeated quorate.v1.OverviewResponse.Entry members = 3;
+   */
+  members: OverviewResponse_Entry[];
+};
+
+/**
+ * Describes the message quorate.v1.OverviewResponse.
+ * Use `create(OverviewResponseSchema)` to create a new message.
+ */
+export const OverviewResponseSchema: GenMessage<OverviewResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 3);
+
+/**
+ * @generated from message quorate.v1.OverviewResponse.Entry
+ */
+export type OverviewResponse_Entry = Message<"quorate.v1.OverviewResponse.Entry"> & {
+  /**
+   * @generated from field: quorate.v1.Member member = 1;
+   */
+  member?: Member | undefined;
+
+  /**
+   * Missing if the member has not answered within half a second, or runs an older program.
+   *
+   * @generated from field: optional quorate.v1.MemberReport report = 2;
+   */
+  report?: MemberReport | undefined;
+
+  /**
+   * Why the report is missing.
+   *
+   * @generated from field: string error = 3;
+   */
+  error: string;
+};
+
+/**
+ * Describes the message quorate.v1.OverviewResponse.Entry.
+ * Use `create(OverviewResponse_EntrySchema)` to create a new message.
+ */
+export const OverviewResponse_EntrySchema: GenMessage<OverviewResponse_Entry> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 3, 0);
+
+/**
+ * What a member says about itself. Fields with a namesake in StatusResponse mean the same.
+ *
+ * @generated from message quorate.v1.MemberReport
+ */
+export type MemberReport = Message<"quorate.v1.MemberReport"> & {
+  /**
+   * @generated from field: string version = 1;
+   */
+  version: string;
+
+  /**
+   * @generated from field: fixed64 leader_id = 2;
+   */
+  leaderId: bigint;
+
+  /**
+   * @generated from field: int64 revision = 3;
+   */
+  revision: bigint;
+
+  /**
+   * @generated from field: uint64 applied_index = 4;
+   */
+  appliedIndex: bigint;
+
+  /**
+   * @generated from field: uint64 committed_index = 5;
+   */
+  committedIndex: bigint;
+
+  /**
+   * @generated from field: uint64 store_bytes = 6;
+   */
+  storeBytes: bigint;
+
+  /**
+   * @generated from field: uint64 log_bytes = 7;
+   */
+  logBytes: bigint;
+
+  /**
+   * @generated from field: uint64 disk_free_bytes = 8;
+   */
+  diskFreeBytes: bigint;
+
+  /**
+   * @generated from field: uint64 disk_reserve_bytes = 9;
+   */
+  diskReserveBytes: bigint;
+
+  /**
+   * @generated from field: uint64 quota_bytes = 10;
+   */
+  quotaBytes: bigint;
+
+  /**
+   * @generated from field: uint64 watches = 11;
+   */
+  watches: bigint;
+
+  /**
+   * @generated from field: repeated string alarms = 12;
+   */
+  alarms: string[];
+
+  /**
+   * @generated from field: int64 now_unix_ms = 13;
+   */
+  nowUnixMs: bigint;
+
+  /**
+   * The reads and writes of this member's clients since its start, through all APIs.
+   *
+   * @generated from field: quorate.v1.Latencies reads = 14;
+   */
+  reads?: Latencies | undefined;
+
+  /**
+   * @generated from field: quorate.v1.Latencies writes = 15;
+   */
+  writes?: Latencies | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.MemberReport.
+ * Use `create(MemberReportSchema)` to create a new message.
+ */
+export const MemberReportSchema: GenMessage<MemberReport> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 4);
+
+/**
+ * A histogram. The difference between two of them gives the rate and the latency for the time between.
+ *
+ * @generated from message quorate.v1.Latencies
+ */
+export type Latencies = Message<"quorate.v1.Latencies"> & {
+  /**
+   * The upper bounds of the buckets in microseconds, ascending.
+   *
+   * @generated from field: repeated uint64 bounds_us = 1;
+   */
+  boundsUs: bigint[];
+
+  /**
+   * The number of requests in each bucket. It has one more element, for requests above the last bound.
+   *
+   * @generated from field: repeated uint64 counts = 2;
+   */
+  counts: bigint[];
+};
+
+/**
+ * Describes the message quorate.v1.Latencies.
+ * Use `create(LatenciesSchema)` to create a new message.
+ */
+export const LatenciesSchema: GenMessage<Latencies> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 5);
+
+/**
  * @generated from message quorate.v1.MeasureDiskRequest
  */
 export type MeasureDiskRequest = Message<"quorate.v1.MeasureDiskRequest"> & {
@@ -228,7 +421,7 @@ export type MeasureDiskRequest = Message<"quorate.v1.MeasureDiskRequest"> & {
  * Use `create(MeasureDiskRequestSchema)` to create a new message.
  */
 export const MeasureDiskRequestSchema: GenMessage<MeasureDiskRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 2);
+  messageDesc(file_quorate_v1_admin, 6);
 
 /**
  * @generated from message quorate.v1.MeasureDiskResponse
@@ -247,7 +440,7 @@ export type MeasureDiskResponse = Message<"quorate.v1.MeasureDiskResponse"> & {
  * Use `create(MeasureDiskResponseSchema)` to create a new message.
  */
 export const MeasureDiskResponseSchema: GenMessage<MeasureDiskResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 3);
+  messageDesc(file_quorate_v1_admin, 7);
 
 /**
  * @generated from message quorate.v1.ReloadRequest
@@ -260,7 +453,7 @@ export type ReloadRequest = Message<"quorate.v1.ReloadRequest"> & {
  * Use `create(ReloadRequestSchema)` to create a new message.
  */
 export const ReloadRequestSchema: GenMessage<ReloadRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 4);
+  messageDesc(file_quorate_v1_admin, 8);
 
 /**
  * The names of the settings whose values have changed.
@@ -288,7 +481,7 @@ export type ReloadResponse = Message<"quorate.v1.ReloadResponse"> & {
  * Use `create(ReloadResponseSchema)` to create a new message.
  */
 export const ReloadResponseSchema: GenMessage<ReloadResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 5);
+  messageDesc(file_quorate_v1_admin, 9);
 
 /**
  * @generated from message quorate.v1.DigestRequest
@@ -307,7 +500,7 @@ export type DigestRequest = Message<"quorate.v1.DigestRequest"> & {
  * Use `create(DigestRequestSchema)` to create a new message.
  */
 export const DigestRequestSchema: GenMessage<DigestRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 6);
+  messageDesc(file_quorate_v1_admin, 10);
 
 /**
  * @generated from message quorate.v1.DigestResponse
@@ -334,7 +527,7 @@ export type DigestResponse = Message<"quorate.v1.DigestResponse"> & {
  * Use `create(DigestResponseSchema)` to create a new message.
  */
 export const DigestResponseSchema: GenMessage<DigestResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 7);
+  messageDesc(file_quorate_v1_admin, 11);
 
 /**
  * @generated from message quorate.v1.SnapshotRequest
@@ -353,7 +546,7 @@ export type SnapshotRequest = Message<"quorate.v1.SnapshotRequest"> & {
  * Use `create(SnapshotRequestSchema)` to create a new message.
  */
 export const SnapshotRequestSchema: GenMessage<SnapshotRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 8);
+  messageDesc(file_quorate_v1_admin, 12);
 
 /**
  * A part of the archive. docs/formats.md describes the format of the whole archive.
@@ -386,7 +579,7 @@ export type SnapshotChunk = Message<"quorate.v1.SnapshotChunk"> & {
  * Use `create(SnapshotChunkSchema)` to create a new message.
  */
 export const SnapshotChunkSchema: GenMessage<SnapshotChunk> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 9);
+  messageDesc(file_quorate_v1_admin, 13);
 
 /**
  * @generated from service quorate.v1.Admin
@@ -401,6 +594,16 @@ export const Admin: GenService<{
     methodKind: "unary";
     input: typeof StatusRequestSchema;
     output: typeof StatusResponseSchema;
+  },
+  /**
+   * Describes all members, as this member can reach them. Works without a quorum. With access control it needs a user.
+   *
+   * @generated from rpc quorate.v1.Admin.Overview
+   */
+  overview: {
+    methodKind: "unary";
+    input: typeof OverviewRequestSchema;
+    output: typeof OverviewResponseSchema;
   },
   /**
    * Returns a digest of everything that was applied up to a log index. All members must have the same digest.

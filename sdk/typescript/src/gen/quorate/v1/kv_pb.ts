@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/kv.proto.
  */
 export const file_quorate_v1_kv: GenFile = /*@__PURE__*/
-  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKMAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2IkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEMtsECgJLdhI2CgNHZXQSFi5xdW9yYXRlLnYxLkdldFJlcXVlc3QaFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlEjYKA1B1dBIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdBoXLnF1b3JhdGUudjEuUHV0UmVzcG9uc2USPwoGRGVsZXRlEhkucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0GhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZRI8CgVSYW5nZRIYLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0GhkucXVvcmF0ZS52MS5SYW5nZVJlc3BvbnNlEjkKBExpc3QSFy5xdW9yYXRlLnYxLkxpc3RSZXF1ZXN0GhgucXVvcmF0ZS52MS5MaXN0UmVzcG9uc2USOQoEU3RhdBIXLnF1b3JhdGUudjEuU3RhdFJlcXVlc3QaGC5xdW9yYXRlLnYxLlN0YXRSZXNwb25zZRI2CgNUeG4SFi5xdW9yYXRlLnYxLlR4blJlcXVlc3QaFy5xdW9yYXRlLnYxLlR4blJlc3BvbnNlEjkKBENvcHkSFy5xdW9yYXRlLnYxLkNvcHlSZXF1ZXN0GhgucXVvcmF0ZS52MS5Db3B5UmVzcG9uc2USOQoETW92ZRIXLnF1b3JhdGUudjEuTW92ZVJlcXVlc3QaGC5xdW9yYXRlLnYxLk1vdmVSZXNwb25zZRJCCgdDb21wYWN0EhoucXVvcmF0ZS52MS5Db21wYWN0UmVxdWVzdBobLnF1b3JhdGUudjEuQ29tcGFjdFJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
+  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKbAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAcgASgJIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2In8KDkhpc3RvcnlSZXF1ZXN0EgsKA2tleRgBIAEoDBIXCg9iZWZvcmVfcmV2aXNpb24YAiABKAMSDQoFbGltaXQYAyABKA0SEQoJa2V5c19vbmx5GAQgASgIEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIucBCg9IaXN0b3J5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISNQoIdmVyc2lvbnMYAiADKAsyIy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZS5WZXJzaW9uEgwKBG1vcmUYAyABKAgSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxpRCgdWZXJzaW9uEiAKAmt2GAEgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIPCgdkZWxldGVkGAIgASgIEhMKC3ZhbHVlX2J5dGVzGAMgASgEIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEMp8FCgJLdhI2CgNHZXQSFi5xdW9yYXRlLnYxLkdldFJlcXVlc3QaFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlEjYKA1B1dBIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdBoXLnF1b3JhdGUudjEuUHV0UmVzcG9uc2USPwoGRGVsZXRlEhkucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0GhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZRI8CgVSYW5nZRIYLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0GhkucXVvcmF0ZS52MS5SYW5nZVJlc3BvbnNlEjkKBExpc3QSFy5xdW9yYXRlLnYxLkxpc3RSZXF1ZXN0GhgucXVvcmF0ZS52MS5MaXN0UmVzcG9uc2USOQoEU3RhdBIXLnF1b3JhdGUudjEuU3RhdFJlcXVlc3QaGC5xdW9yYXRlLnYxLlN0YXRSZXNwb25zZRI2CgNUeG4SFi5xdW9yYXRlLnYxLlR4blJlcXVlc3QaFy5xdW9yYXRlLnYxLlR4blJlc3BvbnNlEjkKBENvcHkSFy5xdW9yYXRlLnYxLkNvcHlSZXF1ZXN0GhgucXVvcmF0ZS52MS5Db3B5UmVzcG9uc2USOQoETW92ZRIXLnF1b3JhdGUudjEuTW92ZVJlcXVlc3QaGC5xdW9yYXRlLnYxLk1vdmVSZXNwb25zZRJCCgdIaXN0b3J5EhoucXVvcmF0ZS52MS5IaXN0b3J5UmVxdWVzdBobLnF1b3JhdGUudjEuSGlzdG9yeVJlc3BvbnNlEkIKB0NvbXBhY3QSGi5xdW9yYXRlLnYxLkNvbXBhY3RSZXF1ZXN0GhsucXVvcmF0ZS52MS5Db21wYWN0UmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.GetRequest
@@ -580,6 +580,13 @@ export type ListRequest = Message<"quorate.v1.ListRequest"> & {
    * @generated from field: quorate.v1.ReadOptions read = 6;
    */
   read?: ReadOptions | undefined;
+
+  /**
+   * Begin after this name, which need not exist. Unlike `cursor`, this does not tie the page to an earlier revision.
+   *
+   * @generated from field: string after = 7;
+   */
+  after: string;
 };
 
 /**
@@ -657,6 +664,117 @@ export const ListResponse_ChildSchema: GenMessage<ListResponse_Child> = /*@__PUR
   messageDesc(file_quorate_v1_kv, 11, 0);
 
 /**
+ * @generated from message quorate.v1.HistoryRequest
+ */
+export type HistoryRequest = Message<"quorate.v1.HistoryRequest"> & {
+  /**
+   * @generated from field: bytes key = 1;
+   */
+  key: Uint8Array;
+
+  /**
+   * Only versions before this revision. 0 begins with the newest. For the next page, pass the last `mod_revision`.
+   *
+   * @generated from field: int64 before_revision = 2;
+   */
+  beforeRevision: bigint;
+
+  /**
+   * The largest number of versions, at most 10 000. 0 means 1 000. The response also ends when the values have 3 MiB.
+   *
+   * @generated from field: uint32 limit = 3;
+   */
+  limit: number;
+
+  /**
+   * Leave out the values.
+   *
+   * @generated from field: bool keys_only = 4;
+   */
+  keysOnly: boolean;
+
+  /**
+   * @generated from field: quorate.v1.ReadOptions read = 5;
+   */
+  read?: ReadOptions | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.HistoryRequest.
+ * Use `create(HistoryRequestSchema)` to create a new message.
+ */
+export const HistoryRequestSchema: GenMessage<HistoryRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 12);
+
+/**
+ * @generated from message quorate.v1.HistoryResponse
+ */
+export type HistoryResponse = Message<"quorate.v1.HistoryResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * @generated from field: repeated quorate.v1.HistoryResponse.Version versions = 2;
+   */
+  versions: HistoryResponse_Version[];
+
+  /**
+   * Older versions follow.
+   *
+   * @generated from field: bool more = 3;
+   */
+  more: boolean;
+
+  /**
+   * Versions that had been replaced or deleted by this revision are gone. To read the value of a version below it, use
+   * this call, or Get at `compact_revision`.
+   *
+   * @generated from field: int64 compact_revision = 4;
+   */
+  compactRevision: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.HistoryResponse.
+ * Use `create(HistoryResponseSchema)` to create a new message.
+ */
+export const HistoryResponseSchema: GenMessage<HistoryResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 13);
+
+/**
+ * @generated from message quorate.v1.HistoryResponse.Version
+ */
+export type HistoryResponse_Version = Message<"quorate.v1.HistoryResponse.Version"> & {
+  /**
+   * For a deletion, only `key` and `mod_revision` are set.
+   *
+   * @generated from field: quorate.v1.KeyValue kv = 1;
+   */
+  kv?: KeyValue | undefined;
+
+  /**
+   * @generated from field: bool deleted = 2;
+   */
+  deleted: boolean;
+
+  /**
+   * The size of the value, also with `keys_only`.
+   *
+   * @generated from field: uint64 value_bytes = 3;
+   */
+  valueBytes: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.HistoryResponse.Version.
+ * Use `create(HistoryResponse_VersionSchema)` to create a new message.
+ */
+export const HistoryResponse_VersionSchema: GenMessage<HistoryResponse_Version> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 13, 0);
+
+/**
  * @generated from message quorate.v1.StatRequest
  */
 export type StatRequest = Message<"quorate.v1.StatRequest"> & {
@@ -678,7 +796,7 @@ export type StatRequest = Message<"quorate.v1.StatRequest"> & {
  * Use `create(StatRequestSchema)` to create a new message.
  */
 export const StatRequestSchema: GenMessage<StatRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 12);
+  messageDesc(file_quorate_v1_kv, 14);
 
 /**
  * @generated from message quorate.v1.StatResponse
@@ -716,7 +834,7 @@ export type StatResponse = Message<"quorate.v1.StatResponse"> & {
  * Use `create(StatResponseSchema)` to create a new message.
  */
 export const StatResponseSchema: GenMessage<StatResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 13);
+  messageDesc(file_quorate_v1_kv, 15);
 
 /**
  * @generated from message quorate.v1.Directory
@@ -749,7 +867,7 @@ export type Directory = Message<"quorate.v1.Directory"> & {
  * Use `create(DirectorySchema)` to create a new message.
  */
 export const DirectorySchema: GenMessage<Directory> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 14);
+  messageDesc(file_quorate_v1_kv, 16);
 
 /**
  * A condition on a key, such as "its version is greater than 3". The target says which property is compared with what.
@@ -835,7 +953,7 @@ export type Compare = Message<"quorate.v1.Compare"> & {
  * Use `create(CompareSchema)` to create a new message.
  */
 export const CompareSchema: GenMessage<Compare> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 15);
+  messageDesc(file_quorate_v1_kv, 17);
 
 /**
  * @generated from enum quorate.v1.Compare.Relation
@@ -866,7 +984,7 @@ export enum Compare_Relation {
  * Describes the enum quorate.v1.Compare.Relation.
  */
 export const Compare_RelationSchema: GenEnum<Compare_Relation> = /*@__PURE__*/
-  enumDesc(file_quorate_v1_kv, 15, 0);
+  enumDesc(file_quorate_v1_kv, 17, 0);
 
 /**
  * @generated from message quorate.v1.TxnRequest
@@ -914,7 +1032,7 @@ export type TxnRequest = Message<"quorate.v1.TxnRequest"> & {
  * Use `create(TxnRequestSchema)` to create a new message.
  */
 export const TxnRequestSchema: GenMessage<TxnRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 16);
+  messageDesc(file_quorate_v1_kv, 18);
 
 /**
  * An operation of a transaction. Leave out its fields `id`, `read` and `fence`.
@@ -965,7 +1083,7 @@ export type TxnOp = Message<"quorate.v1.TxnOp"> & {
  * Use `create(TxnOpSchema)` to create a new message.
  */
 export const TxnOpSchema: GenMessage<TxnOp> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 17);
+  messageDesc(file_quorate_v1_kv, 19);
 
 /**
  * @generated from message quorate.v1.TxnResponse
@@ -1009,7 +1127,7 @@ export type TxnResponse = Message<"quorate.v1.TxnResponse"> & {
  * Use `create(TxnResponseSchema)` to create a new message.
  */
 export const TxnResponseSchema: GenMessage<TxnResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 18);
+  messageDesc(file_quorate_v1_kv, 20);
 
 /**
  * @generated from message quorate.v1.TxnOpResponse
@@ -1056,7 +1174,7 @@ export type TxnOpResponse = Message<"quorate.v1.TxnOpResponse"> & {
  * Use `create(TxnOpResponseSchema)` to create a new message.
  */
 export const TxnOpResponseSchema: GenMessage<TxnOpResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 19);
+  messageDesc(file_quorate_v1_kv, 21);
 
 /**
  * @generated from message quorate.v1.CopyRequest
@@ -1094,7 +1212,7 @@ export type CopyRequest = Message<"quorate.v1.CopyRequest"> & {
  * Use `create(CopyRequestSchema)` to create a new message.
  */
 export const CopyRequestSchema: GenMessage<CopyRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 20);
+  messageDesc(file_quorate_v1_kv, 22);
 
 /**
  * @generated from message quorate.v1.CopyResponse
@@ -1123,7 +1241,7 @@ export type CopyResponse = Message<"quorate.v1.CopyResponse"> & {
  * Use `create(CopyResponseSchema)` to create a new message.
  */
 export const CopyResponseSchema: GenMessage<CopyResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 21);
+  messageDesc(file_quorate_v1_kv, 23);
 
 /**
  * The fields are those of CopyRequest.
@@ -1157,7 +1275,7 @@ export type MoveRequest = Message<"quorate.v1.MoveRequest"> & {
  * Use `create(MoveRequestSchema)` to create a new message.
  */
 export const MoveRequestSchema: GenMessage<MoveRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 22);
+  messageDesc(file_quorate_v1_kv, 24);
 
 /**
  * @generated from message quorate.v1.MoveResponse
@@ -1186,7 +1304,7 @@ export type MoveResponse = Message<"quorate.v1.MoveResponse"> & {
  * Use `create(MoveResponseSchema)` to create a new message.
  */
 export const MoveResponseSchema: GenMessage<MoveResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 23);
+  messageDesc(file_quorate_v1_kv, 25);
 
 /**
  * @generated from message quorate.v1.CompactRequest
@@ -1210,7 +1328,7 @@ export type CompactRequest = Message<"quorate.v1.CompactRequest"> & {
  * Use `create(CompactRequestSchema)` to create a new message.
  */
 export const CompactRequestSchema: GenMessage<CompactRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 24);
+  messageDesc(file_quorate_v1_kv, 26);
 
 /**
  * @generated from message quorate.v1.CompactResponse
@@ -1232,7 +1350,7 @@ export type CompactResponse = Message<"quorate.v1.CompactResponse"> & {
  * Use `create(CompactResponseSchema)` to create a new message.
  */
 export const CompactResponseSchema: GenMessage<CompactResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_kv, 25);
+  messageDesc(file_quorate_v1_kv, 27);
 
 /**
  * @generated from service quorate.v1.Kv
@@ -1323,6 +1441,16 @@ export const Kv: GenService<{
     methodKind: "unary";
     input: typeof MoveRequestSchema;
     output: typeof MoveResponseSchema;
+  },
+  /**
+   * Lists the versions of a key that are not compacted, the newest first, with its deletions.
+   *
+   * @generated from rpc quorate.v1.Kv.History
+   */
+  history: {
+    methodKind: "unary";
+    input: typeof HistoryRequestSchema;
+    output: typeof HistoryResponseSchema;
   },
   /**
    * Removes history before a revision.

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/lock.proto.
  */
 export const file_quorate_v1_lock: GenFile = /*@__PURE__*/
-  fileDesc("ChVxdW9yYXRlL3YxL2xvY2sucHJvdG8SCnF1b3JhdGUudjEi0gIKDkFjcXVpcmVSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSDgoGdHRsX21zGAMgASgEEhIKCmFjcXVpcmVfaWQYBCABKAYSIgoEbW9kZRgFIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgGIAEoDRIQCgh0cnlfb25seRgHIAEoCBIPCgd3YWl0X21zGAggASgEEg0KBW93bmVyGAkgASgJEjoKCG1ldGFkYXRhGAogAygLMigucXVvcmF0ZS52MS5BY3F1aXJlUmVxdWVzdC5NZXRhZGF0YUVudHJ5EhEKCXJlZW50cmFudBgLIAEoCBIVCg1sb2NrX2RlbGF5X21zGAwgASgEGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJ7Cg9BY3F1aXJlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEg0KBXRva2VuGAMgASgDEhAKCGxlYXNlX2lkGAQgASgDEhYKDmRlbGF5X2xlYXNlX2lkGAUgASgDIlMKDlJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSEgoKYWNxdWlyZV9pZBgDIAEoBhINCgV0b2tlbhgEIAEoAyJHCg9SZWxlYXNlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEAoIcmVsZWFzZWQYAiABKAgiVQoQRG93bmdyYWRlUmVxdWVzdBIMCgRuYW1lGAEgASgMEhAKCGxlYXNlX2lkGAIgASgDEhIKCmFjcXVpcmVfaWQYAyABKAYSDQoFdG9rZW4YBCABKAMiNwoRRG93bmdyYWRlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXIiXwoTRGVzY3JpYmVMb2NrUmVxdWVzdBIMCgRuYW1lGAEgASgMEiUKBHJlYWQYAiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEhMKC3dhaXRlcnNfbWF4GAMgASgNIpsBChREZXNjcmliZUxvY2tSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchImCgdob2xkZXJzGAIgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISJgoHd2FpdGVycxgDIAMoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVyEg8KB3dhaXRpbmcYBCABKAQinwIKCUNvbnRlbmRlchILCgNrZXkYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSIgoEbW9kZRgDIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgEIAEoDRINCgVvd25lchgFIAEoCRI1CghtZXRhZGF0YRgGIAMoCzIjLnF1b3JhdGUudjEuQ29udGVuZGVyLk1ldGFkYXRhRW50cnkSDQoFdG9rZW4YByABKAMSFQoNc2luY2VfdW5peF9tcxgIIAEoAxIQCghkZWxheWluZxgJIAEoCBIPCgdmb3JlaWduGAogASgIGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJMChNGb3JjZVJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSDwoFdG9rZW4YAiABKANIABINCgNrZXkYAyABKAxIAEIHCgV3aGljaCJ1ChRGb3JjZVJlbGVhc2VSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIsCghyZWxlYXNlZBgCIAEoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVySACIAQFCCwoJX3JlbGVhc2VkKjEKCExvY2tNb2RlEg0KCUVYQ0xVU0lWRRAAEgoKBlNIQVJFRBABEgoKBlBFUk1JVBACMvoCCgRMb2NrEkIKB0FjcXVpcmUSGi5xdW9yYXRlLnYxLkFjcXVpcmVSZXF1ZXN0GhsucXVvcmF0ZS52MS5BY3F1aXJlUmVzcG9uc2USQgoHUmVsZWFzZRIaLnF1b3JhdGUudjEuUmVsZWFzZVJlcXVlc3QaGy5xdW9yYXRlLnYxLlJlbGVhc2VSZXNwb25zZRJICglEb3duZ3JhZGUSHC5xdW9yYXRlLnYxLkRvd25ncmFkZVJlcXVlc3QaHS5xdW9yYXRlLnYxLkRvd25ncmFkZVJlc3BvbnNlEk0KCERlc2NyaWJlEh8ucXVvcmF0ZS52MS5EZXNjcmliZUxvY2tSZXF1ZXN0GiAucXVvcmF0ZS52MS5EZXNjcmliZUxvY2tSZXNwb25zZRJRCgxGb3JjZVJlbGVhc2USHy5xdW9yYXRlLnYxLkZvcmNlUmVsZWFzZVJlcXVlc3QaIC5xdW9yYXRlLnYxLkZvcmNlUmVsZWFzZVJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
+  fileDesc("ChVxdW9yYXRlL3YxL2xvY2sucHJvdG8SCnF1b3JhdGUudjEi0gIKDkFjcXVpcmVSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSDgoGdHRsX21zGAMgASgEEhIKCmFjcXVpcmVfaWQYBCABKAYSIgoEbW9kZRgFIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgGIAEoDRIQCgh0cnlfb25seRgHIAEoCBIPCgd3YWl0X21zGAggASgEEg0KBW93bmVyGAkgASgJEjoKCG1ldGFkYXRhGAogAygLMigucXVvcmF0ZS52MS5BY3F1aXJlUmVxdWVzdC5NZXRhZGF0YUVudHJ5EhEKCXJlZW50cmFudBgLIAEoCBIVCg1sb2NrX2RlbGF5X21zGAwgASgEGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJ7Cg9BY3F1aXJlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEg0KBXRva2VuGAMgASgDEhAKCGxlYXNlX2lkGAQgASgDEhYKDmRlbGF5X2xlYXNlX2lkGAUgASgDIlMKDlJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSEgoKYWNxdWlyZV9pZBgDIAEoBhINCgV0b2tlbhgEIAEoAyJHCg9SZWxlYXNlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEAoIcmVsZWFzZWQYAiABKAgiVQoQRG93bmdyYWRlUmVxdWVzdBIMCgRuYW1lGAEgASgMEhAKCGxlYXNlX2lkGAIgASgDEhIKCmFjcXVpcmVfaWQYAyABKAYSDQoFdG9rZW4YBCABKAMiNwoRRG93bmdyYWRlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXIiXwoTRGVzY3JpYmVMb2NrUmVxdWVzdBIMCgRuYW1lGAEgASgMEiUKBHJlYWQYAiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEhMKC3dhaXRlcnNfbWF4GAMgASgNIpsBChREZXNjcmliZUxvY2tSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchImCgdob2xkZXJzGAIgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISJgoHd2FpdGVycxgDIAMoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVyEg8KB3dhaXRpbmcYBCABKAQifAoQTGlzdExvY2tzUmVxdWVzdBIOCgZwcmVmaXgYASABKAwSDQoFYWZ0ZXIYAiABKAwSDQoFbGltaXQYAyABKA0SEwoLd2FpdGVyc19tYXgYBCABKA0SJQoEcmVhZBgFIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMinQIKEUxpc3RMb2Nrc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEjIKBWxvY2tzGAIgAygLMiMucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXNwb25zZS5FbnRyeRIMCgRtb3JlGAMgASgIGqEBCgVFbnRyeRIMCgRuYW1lGAEgASgMEiYKB2hvbGRlcnMYAiADKAsyFS5xdW9yYXRlLnYxLkNvbnRlbmRlchImCgd3YWl0ZXJzGAMgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISDwoHd2FpdGluZxgEIAEoBBITCgtpc19lbGVjdGlvbhgFIAEoCBIUCgxsZWFkZXJfdmFsdWUYBiABKAwinwIKCUNvbnRlbmRlchILCgNrZXkYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSIgoEbW9kZRgDIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgEIAEoDRINCgVvd25lchgFIAEoCRI1CghtZXRhZGF0YRgGIAMoCzIjLnF1b3JhdGUudjEuQ29udGVuZGVyLk1ldGFkYXRhRW50cnkSDQoFdG9rZW4YByABKAMSFQoNc2luY2VfdW5peF9tcxgIIAEoAxIQCghkZWxheWluZxgJIAEoCBIPCgdmb3JlaWduGAogASgIGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJMChNGb3JjZVJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSDwoFdG9rZW4YAiABKANIABINCgNrZXkYAyABKAxIAEIHCgV3aGljaCJ1ChRGb3JjZVJlbGVhc2VSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIsCghyZWxlYXNlZBgCIAEoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVySACIAQFCCwoJX3JlbGVhc2VkKjEKCExvY2tNb2RlEg0KCUVYQ0xVU0lWRRAAEgoKBlNIQVJFRBABEgoKBlBFUk1JVBACMr8DCgRMb2NrEkIKB0FjcXVpcmUSGi5xdW9yYXRlLnYxLkFjcXVpcmVSZXF1ZXN0GhsucXVvcmF0ZS52MS5BY3F1aXJlUmVzcG9uc2USQgoHUmVsZWFzZRIaLnF1b3JhdGUudjEuUmVsZWFzZVJlcXVlc3QaGy5xdW9yYXRlLnYxLlJlbGVhc2VSZXNwb25zZRJICglEb3duZ3JhZGUSHC5xdW9yYXRlLnYxLkRvd25ncmFkZVJlcXVlc3QaHS5xdW9yYXRlLnYxLkRvd25ncmFkZVJlc3BvbnNlEk0KCERlc2NyaWJlEh8ucXVvcmF0ZS52MS5EZXNjcmliZUxvY2tSZXF1ZXN0GiAucXVvcmF0ZS52MS5EZXNjcmliZUxvY2tSZXNwb25zZRJDCgRMaXN0EhwucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXF1ZXN0Gh0ucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXNwb25zZRJRCgxGb3JjZVJlbGVhc2USHy5xdW9yYXRlLnYxLkZvcmNlUmVsZWFzZVJlcXVlc3QaIC5xdW9yYXRlLnYxLkZvcmNlUmVsZWFzZVJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.AcquireRequest
@@ -339,6 +339,132 @@ export const DescribeLockResponseSchema: GenMessage<DescribeLockResponse> = /*@_
   messageDesc(file_quorate_v1_lock, 7);
 
 /**
+ * @generated from message quorate.v1.ListLocksRequest
+ */
+export type ListLocksRequest = Message<"quorate.v1.ListLocksRequest"> & {
+  /**
+   * Only names that begin with these bytes.
+   *
+   * @generated from field: bytes prefix = 1;
+   */
+  prefix: Uint8Array;
+
+  /**
+   * Begin after this name. For the next page, pass the last name of the page before.
+   *
+   * @generated from field: bytes after = 2;
+   */
+  after: Uint8Array;
+
+  /**
+   * The largest number of locks, at most 1 000. 0 means 100.
+   *
+   * @generated from field: uint32 limit = 3;
+   */
+  limit: number;
+
+  /**
+   * The largest number of waiters of each lock, at most 100. 0 means 10.
+   *
+   * @generated from field: uint32 waiters_max = 4;
+   */
+  waitersMax: number;
+
+  /**
+   * @generated from field: quorate.v1.ReadOptions read = 5;
+   */
+  read?: ReadOptions | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.ListLocksRequest.
+ * Use `create(ListLocksRequestSchema)` to create a new message.
+ */
+export const ListLocksRequestSchema: GenMessage<ListLocksRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_lock, 8);
+
+/**
+ * @generated from message quorate.v1.ListLocksResponse
+ */
+export type ListLocksResponse = Message<"quorate.v1.ListLocksResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * In byte order of their names.
+   *
+   * @generated from field: repeated quorate.v1.ListLocksResponse.Entry locks = 2;
+   */
+  locks: ListLocksResponse_Entry[];
+
+  /**
+   * More locks follow.
+   *
+   * @generated from field: bool more = 3;
+   */
+  more: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.ListLocksResponse.
+ * Use `create(ListLocksResponseSchema)` to create a new message.
+ */
+export const ListLocksResponseSchema: GenMessage<ListLocksResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_lock, 9);
+
+/**
+ * @generated from message quorate.v1.ListLocksResponse.Entry
+ */
+export type ListLocksResponse_Entry = Message<"quorate.v1.ListLocksResponse.Entry"> & {
+  /**
+   * @generated from field: bytes name = 1;
+   */
+  name: Uint8Array;
+
+  /**
+   * @generated from field: repeated quorate.v1.Contender holders = 2;
+   */
+  holders: Contender[];
+
+  /**
+   * In the order of the queue.
+   *
+   * @generated from field: repeated quorate.v1.Contender waiters = 3;
+   */
+  waiters: Contender[];
+
+  /**
+   * The number of all waiters.
+   *
+   * @generated from field: uint64 waiting = 4;
+   */
+  waiting: bigint;
+
+  /**
+   * The first contender has a value that no lock writes. An election whose leader has an empty value looks like a lock.
+   *
+   * @generated from field: bool is_election = 5;
+   */
+  isElection: boolean;
+
+  /**
+   * For an election: the first 1 024 bytes of the leader's value.
+   *
+   * @generated from field: bytes leader_value = 6;
+   */
+  leaderValue: Uint8Array;
+};
+
+/**
+ * Describes the message quorate.v1.ListLocksResponse.Entry.
+ * Use `create(ListLocksResponse_EntrySchema)` to create a new message.
+ */
+export const ListLocksResponse_EntrySchema: GenMessage<ListLocksResponse_Entry> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_lock, 9, 0);
+
+/**
  * @generated from message quorate.v1.Contender
  */
 export type Contender = Message<"quorate.v1.Contender"> & {
@@ -406,7 +532,7 @@ export type Contender = Message<"quorate.v1.Contender"> & {
  * Use `create(ContenderSchema)` to create a new message.
  */
 export const ContenderSchema: GenMessage<Contender> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_lock, 8);
+  messageDesc(file_quorate_v1_lock, 10);
 
 /**
  * @generated from message quorate.v1.ForceReleaseRequest
@@ -444,7 +570,7 @@ export type ForceReleaseRequest = Message<"quorate.v1.ForceReleaseRequest"> & {
  * Use `create(ForceReleaseRequestSchema)` to create a new message.
  */
 export const ForceReleaseRequestSchema: GenMessage<ForceReleaseRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_lock, 9);
+  messageDesc(file_quorate_v1_lock, 11);
 
 /**
  * @generated from message quorate.v1.ForceReleaseResponse
@@ -468,7 +594,7 @@ export type ForceReleaseResponse = Message<"quorate.v1.ForceReleaseResponse"> & 
  * Use `create(ForceReleaseResponseSchema)` to create a new message.
  */
 export const ForceReleaseResponseSchema: GenMessage<ForceReleaseResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_lock, 10);
+  messageDesc(file_quorate_v1_lock, 12);
 
 /**
  * @generated from enum quorate.v1.LockMode
@@ -549,6 +675,16 @@ export const Lock: GenService<{
     methodKind: "unary";
     input: typeof DescribeLockRequestSchema;
     output: typeof DescribeLockResponseSchema;
+  },
+  /**
+   * Lists the locks and elections that have a contender, and that the caller may read. It looks at every key of a lease.
+   *
+   * @generated from rpc quorate.v1.Lock.List
+   */
+  list: {
+    methodKind: "unary";
+    input: typeof ListLocksRequestSchema;
+    output: typeof ListLocksResponseSchema;
   },
   /**
    * Removes a holder or a waiter. This is for operators: the old holder may still be working.
