@@ -8,19 +8,21 @@ import { startLogin } from "./lib/login.js";
 import { href, remount, startRouter } from "./lib/router.js";
 import { state, subscribe } from "./lib/state.js";
 import { emptyState, pageHeader } from "./lib/widgets.js";
-
-/** @type {(name: string) => import('./lib/router.js').Mount} */
-const lazy = (name) => (root, page) =>
-  void import(`./views/${name}.js`).then((view) => page.signal.aborted || view.mount(root, page));
+import * as cluster from "./views/cluster.js";
+import * as keys from "./views/keys.js";
+import * as leases from "./views/leases.js";
+import * as locks from "./views/locks.js";
+import * as services from "./views/services.js";
+import * as users from "./views/users.js";
 
 /** @type {(import('./lib/router.js').Route & import('./lib/frame.js').Destination)[]} */
 const ROUTES = [
-  { name: "cluster", title: "Cluster", icon: "cluster", mount: lazy("cluster") },
-  { name: "keys", title: "Keys", icon: "key", mount: lazy("keys") },
-  { name: "services", title: "Services", icon: "services", mount: lazy("services") },
-  { name: "locks", title: "Locks", icon: "lock", mount: lazy("locks") },
-  { name: "leases", title: "Leases", icon: "clock", mount: lazy("leases") },
-  { name: "users", title: "Users", icon: "user", mount: lazy("users") },
+  { name: "cluster", title: "Cluster", icon: "cluster", mount: cluster.mount },
+  { name: "keys", title: "Keys", icon: "key", mount: keys.mount },
+  { name: "services", title: "Services", icon: "services", mount: services.mount },
+  { name: "locks", title: "Locks", icon: "lock", mount: locks.mount },
+  { name: "leases", title: "Leases", icon: "clock", mount: leases.mount },
+  { name: "users", title: "Users", icon: "user", mount: users.mount },
 ];
 
 /** @type {import('./lib/router.js').Route} */

@@ -29,6 +29,7 @@ export class Detail {
   /** @type {KeyValue | null} */
   #kv = null;
   #valueBytes = 0;
+  #isDrawn = false;
   /** @type {Listing | null} */
   #listing = null;
   /** @type {import('../lib/rights.js').KeyRange[]} */
@@ -62,6 +63,11 @@ export class Detail {
     return this.path && (this.#listing ? this.path : parentOf(this.path));
   }
 
+  /** The links carry the search, so they change with it. */
+  updateLinks() {
+    if (this.#isDrawn) this.#draw();
+  }
+
   close() {
     this.#life.abort();
   }
@@ -79,8 +85,10 @@ export class Detail {
       const text = userText(explain(error), { max: 1200 });
       render(this.#head, card({}, emptyState({ icon: "lock", title: "You may not read this key", text })));
       this.value.element.hidden = this.#children.hidden = this.#history.element.hidden = true;
+      this.#isDrawn = false;
       return;
     }
+    this.#isDrawn = true;
     this.#draw();
   }
 

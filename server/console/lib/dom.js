@@ -5,7 +5,7 @@
 // - `render` keeps each node that still fits, so focus, selection, scroll position and typed text survive an update.
 
 /** @typedef {Node | string | number | false | null | undefined} Leaf */
-/** @typedef {Leaf | readonly (Leaf | readonly (Leaf | readonly Leaf[])[])[]} Content */
+/** @typedef {Leaf | { readonly [at: number]: Content, flat: unknown }} Content Lists may nest. */
 /** @typedef {(event: any) => unknown} Handler */
 /**
  * Attributes. `true` sets an empty attribute; `false`, `null` and `undefined` set none. `onclick` and the like take a
@@ -87,7 +87,7 @@ function dispatch(event) {
  * @returns {Node[]}
  */
 function nodes(children) {
-  return /** @type {Leaf[]} */ (children.flat(4))
+  return /** @type {Leaf[]} */ (/** @type {unknown[]} */ (children).flat(Infinity))
     .filter((child) => child !== false && child !== null && child !== undefined && child !== "")
     .map((child) => (child instanceof Node ? child : document.createTextNode(String(child))));
 }

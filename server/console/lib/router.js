@@ -27,10 +27,11 @@ import { notice } from "./widgets.js";
  * @property {() => void} [onParams]
  * @property {(next: URL) => boolean | Promise<boolean>} [guard]
  */
+/** @typedef {{ outlet: HTMLElement, routeOf: (name: string) => Route, onShow: () => void }} Setup */
 
 const BASE = "/ui/";
 
-/** @type {{ outlet: HTMLElement, routeOf: (name: string) => Route, onShow: () => void } | null} */
+/** @type {Setup | null} */
 let setup = null;
 /** @type {Mounted | null} */
 let mounted = null;
@@ -62,7 +63,7 @@ export function viewName() {
   return location.pathname.slice(BASE.length).replace(/\/$/, "") || "cluster";
 }
 
-/** @param {NonNullable<typeof setup>} given */
+/** @param {Setup} given */
 export function startRouter(given) {
   setup = given;
   document.addEventListener("click", followLink);

@@ -45,6 +45,7 @@ export function mount(root, page) {
       detail = key && new Detail(key, page, browser.refresh);
       pane.replaceChildren(...(detail ? [detail.element] : []));
     }
+    detail?.updateLinks();
     page.setTitle(key ?? "");
     browser.follow();
     draw();
