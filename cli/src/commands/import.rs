@@ -1,5 +1,5 @@
 //! `quorate import etcd`: copies keys, leases, users and roles from a running etcd. Both sides are asked through etcd's
-//! API.
+//! API. `quorate import file` is in [`file`].
 //!
 //! Invariants:
 //! - etcd is only read, and all its keys at one revision.
@@ -9,6 +9,7 @@
 //! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of etcd's.
 
 mod accounts;
+mod file;
 mod keys;
 mod leases;
 mod side;
@@ -27,6 +28,11 @@ use leases::Leases;
 use side::{Product, Side};
 
 pub const EXAMPLES: &str = "\
+Examples:
+  quorate import file config.yaml --to /config
+  quorate import etcd --from 10.0.0.5:2379";
+
+const ETCD_EXAMPLES: &str = "\
 Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \
 before the last run. Keys get new revisions. etcd does not reveal passwords, so users arrive without one.
 
@@ -38,8 +44,11 @@ Examples:
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
     /// Copy keys, leases, users and roles from a running etcd, and check the copy
-    #[command(after_help = EXAMPLES)]
+    #[command(after_help = ETCD_EXAMPLES)]
     Etcd(EtcdArgs),
+    /// Read keys from JSON, YAML, TOML, .env, .properties or a folder of files
+    #[command(after_help = file::EXAMPLES)]
+    File(file::FileArgs),
 }
 
 #[derive(Debug, Args)]
@@ -67,11 +76,14 @@ pub struct EtcdArgs {
     from_password_file: Option<PathBuf>,
 }
 
-pub async fn run(
-    ImportCommand::Etcd(args): ImportCommand,
-    connection: &Connection,
-    output: Output,
-) -> Result<(), Failure> {
+pub async fn run(verb: ImportCommand, connection: &Connection, output: Output) -> Result<(), Failure> {
+    match verb {
+        ImportCommand::Etcd(args) => from_etcd(args, connection, output).await,
+        ImportCommand::File(args) => file::run(args, &connection.client()?, output).await,
+    }
+}
+
+async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
     let (etcd, ours) = (source(&args, connection).await?, target(connection).await?);
     check(&etcd, &ours, args.overwrite).await?;
     let theirs_now = etcd.summary().await?;

@@ -1,0 +1,199 @@
+//! The changes that turn the keys of a subtree into other values, and their text and JSON.
+//!
+//! Invariants:
+//! - Changes are sorted by key. Only values are compared, not revisions or leases.
+//! - The text has no control character of a key or a value, other than the tab.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::KeyValue;
+use serde_json::{Value as Json, json};
+use similar::{ChangeTag, TextDiff};
+
+use super::subtree::Subtree;
+use crate::commands::export::formats::Values;
+use crate::failure::Failure;
+use crate::output::{Output, Paint, Style, byte_count, printable};
+use crate::render::with_bytes;
+
+/// Unchanged lines around a changed one.
+const CONTEXT_LINES: usize = 3;
+/// A value of one line is cut after this many characters. JSON output has all of it.
+const LINE_CHARS_MAX: usize = 200;
+/// After this time, the diff of one value is correct but no longer the shortest.
+const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// A key that differs. At least one of `before` and `after` is set.
+pub struct Change {
+    pub key: Bytes,
+    pub before: Option<KeyValue>,
+    pub after: Option<Bytes>,
+}
+
+pub struct Changes(pub Vec<Change>);
+
+impl Changes {
+    /// Compares the keys of `subtree` with `wanted`. Keys that `wanted` lacks are deleted.
+    pub fn between(subtree: &Subtree, wanted: &Values) -> Self {
+        let mut changes = Vec::new();
+        for (part, value) in wanted {
+            let before = subtree.keys.get(part);
+            if before.is_none_or(|kv| kv.value != value) {
+                changes.push(Change { key: subtree.key(part), before: before.cloned(), after: Some(value.clone()) });
+            }
+        }
+        for (_, kv) in subtree.keys.iter().filter(|(part, _)| !wanted.contains_key(*part)) {
+            changes.push(Change { key: kv.key.clone(), before: Some(kv.clone()), after: None });
+        }
+        changes.sort_by(|one, other| one.key.cmp(&other.key));
+        Self(changes)
+    }
+
+    /// Prints at most `count_max` changes.
+    pub fn print(&self, count_max: usize, with_values: bool, output: Output) -> Result<(), Failure> {
+        for change in self.0.iter().take(count_max) {
+            output.line(&change.text(with_values, output.paint))?;
+        }
+        match self.0.len().saturating_sub(count_max) {
+            0 => Ok(()),
+            more => output.line(&format!("… and {more} more; --dry-run shows all")),
+        }
+    }
+
+    /// The counts, as in `1 added, 2 changed, 0 deleted`.
+    pub fn summary(&self) -> String {
+        ["added", "changed", "deleted"].map(|kind| format!("{} {kind}", self.count(kind))).join(", ")
+    }
+
+    pub fn json(&self, with_values: bool) -> Json {
+        let each = |change: &Change| {
+            let before = change.before.as_ref().map(|kv| ("before", &kv.value[..]));
+            let after = change.after.as_deref().map(|value| ("after", value));
+            let values = before.into_iter().chain(after).filter(|_| with_values);
+            with_bytes(values.chain([("key", &change.key[..])]), json!({"change": change.kind()}))
+        };
+        let mut document =
+            json!({"added": self.count("added"), "changed": self.count("changed"), "deleted": self.count("deleted")});
+        document["changes"] = self.0.iter().map(each).collect();
+        document
+    }
+
+    fn count(&self, kind: &str) -> usize {
+        self.0.iter().filter(|change| change.kind() == kind).count()
+    }
+}
+
+impl Change {
+    pub fn has_lease(&self) -> bool {
+        self.before.as_ref().is_some_and(|kv| kv.lease.is_some())
+    }
+
+    fn kind(&self) -> &'static str {
+        match (&self.before, &self.after) {
+            (None, _) => "added",
+            (_, None) => "deleted",
+            _ => "changed",
+        }
+    }
+
+    fn text(&self, with_values: bool, paint: Paint) -> String {
+        let (before, after) = (self.before.as_ref().map(|kv| &kv.value[..]), self.after.as_deref());
+        let (sign, style, only) = match (before, after) {
+            (None, value) => ('+', Style::Green, value),
+            (value, None) => ('-', Style::Red, value),
+            _ => ('~', Style::Bold, None),
+        };
+        let head = format!("{sign} {}", printable(&self.key));
+        match only {
+            _ if !with_values => paint.paint(style, &head),
+            Some(value) if !has_lines(value) => {
+                paint.paint(style, format!("{head} = {}", one_line(value, 0)).trim_end())
+            }
+            _ => format!("{}\n{}", paint.paint(style, &head), value_diff(before, after, paint)),
+        }
+    }
+}
+
+/// The difference of two values as indented lines. `None` is a key that does not exist.
+pub fn value_diff(before: Option<&[u8]>, after: Option<&[u8]>, paint: Paint) -> String {
+    let line = |tag: ChangeTag, text: &str| match tag {
+        ChangeTag::Delete => paint.paint(Style::Red, &format!("    - {text}")),
+        ChangeTag::Insert => paint.paint(Style::Green, &format!("    + {text}")),
+        ChangeTag::Equal => format!("      {text}"),
+    };
+    let (old, new) = (before.unwrap_or_default(), after.unwrap_or_default());
+    let mut lines = Vec::new();
+    if let (Ok(old), Ok(new), true) = (str::from_utf8(old), str::from_utf8(new), has_lines(old) || has_lines(new)) {
+        let ends_differ = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+        let diff = TextDiff::configure().timeout(DIFF_TIME_MAX).diff_lines(old, new);
+        for group in diff.grouped_ops(CONTEXT_LINES) {
+            if let Some(start) = group.first().map(|op| op.new_range().start).filter(|start| *start > 0) {
+                lines.push(paint.paint(Style::Dim, &format!("    @ line {}", start + 1)));
+            }
+            for change in group.iter().flat_map(|op| diff.iter_changes(op)) {
+                let text = change.value().strip_suffix('\n');
+                let end = if text.is_none() && ends_differ { "  (no newline at the end)" } else { "" };
+                lines.push(line(change.tag(), &(escaped(text.unwrap_or(change.value())) + end)));
+            }
+        }
+    } else {
+        let common_bytes = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        lines.extend(before.map(|value| line(ChangeTag::Delete, &one_line(value, common_bytes))));
+        lines.extend(after.map(|value| line(ChangeTag::Insert, &one_line(value, common_bytes))));
+    }
+    lines.join("\n")
+}
+
+fn has_lines(value: &[u8]) -> bool {
+    str::from_utf8(value).is_ok_and(|text| text.contains('\n'))
+}
+
+/// Shows a value on one line. A long value is cut so that the byte at `focus` is visible.
+fn one_line(value: &[u8], focus: usize) -> String {
+    let Ok(text) = str::from_utf8(value) else { return format!("(binary, {})", byte_count(value.len() as u64)) };
+    let start = if focus < LINE_CHARS_MAX * 3 / 4 { 0 } else { focus - LINE_CHARS_MAX / 4 };
+    let rest = (0..=start).rev().find_map(|start| text.get(start..)).unwrap_or(text);
+    let shown: String = rest.chars().take(LINE_CHARS_MAX).collect();
+    let end = if shown.len() < rest.len() { format!("… ({} bytes)", text.len()) } else { String::new() };
+    format!("{}{}{end}", if start > 0 { "…" } else { "" }, escaped(&shown))
+}
+
+fn escaped(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        // Marks for the direction of text would reorder the line.
+        let is_mark = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}');
+        if is_mark || (character.is_control() && character != '\t') {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn diff(before: &str, after: &str) -> String {
+        let paint = Paint::for_stream(&tempfile::tempfile().unwrap());
+        value_diff(Some(before.as_bytes()), Some(after.as_bytes()), paint)
+    }
+
+    #[test]
+    fn invisible_differences_are_shown() {
+        assert_eq!(diff("a", "a\n"), "    - a  (no newline at the end)\n    + a");
+        assert_eq!(diff("a\n", "a\x1b\r\n"), "    - a\n    + a\\u{1b}\\r");
+    }
+
+    #[test]
+    fn long_values_are_shown_around_the_difference() {
+        let long = "ä".repeat(5000);
+        let shown = diff(&format!("{long}old{long}"), &format!("{long}new{long}"));
+        assert!(shown.contains("äoldä") && shown.contains("änewä") && shown.len() < 1000, "{shown}");
+        let shown = diff("1\n2\n3\n4\n5\n", "1\n2\n3\n4\nx\n");
+        assert_eq!(shown, "    @ line 2\n      2\n      3\n      4\n    - 5\n    + x");
+    }
+}

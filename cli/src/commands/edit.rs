@@ -1,0 +1,216 @@
+//! `quorate edit`: changes the value of a key in the user's editor.
+//!
+//! Invariants:
+//! - The write requires the version that the user has seen, so a concurrent change is never overwritten unseen.
+//! - An edit that is not written stays in its file, and the error says how to write it.
+//! - The editor runs outside the runtime, so a Ctrl-C that is meant for the editor does not end this command.
+
+mod draft;
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use quorate::{Client, Key, KeyValue, Reason, Revision};
+use quorate_member::discovery;
+use serde_json::json;
+
+use self::draft::Draft;
+use super::diff::apply::ask;
+use super::diff::changes::value_diff;
+use super::export::formats::FileFormat;
+use super::kv::note_if_hidden;
+use crate::args::Global;
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::output::{Output, note, printable};
+use crate::{candidates, input, render};
+
+pub const EXAMPLES: &str = "\
+Opens the value in $VISUAL, $EDITOR or vi. A key that does not exist is created.
+The syntax is checked if the key ends with .json, .yaml, .yml or .toml, or if its value is a JSON object or list.
+An edit that cannot be written stays in ~/.local/state/quorate, and the error names the file.
+Exit code 2 if the syntax is wrong, 4 if the key has a lease or another client has changed it meanwhile.
+
+Examples:
+  quorate edit /config/app.yaml
+  quorate edit /config/limits --format json
+  EDITOR='code --wait' quorate edit /config/motd";
+
+#[derive(Debug, clap::Args)]
+pub struct EditArgs {
+    /// Key to edit
+    #[arg(value_parser = input::key_parser(), add = candidates::keys())]
+    key: Key,
+    /// Syntax to check; text checks nothing [default: by the key and its value]
+    #[arg(long)]
+    format: Option<Syntax>,
+    /// Edit the key even if it has a lease, as locks and instances do; it keeps the lease
+    #[arg(long)]
+    include_leased: bool,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Syntax {
+    Json,
+    #[value(alias = "yml")]
+    Yaml,
+    Toml,
+    Text,
+}
+
+pub fn run(args: EditArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    let mut edit = Edit { args, connection: global.connection()?, output, seen: None };
+    edit.seen = edit.read()?;
+    edit.refuse_leased()?;
+    let key = edit.args.key.clone();
+    let value = edit.seen.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
+    let Some(original) = str::from_utf8(&value).ok().filter(|text| !text.contains('\0')) else {
+        return Err(Failure::Usage(format!("the value of {key} is not text; use quorate get and quorate put")));
+    };
+    let (format, extension) = match edit.args.format.unwrap_or_else(|| syntax_of(&key, original)) {
+        Syntax::Json => (Some(FileFormat::Json), Some("json")),
+        Syntax::Yaml => (Some(FileFormat::Yaml), Some("yaml")),
+        Syntax::Toml => (Some(FileFormat::Toml), Some("toml")),
+        Syntax::Text => (None, None),
+    };
+    let draft = Draft::create(key.as_bytes(), extension, original)?;
+    let revision = match edit.until_written(&draft, format) {
+        Err(failure) if draft.is_edited() => return Err(edit.keeping(&draft, failure)),
+        result => {
+            draft.remove();
+            result?
+        }
+    };
+    let document = json!({"changed": revision.is_some(), "revision": revision.map(Revision::get)});
+    output.either(
+        || revision.map_or_else(|| format!("{key} is unchanged"), |revision| format!("{key} at revision {revision}")),
+        || render::with_bytes([("key", key.as_bytes())], document),
+    )
+}
+
+fn syntax_of(key: &Key, value: &str) -> Syntax {
+    match FileFormat::of_name(Path::new(std::ffi::OsStr::from_bytes(key.as_bytes()))) {
+        Some(FileFormat::Json) => Syntax::Json,
+        Some(FileFormat::Yaml) => Syntax::Yaml,
+        Some(FileFormat::Toml) => Syntax::Toml,
+        _ if value.trim_start().starts_with(['{', '[']) && FileFormat::Json.check(value).is_ok() => Syntax::Json,
+        _ => Syntax::Text,
+    }
+}
+
+struct Edit {
+    args: EditArgs,
+    connection: Connection,
+    output: Output,
+    /// The newest version that the user has seen, in the editor or as a diff.
+    seen: Option<KeyValue>,
+}
+
+impl Edit {
+    /// Opens the editor until the value is written, or the user gives up. Returns `None` if nothing was edited.
+    fn until_written(&mut self, draft: &Draft, format: Option<FileFormat>) -> Result<Option<Revision>, Failure> {
+        loop {
+            draft.open_editor()?;
+            if !draft.is_edited() {
+                return Ok(None);
+            }
+            let checked = draft.read()?.and_then(|value| format.map_or(Ok(()), |f| f.check(&value)).map(|()| value));
+            let (failure, question) = match checked {
+                Err(fault) => (Failure::Usage(fault.to_string()), "Edit again?"),
+                Ok(value) if value.is_empty() => (Failure::Usage("the file is empty".to_owned()), "Edit again?"),
+                Ok(value) => match self.write(&value)? {
+                    Some(revision) => return Ok(Some(revision)),
+                    None => (self.show_conflict()?, "Edit again to merge? Your file then replaces that change."),
+                },
+            };
+            let asked = ask(format!("{failure}\n{question} [y/N] "), "");
+            super::block_on(super::until_interrupted(asked)).map_err(|_| failure)?;
+        }
+    }
+
+    fn read(&self) -> Result<Option<KeyValue>, Failure> {
+        self.request(async |client| Ok(client.get(&self.args.key).await?.kv))
+    }
+
+    /// Returns `None` if the key is no longer as the user has seen it.
+    fn write(&self, value: &str) -> Result<Option<Revision>, Failure> {
+        let key = &self.args.key;
+        let revision = self.request(async |client| {
+            let put = match &self.seen {
+                Some(kv) => client.put(key, value).keep_lease().expect_revision(kv.mod_revision),
+                None => client.put(key, value).expect_absent(),
+            };
+            match put.await {
+                Err(error) if matches!(error.reason(), Some(Reason::Precondition | Reason::KeyNotFound)) => Ok(None),
+                written => Ok(Some(written?.header.revision)),
+            }
+        })?;
+        if revision.is_some() {
+            note_if_hidden(&key.as_bytes().to_vec().into(), self.output);
+            discovery::fault(key, value.as_bytes()).iter().for_each(|fault| note(&printable(fault.as_bytes())));
+        }
+        Ok(revision)
+    }
+
+    /// Prints the change of the other client. A later write may then replace it.
+    fn show_conflict(&mut self) -> Result<Failure, Failure> {
+        let current = self.read()?;
+        let output = self.output.to_stderr();
+        let (before, after) = (self.seen.as_ref().map(|kv| &kv.value[..]), current.as_ref().map(|kv| &kv.value[..]));
+        if !output.is_json() && before != after {
+            output.line(&format!("The change of another client:\n{}", value_diff(before, after, output.paint)))?;
+        }
+        let what = if current.is_some() { "changed" } else { "deleted" };
+        self.seen = current;
+        self.refuse_leased()?;
+        Ok(Failure::Precondition(format!("another client has {what} {} during the edit", self.args.key)))
+    }
+
+    fn refuse_leased(&self) -> Result<(), Failure> {
+        if self.args.include_leased || self.seen.as_ref().is_none_or(|kv| kv.lease.is_none()) {
+            return Ok(());
+        }
+        Err(Failure::Precondition(format!(
+            "{} has a lease, so a running program may own it; --include-leased edits it anyway",
+            self.args.key
+        )))
+    }
+
+    /// Adds the place of the edit to a failure, and the command that writes it.
+    fn keeping(&self, draft: &Draft, failure: Failure) -> Failure {
+        draft.normalise();
+        let file = draft.file.display().to_string();
+        let condition = match &self.seen {
+            Some(kv) if kv.lease.is_some() => format!("--keep-lease --if-revision {}", kv.mod_revision),
+            Some(kv) => format!("--if-revision {}", kv.mod_revision),
+            None => "--if-absent".to_owned(),
+        };
+        let (key, value) = (shell_word(&printable(self.args.key.as_bytes())), shell_word(&format!("@{file}")));
+        let advice = format!("Your edit is in {file}\nWhen it is ready: quorate put {key} {value} {condition}");
+        match failure {
+            Failure::Usage(text) => Failure::Usage(format!("{text}\n{advice}")),
+            Failure::Precondition(text) => Failure::Precondition(format!("{text}\n{advice}")),
+            Failure::Failed(text) => Failure::Failed(format!("{text}\n{advice}")),
+            Failure::Unavailable(text) => Failure::Unavailable(format!("{text}\n{advice}")),
+            Failure::Denied(text) => Failure::Denied(format!("{text}\n{advice}")),
+            failure => {
+                note(&advice);
+                failure
+            }
+        }
+    }
+
+    fn request<T>(&self, call: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
+        let mut answer = None;
+        super::request_on(&self.connection, self.output, async |client| {
+            call(client).await.map(|all| answer = Some(all))
+        })?;
+        answer.ok_or(Failure::Interrupted)
+    }
+}
+
+/// Quotes a word for a command that the user may paste.
+fn shell_word(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/@._-".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}

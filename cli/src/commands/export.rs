@@ -1,0 +1,129 @@
+//! `quorate export`: writes a subtree as a document or as a folder of files.
+//!
+//! Invariants:
+//! - The export shows one revision, and `import file` reads it back without loss.
+//! - Keys with a lease are left out unless the user asks, because an import would make them permanent.
+
+pub mod formats;
+
+use std::io::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use quorate::Client;
+use serde_json::json;
+
+use self::formats::{BYTES_MAX, FileFormat, VALUES_MAX, Values, folder, write};
+use super::diff::subtree::{Subtree, counted, note_leased};
+use crate::args::Global;
+use crate::failure::Failure;
+use crate::output::{Output, note};
+use crate::output_file::{OutputFile, is_stdout, write_failure};
+use crate::{candidates, input};
+
+pub const EXAMPLES: &str = "\
+Each directory becomes a mapping, and each value a string. `quorate import file` reads the result back without loss.
+Keys with a lease, such as locks and instances, are left out. Exit code 3 if there is no key to export.
+
+Examples:
+  quorate export /config                                 JSON on stdout
+  quorate export /config --format yaml
+  quorate export /config --to config.toml --overwrite
+  quorate export /config --to config/                    a new folder, with a file for each key
+  quorate export /config --revision 42";
+
+#[derive(Debug, clap::Args)]
+pub struct ExportArgs {
+    /// Key or directory to export, or / for all paths
+    #[arg(value_parser = input::directory, add = candidates::keys())]
+    path: String,
+    /// Format [default: by the name after --to, or json]
+    #[arg(long)]
+    format: Option<ExportFormat>,
+    /// File or new folder to write, instead of stdout
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Replace the file if it exists
+    #[arg(long, requires = "to")]
+    overwrite: bool,
+    /// Export the state at this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    revision: Option<i64>,
+    /// Also export keys that have a lease; the file does not hold the lease
+    #[arg(long)]
+    include_leased: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum ExportFormat {
+    Json,
+    #[value(alias = "yml")]
+    Yaml,
+    Toml,
+    Folder,
+}
+
+pub fn run(args: ExportArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    super::request(global, output, async |client| export(args, client, output).await)
+}
+
+async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let to = args.to.as_deref().unwrap_or(Path::new("-"));
+    let as_text: Option<fn(&Values) -> String> = match args.format.map_or_else(|| format_of(to), Ok)? {
+        ExportFormat::Json => Some(write::json),
+        ExportFormat::Yaml => Some(write::yaml),
+        ExportFormat::Toml => Some(write::toml),
+        ExportFormat::Folder if is_stdout(to) => return Err(Failure::Usage("a folder needs --to FOLDER".to_owned())),
+        ExportFormat::Folder => folder::check_unused(to).map(|()| None)?,
+    };
+    let document =
+        as_text.map(|as_text| OutputFile::open(to, args.overwrite).map(|file| (as_text, file))).transpose()?;
+    let mut subtree = Subtree::read(&args.path, args.revision, client).await?;
+    let mut leased: Vec<Bytes> = Vec::new();
+    if !args.include_leased {
+        leased.extend(subtree.keys.values().filter(|kv| kv.lease.is_some()).map(|kv| kv.key.clone()));
+        subtree.keys.retain(|_, kv| kv.lease.is_none());
+    }
+    note_leased(&leased, "--include-leased exports such keys too");
+    let values = subtree.values();
+    if values.is_empty() {
+        return Err(Failure::NotFound(format!("{} has no key to export", args.path)));
+    }
+    let mut bytes = values.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+    if let Some((as_text, mut file)) = document {
+        let text = as_text(&values);
+        bytes = bytes.max(text.len());
+        file.write_all(text.as_bytes()).map_err(|error| write_failure(to, &error))?;
+        file.finish()?;
+    } else {
+        folder::write(&values, to)?;
+    }
+    if bytes > BYTES_MAX || values.len() >= VALUES_MAX {
+        note(
+            "this export is larger than `import file` accepts; export smaller subtrees, or use `quorate snapshot save`",
+        );
+    }
+    if is_stdout(to) {
+        return Ok(());
+    }
+    let (keys, revision, file) = (values.len(), subtree.revision, to.display().to_string());
+    output.either(
+        || format!("{} of revision {revision} written to {file}", counted(keys, "key")),
+        || json!({"keys": keys, "revision": revision.get(), "file": file, "leased_left_out": leased.len()}),
+    )
+}
+
+fn format_of(to: &Path) -> Result<ExportFormat, Failure> {
+    match FileFormat::of_name(to) {
+        _ if to.as_os_str().as_bytes().ends_with(b"/") || to.is_dir() => Ok(ExportFormat::Folder),
+        Some(FileFormat::Json) => Ok(ExportFormat::Json),
+        Some(FileFormat::Yaml) => Ok(ExportFormat::Yaml),
+        Some(FileFormat::Toml) => Ok(ExportFormat::Toml),
+        _ if is_stdout(to) => Ok(ExportFormat::Json),
+        _ => Err(Failure::Usage(format!(
+            "the name {} shows no format that export writes; add --format json, yaml, toml or folder",
+            to.display()
+        ))),
+    }
+}

@@ -1,0 +1,123 @@
+//! Turns a parsed document into keys and values.
+//!
+//! Invariants:
+//! - A mapping is a directory. A list is one value, as JSON, so that readers never see a part of it.
+//! - Two fields never give the same key.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use super::node::{Content, Field, Node, repeated};
+use super::write::quoted;
+use super::{BYTES_MAX, Fault, Values, names};
+use crate::output::byte_count;
+use crate::render::short_value;
+
+/// The longest key that a cluster accepts.
+const KEY_BYTES_MAX: usize = 4096;
+
+pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, Fault> {
+    let mut collected = Collected { separator, values: BTreeMap::new(), bytes: 0 };
+    match &document.content {
+        Content::Null => {}
+        Content::Mapping(fields) => collected.add_fields(&[], fields)?,
+        _ => {
+            let cause = "the document is a list or a single value, but keys need names; \
+                         `quorate put KEY @FILE` stores a whole file in one key";
+            return Err(Fault::new(document.line, cause));
+        }
+    }
+    Ok(collected.values.into_iter().map(|(key, (value, _))| (key, value)).collect())
+}
+
+/// Decodes base64, which may be spread over lines.
+pub fn base64(text: &str, line: usize) -> Result<Vec<u8>, Fault> {
+    let digits: String = text.split_ascii_whitespace().collect();
+    STANDARD.decode(digits).map_err(|error| Fault::new(line, format!("the value is not base64: {error}")))
+}
+
+struct Collected<'a> {
+    separator: Option<&'a str>,
+    /// Each value with its line.
+    values: BTreeMap<Bytes, (Bytes, usize)>,
+    bytes: usize,
+}
+
+impl Collected<'_> {
+    fn add_fields(&mut self, directory: &[u8], fields: &[Field]) -> Result<(), Fault> {
+        for field in fields {
+            match (field.name.as_str(), &field.value.content) {
+                (names::BASE64, Content::Text(text) | Content::Literal(text)) => {
+                    self.add(directory.to_vec(), base64(text, field.line)?, field.line)?;
+                }
+                (names::BASE64, _) => return Err(Fault::new(field.line, "the value of $base64 must be text")),
+                (names::VALUE, _) => self.add(directory.to_vec(), value(&field.value)?, field.line)?,
+                (_, Content::Mapping(children)) => self.add_fields(&self.key(directory, field)?, children)?,
+                _ => self.add(self.key(directory, field)?, value(&field.value)?, field.line)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn key(&self, directory: &[u8], field: &Field) -> Result<Vec<u8>, Fault> {
+        let name = self.separator.map_or_else(|| field.name.clone(), |separator| field.name.replace(separator, "/"));
+        let mut key = directory.to_vec();
+        for segment in name.strip_prefix('/').unwrap_or(&name).split('/') {
+            if segment.is_empty() {
+                let name = short_value(field.name.as_bytes());
+                let cause = format!("the name `{name}` gives a path with an empty segment; rename it");
+                return Err(Fault::new(field.line, cause));
+            }
+            key.push(b'/');
+            key.extend_from_slice(&names::from_field(segment));
+            if key.len() > KEY_BYTES_MAX {
+                return Err(Fault::new(field.line, format!("the key has more than {KEY_BYTES_MAX} bytes")));
+            }
+        }
+        Ok(key)
+    }
+
+    fn add(&mut self, key: Vec<u8>, value: Vec<u8>, line: usize) -> Result<(), Fault> {
+        self.bytes += key.len() + value.len();
+        if self.bytes > BYTES_MAX {
+            let limit = byte_count(BYTES_MAX as u64);
+            return Err(Fault::new(line, format!("the keys and values have more than {limit}; split the file")));
+        }
+        let key = Bytes::from(key);
+        match self.values.insert(key.clone(), (value.into(), line)) {
+            Some((_, other)) => {
+                let name = key.strip_prefix(b"/").unwrap_or(names::VALUE.as_bytes());
+                Err(repeated(name, other.min(line), other.max(line)))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn value(node: &Node) -> Result<Vec<u8>, Fault> {
+    Ok(match &node.content {
+        Content::Null => Vec::new(),
+        Content::Text(text) | Content::Literal(text) => text.clone().into_bytes(),
+        Content::Binary(bytes) => bytes.clone(),
+        Content::List(_) | Content::Mapping(_) => as_json(node)?.into_bytes(),
+    })
+}
+
+fn as_json(node: &Node) -> Result<String, Fault> {
+    Ok(match &node.content {
+        Content::Null => "null".to_owned(),
+        Content::Text(text) => quoted(text),
+        Content::Literal(text) => text.clone(),
+        Content::Binary(_) => return Err(Fault::new(node.line, "a list becomes JSON, which has no binary values")),
+        Content::List(items) => {
+            format!("[{}]", items.iter().map(|item| as_json(item)).collect::<Result<Vec<_>, _>>()?.join(","))
+        }
+        Content::Mapping(fields) => {
+            let member = |field: &Field| Ok(format!("{}:{}", quoted(&field.name), as_json(&field.value)?));
+            format!("{{{}}}", fields.iter().map(member).collect::<Result<Vec<_>, Fault>>()?.join(","))
+        }
+    })
+}

@@ -1,0 +1,70 @@
+//! Reads TOML with the `toml` crate.
+//!
+//! Invariants:
+//! - An integer becomes decimal, because few programs read `1_000` or `0o17`. Floats and dates keep their digits.
+
+use std::rc::Rc;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::node::{Content, Field, Node, check_limits};
+use super::text::line_at;
+use super::{Fault, json};
+use crate::output::printable;
+use crate::render::short_value;
+
+pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
+    let table = DeTable::parse(text).map_err(|error| {
+        let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
+        let content = short_value(text.lines().nth(line - 1).unwrap_or_default().trim().as_bytes());
+        Fault::new(line, format!("{}, in `{content}`", printable(error.message().as_bytes())))
+    })?;
+    let reader = Reader { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
+    Node::new(1, reader.table(table.get_ref(), 1)?)
+}
+
+struct Reader<'a> {
+    text: &'a str,
+    line_ends: Vec<usize>,
+}
+
+impl Reader<'_> {
+    fn table(&self, table: &DeTable<'_>, depth: usize) -> Result<Content, Fault> {
+        let mut fields = Vec::new();
+        for (name, value) in table {
+            let value = self.node(value, depth)?;
+            fields.push(Field { name: name.get_ref().to_string(), line: self.line(name), value });
+        }
+        Ok(Content::Mapping(fields))
+    }
+
+    fn node(&self, value: &Spanned<DeValue<'_>>, depth: usize) -> Result<Rc<Node>, Fault> {
+        let line = self.line(value);
+        check_limits(line, depth, 0)?;
+        let content = match value.get_ref() {
+            DeValue::String(text) => Content::Text(text.to_string()),
+            DeValue::Integer(integer) => match i128::from_str_radix(integer.as_str(), integer.radix()) {
+                Ok(integer) => Content::Literal(integer.to_string()),
+                Err(error) => return Err(Fault::new(line, format!("{error}; put the number in quotes"))),
+            },
+            DeValue::Float(float) => match float.as_str().trim_start_matches('+') {
+                float if json::is_literal(float) => Content::Literal(float.to_owned()),
+                float => Content::Text(float.to_owned()),
+            },
+            DeValue::Boolean(boolean) => Content::Literal(boolean.to_string()),
+            DeValue::Datetime(time) => {
+                Content::Text(self.text.get(value.span()).map_or_else(|| time.to_string(), str::to_owned))
+            }
+            DeValue::Array(items) => {
+                Content::List(items.iter().map(|item| self.node(item, depth + 1)).collect::<Result<_, _>>()?)
+            }
+            DeValue::Table(table) => self.table(table, depth + 1)?,
+        };
+        Node::new(line, content)
+    }
+
+    fn line<T>(&self, item: &Spanned<T>) -> usize {
+        self.line_ends.partition_point(|end| *end < item.span().start) + 1
+    }
+}

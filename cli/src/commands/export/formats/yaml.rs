@@ -1,0 +1,174 @@
+//! Reads YAML from the events of `saphyr_parser`, with aliases, merge keys (`<<`) and `!!binary`.
+//!
+//! Invariants:
+//! - A scalar keeps its spelling. Only `null` and `~` without quotes mean "no value".
+//! - Aliases share nodes, and their expanded size has a limit. So a small file cannot take much memory.
+
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+
+use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+
+use super::node::{Content, Field, Node, check_limits, refuse_repeated};
+use super::{Fault, json, keys};
+use crate::output::printable;
+
+/// The values and bytes that all aliases of a file may add. Files that people write stay far below this.
+const ALIAS_VALUES_MAX: usize = 100_000;
+const ALIAS_BYTES_MAX: usize = 16 << 20;
+
+/// Reads a file with one document.
+pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
+    let mut documents = Reader::new(text, false).documents()?.into_iter();
+    match (documents.next(), documents.next()) {
+        (_, Some(second)) => Err(Fault::new(second.line, "a second document begins here; import each one by itself")),
+        (Some(document), None) => Ok(document),
+        (None, None) => Node::new(1, Content::Null),
+    }
+}
+
+/// Checks the syntax. Several documents and the tags of other programs are allowed.
+pub fn check(text: &str) -> Result<(), Fault> {
+    Reader::new(text, true).documents().map(drop)
+}
+
+struct Reader<'a> {
+    parser: Parser<'a, StrInput<'a>>,
+    allows_any_tag: bool,
+    anchors: HashMap<usize, Rc<Node>>,
+    values: usize,
+    alias_values: usize,
+    alias_bytes: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn new(text: &'a str, allows_any_tag: bool) -> Self {
+        let parser = Parser::new_from_str(text);
+        Self { parser, allows_any_tag, anchors: HashMap::new(), values: 0, alias_values: 0, alias_bytes: 0 }
+    }
+
+    /// The documents that are not empty.
+    fn documents(mut self) -> Result<Vec<Rc<Node>>, Fault> {
+        let mut documents = Vec::new();
+        loop {
+            match self.next()? {
+                (Event::StreamEnd, _) => break,
+                (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd, _) => {}
+                (event, line) => documents.push(self.node(event, line, 0)?),
+            }
+        }
+        documents.retain(|document| !matches!(document.content, Content::Null));
+        Ok(documents)
+    }
+
+    fn next(&mut self) -> Result<(Event<'a>, usize), Fault> {
+        match self.parser.next_event() {
+            Some(Ok((event, span))) => Ok((event, span.start.line())),
+            Some(Err(error)) => Err(Fault::new(error.marker().line(), printable(error.info().as_bytes()))),
+            None => Ok((Event::StreamEnd, 1)),
+        }
+    }
+
+    fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Rc<Node>, Fault> {
+        self.values += 1;
+        check_limits(line, depth, self.values)?;
+        let (content, anchor, tag) = match event {
+            Event::Alias(anchor) => return self.alias(anchor, line),
+            Event::Scalar(text, style, anchor, tag) => (scalar(&text, style, tag.as_deref(), line)?, anchor, tag),
+            Event::SequenceStart(anchor, tag) => (self.list(depth + 1)?, anchor, tag),
+            Event::MappingStart(anchor, tag) => (self.mapping(depth + 1)?, anchor, tag),
+            _ => return Err(Fault::new(line, "expected a value")),
+        };
+        if let Some(tag) = tag.filter(|tag| !tag.is_yaml_core_schema() && !self.allows_any_tag) {
+            let tag = printable(format!("{}{}", tag.handle, tag.suffix).as_bytes());
+            return Err(Fault::new(line, format!("the tag {tag} is unknown; remove it, or put the value in quotes")));
+        }
+        let node = Node::new(line, content)?;
+        // 0 means that the node has no anchor.
+        if anchor != 0 {
+            self.anchors.insert(anchor, Rc::clone(&node));
+        }
+        Ok(node)
+    }
+
+    fn alias(&mut self, anchor: usize, line: usize) -> Result<Rc<Node>, Fault> {
+        let node = self.anchors.get(&anchor).ok_or_else(|| Fault::new(line, "an alias is inside its own anchor"))?;
+        self.alias_values += node.size.values;
+        self.alias_bytes += node.size.bytes;
+        if self.alias_values > ALIAS_VALUES_MAX || self.alias_bytes > ALIAS_BYTES_MAX {
+            let mebibytes = ALIAS_BYTES_MAX >> 20;
+            return Err(Fault::new(
+                line,
+                format!("aliases add more than {ALIAS_VALUES_MAX} values or {mebibytes} MiB"),
+            ));
+        }
+        Ok(Rc::clone(node))
+    }
+
+    fn list(&mut self, depth: usize) -> Result<Content, Fault> {
+        let mut items = Vec::new();
+        loop {
+            match self.next()? {
+                (Event::SequenceEnd, _) => return Ok(Content::List(items)),
+                (event, line) => items.push(self.node(event, line, depth)?),
+            }
+        }
+    }
+
+    fn mapping(&mut self, depth: usize) -> Result<Content, Fault> {
+        let (mut fields, mut merged) = (Vec::new(), Vec::new());
+        loop {
+            let (event, line) = self.next()?;
+            if event == Event::MappingEnd {
+                break;
+            }
+            let is_merge = matches!(&event, Event::Scalar(name, ScalarStyle::Plain, _, None) if name == "<<");
+            let name = self.name(event, line, depth)?;
+            let (event, value_line) = self.next()?;
+            let value = self.node(event, value_line, depth)?;
+            if is_merge { &mut merged } else { &mut fields }.push(Field { name, line, value });
+        }
+        refuse_repeated(&merged)?;
+        if let Some(merge) = merged.first() {
+            add_merged(&mut fields, merge)?;
+        }
+        Ok(Content::Mapping(fields))
+    }
+
+    fn name(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<String, Fault> {
+        if let Event::Scalar(name, _, 0, None) = event {
+            return Ok(name.into_owned());
+        }
+        match &self.node(event, line, depth)?.content {
+            Content::Text(name) | Content::Literal(name) => Ok(name.clone()),
+            _ => Err(Fault::new(line, "a name must be text; put a value that begins with `{` or `[` in quotes")),
+        }
+    }
+}
+
+fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Result<Content, Fault> {
+    let tag = tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.as_str());
+    Ok(match text {
+        _ if tag == Some("binary") => Content::Binary(keys::base64(text, line)?),
+        _ if tag == Some("str") || style != ScalarStyle::Plain => Content::Text(text.to_owned()),
+        "" | "~" | "null" | "Null" | "NULL" => Content::Null,
+        _ if json::is_literal(text) => Content::Literal(text.to_owned()),
+        _ => Content::Text(text.to_owned()),
+    })
+}
+
+/// Adds the fields of the mappings after `<<`. The mapping's own fields win, and then those of earlier mappings.
+fn add_merged(fields: &mut Vec<Field>, merge: &Field) -> Result<(), Fault> {
+    let sources = match &merge.value.content {
+        Content::List(sources) => sources.as_slice(),
+        _ => std::slice::from_ref(&merge.value),
+    };
+    let mut names: HashSet<String> = fields.iter().map(|field| field.name.clone()).collect();
+    for source in sources {
+        let Content::Mapping(inherited) = &source.content else {
+            return Err(Fault::new(merge.line, "`<<` needs a mapping, or a list of mappings"));
+        };
+        fields.extend(inherited.iter().filter(|field| names.insert(field.name.clone())).cloned());
+    }
+    Ok(())
+}

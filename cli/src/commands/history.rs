@@ -1,0 +1,134 @@
+//! `quorate history`: shows the earlier values of a key.
+//!
+//! Invariants:
+//! - The newest version comes first.
+//! - The command says so if older versions exist, or if compaction may have removed some.
+
+use quorate::{Client, Error, Key, KeyValue, KeyVersion, Reason, Revision};
+use serde_json::{Value as Json, json};
+
+use super::diff::changes::value_diff;
+use crate::args::Global;
+use crate::failure::Failure;
+use crate::output::{Output, Style, note};
+use crate::render::{self, short_value};
+use crate::{candidates, input};
+
+pub const EXAMPLES: &str = "\
+The newest version comes first. A cluster keeps replaced values for one day by default (setting compact-age-s).
+Exit code 3 if the key has no version.
+
+Examples:
+  quorate history /config/db/url
+  quorate history /config/nginx.conf --diff --limit 3
+  quorate get /config/db/url --revision 42          a whole old value
+  quorate revert /config/db/url --revision 42       restore it";
+
+/// The largest page that a member sends.
+const PAGE_VERSIONS: u32 = 10_000;
+
+#[derive(Debug, clap::Args)]
+pub struct HistoryArgs {
+    /// Key whose versions are shown; it may be deleted
+    #[arg(value_parser = input::key_parser(), add = candidates::keys())]
+    key: Key,
+    /// Show at most this many versions
+    #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Show how each version differs from the one before
+    #[arg(long)]
+    diff: bool,
+}
+
+pub fn run(args: HistoryArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    super::request(global, output, async |client| history(args, client, output).await)
+}
+
+async fn history(args: HistoryArgs, client: &Client, output: Output) -> Result<(), Failure> {
+    let limit = args.limit as usize;
+    // One more version shows that older ones exist, and is the base of the last diff.
+    let (versions, compacted) = read(&args.key, limit + 1, client).await?;
+    let (shown, older) = versions.split_at(limit.min(versions.len()));
+    let Some(oldest) = shown.last() else {
+        return Err(Failure::NotFound(format!(
+            "{} has no history; for a directory, see quorate diff PATH --revision REVISION",
+            args.key
+        )));
+    };
+    if output.is_json() {
+        let versions: Vec<Json> = shown.iter().map(version_json).collect();
+        let document = json!({"versions": versions, "more": !older.is_empty(), "compact_revision": compacted.get()});
+        return output.json(&render::with_bytes([("key", args.key.as_bytes())], document));
+    }
+    if args.diff {
+        for (index, version) in shown.iter().enumerate() {
+            print_diff(version, versions.get(index + 1), output)?;
+        }
+    } else {
+        output.table(&["REVISION", "TIME", "CHANGE", "VALUE"], &shown.iter().map(row).collect::<Vec<_>>())?;
+    }
+    if !older.is_empty() {
+        note("older versions exist; a higher --limit shows them");
+    } else if oldest.kv.as_ref().is_none_or(|kv| kv.version > 1) {
+        note(&format!("older versions are gone: the history is compacted up to revision {compacted}"));
+    }
+    Ok(())
+}
+
+/// Returns the newest `count` versions, and the revision of the last compaction.
+async fn read(key: &Key, count: usize, client: &Client) -> Result<(Vec<KeyVersion>, Revision), Failure> {
+    let mut versions: Vec<KeyVersion> = Vec::new();
+    loop {
+        let limit = u32::try_from(count - versions.len()).unwrap_or(u32::MAX).min(PAGE_VERSIONS);
+        let before = versions.last().map(|version| version.revision).unwrap_or_default();
+        let page = client.history(key).before(before).limit(limit).await.map_err(explained)?;
+        let is_last = !page.more || page.versions.is_empty();
+        versions.extend(page.versions);
+        if is_last || versions.len() >= count {
+            return Ok((versions, page.compact_revision));
+        }
+    }
+}
+
+fn explained(error: Error) -> Failure {
+    if error.reason() != Some(Reason::Unimplemented) {
+        return error.into();
+    }
+    let text = "this member is too old to list the history of a key; upgrade it. Until then, \
+                `quorate get KEY --revision REVISION` reads an old value, and diff and revert work";
+    Failure::Failed(text.to_owned())
+}
+
+fn change(version: &KeyVersion) -> &'static str {
+    match &version.kv {
+        None => "deleted",
+        Some(kv) if kv.version == 1 => "created",
+        Some(_) => "changed",
+    }
+}
+
+fn row(version: &KeyVersion) -> Vec<String> {
+    let kv = version.kv.as_ref();
+    // The cluster keeps no time for a deletion.
+    let time = kv.map_or_else(|| "-".to_owned(), |kv| render::time(kv.modified_unix_ms));
+    let value = kv.map(|kv| short_value(&kv.value)).unwrap_or_default();
+    vec![version.revision.to_string(), time, change(version).to_owned(), value]
+}
+
+fn print_diff(version: &KeyVersion, previous: Option<&KeyVersion>, output: Output) -> Result<(), Failure> {
+    fn value(kv: Option<&KeyValue>) -> Option<&[u8]> {
+        kv.map(|kv| &kv.value[..])
+    }
+    let time = version.kv.as_ref().map(|kv| format!(" at {}", render::time(kv.modified_unix_ms))).unwrap_or_default();
+    output
+        .line(&output.paint.paint(Style::Bold, &format!("revision {}: {}{time}", version.revision, change(version))))?;
+    let (before, after) = (value(previous.and_then(|previous| previous.kv.as_ref())), value(version.kv.as_ref()));
+    if before == after { Ok(()) } else { output.line(&value_diff(before, after, output.paint)) }
+}
+
+fn version_json(version: &KeyVersion) -> Json {
+    let mut document = version.kv.as_ref().map_or_else(|| json!({}), |kv| render::key_value(kv, true));
+    document["revision"] = version.revision.get().into();
+    document["change"] = change(version).into();
+    document
+}
