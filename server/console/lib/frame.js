@@ -34,7 +34,8 @@ export function mountFrame(destinations) {
   const banner = h("div", { class: "banner-slot", role: "alert" });
   const outlet = h("div", { class: "outlet", tabindex: -1 });
   const draw = () => {
-    const { tone, title, text } = LINKS[state.link];
+    const refused = { tone: "bad", title: "The member refuses this page.", text: userText(state.refusal) };
+    const { tone, title, text } = state.link === "lost" && state.refusal ? refused : LINKS[state.link];
     render(nav, destinations.map(navLink));
     render(foot, connection(), h("div", { class: "account" }, account(), themeButton(draw)));
     render(

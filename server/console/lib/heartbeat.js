@@ -4,7 +4,7 @@
 // - No stream stays open. A browser has six connections to a host for all its tabs.
 // - Each question has at most one request in flight, and a hidden tab asks nothing.
 
-import { ApiError, call, endSession, isKind } from "./api.js";
+import { ApiError, call, endSession, explain, isKind } from "./api.js";
 import { state, update } from "./state.js";
 import { token } from "./storage.js";
 
@@ -40,7 +40,7 @@ async function askStatus() {
     update({ status, link: hasQuorum ? "live" : "no-quorum", clockOffsetMs: status.now_unix_ms - Date.now() });
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
-    if (error.kind !== "overloaded") update({ link: "lost" });
+    if (error.kind !== "overloaded") update({ link: "lost", refusal: error.isTemporary ? "" : explain(error) });
   }
 }
 

@@ -14,6 +14,8 @@ import { state, subscribe } from "./state.js";
  * @property {AbortSignal} [signal] Ends the updates before the view ends.
  */
 
+const QUIET_FAILURES = 2;
+
 /**
  * Runs `load` now, and again when the revision, the rights or the connection have changed.
  * @param {(signal: AbortSignal) => Promise<unknown>} load Must pass the signal to each request.
@@ -27,6 +29,7 @@ export function live(load, { everyMs = Infinity, signal, report }) {
   let loadedFor = "";
   let startedAt = 0;
   let restsUntil = 0;
+  let failures = 0;
 
   async function reload() {
     running?.abort();
@@ -36,12 +39,16 @@ export function live(load, { everyMs = Infinity, signal, report }) {
     startedAt = performance.now();
     try {
       await load(own.signal);
-      if (!own.signal.aborted) report(null);
+      if (own.signal.aborted) return;
+      failures = 0;
+      report(null);
     } catch (error) {
       if (own.signal.aborted) return;
-      // The banner and the login explain these failures. The view keeps its data, and tries again.
-      if (error instanceof ApiError && (error.isTemporary || error.kind === "unauthenticated")) loadedFor = "";
-      else report(error);
+      const mayPass = error instanceof ApiError && (error.isTemporary || error.kind === "unauthenticated");
+      if (mayPass) loadedFor = "";
+      // The banner or the login usually explains such a failure a moment later.
+      failures = state.link === "live" ? failures + 1 : 0;
+      if (!mayPass || failures > QUIET_FAILURES) report(error);
       if (!(error instanceof ApiError)) reportError(error);
     } finally {
       if (running === own) {

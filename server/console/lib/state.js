@@ -30,6 +30,8 @@ export const state = {
   /** @type {Auth | null} */
   auth: null,
   needsLogin: false,
+  /** Why the link is `lost`, if the member or a proxy has answered with a refusal. */
+  refusal: "",
   /** The member's clock minus the browser's. */
   clockOffsetMs: 0,
 };

@@ -1,0 +1,106 @@
+// The login, and what a user with narrow rights sees. The member uses TLS.
+
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { after, before, describe, it } from "node:test";
+
+import { assertAccessible, eventually, PASSWORD, startCluster, visit } from "./harness.js";
+
+/** @typedef {import("playwright-core").Page} Page */
+
+/** @type {(page: Page, name: string, password?: string) => Promise<void>} */
+async function logIn(page, name, password = PASSWORD) {
+  await page.getByRole("dialog").getByLabel("User").fill(name);
+  await page.getByLabel("Password").fill(password);
+  await page.keyboard.press("Enter");
+}
+
+/** @type {(page: Page, names: string[]) => Promise<void>} */
+const assertTree = (page, names) =>
+  eventually(async () => assert.deepEqual(await page.getByRole("treeitem").allInnerTexts(), names));
+
+describe("access", () => {
+  /** @type {import("./harness.js").Cluster} */
+  let cluster;
+  before(async () => {
+    const users = { alice: ["read-write /app/", "read /shared/motd", "read /teams/a/*"], bob: ["read-write /app/"] };
+    cluster = await startCluster({ tls: true, users });
+    const keys = ["/app/url", "/secret/url", "/shared/motd", "/shared/other", "/teams/a/url"];
+    await cluster.putAll(keys.map((key) => [key, `value of ${key}`]));
+  });
+  after(() => cluster.stop());
+
+  it("shows a user with narrow rights what that user may read", () =>
+    visit(cluster, "/ui/keys", async (page) => {
+      await logIn(page, "alice", "wrong");
+      await page.getByRole("dialog").getByRole("alert").waitFor();
+      await assertAccessible(page);
+      await logIn(page, "alice");
+      await assertTree(page, ["/app", "/teams/a"]);
+      await page.getByRole("treeitem", { name: "/teams/a" }).click();
+      await page.getByRole("table", { name: "Children" }).getByText("url").waitFor();
+
+      await page.getByRole("button", { name: "List" }).click();
+      const listed = page.getByRole("list", { name: "Keys" }).getByRole("link");
+      await eventually(async () =>
+        assert.deepEqual(await listed.allInnerTexts(), ["/app/url", "/shared/motd", "/teams/a/url"]),
+      );
+      await listed.nth(1).click();
+      await page.getByRole("button", { name: "Edit" }).click();
+      await page.getByRole("textbox", { name: "Value" }).fill("mine");
+      await page.getByRole("button", { name: "Save" }).click();
+      await page.getByRole("alert").filter({ hasText: /write/ }).waitFor();
+
+      await page.goto(`${cluster.url}/ui/keys?key=/secret/url`);
+      await page.getByText("You may not read this key").waitFor();
+      // The browser would send a cookie with the requests of other sites.
+      assert.deepEqual(await page.context().cookies(), []);
+      await page.getByRole("button", { name: "Log out" }).click();
+      await page.getByRole("dialog", { name: "Log in" }).waitFor();
+      assert.equal(await page.evaluate(() => sessionStorage.length + localStorage.length), 0);
+    }));
+
+  it("keeps an edit when the session ends, but not for another user", () =>
+    visit(cluster, "/ui/keys?key=/app/url", async (page) => {
+      const endSession = async () => {
+        await cluster.call("auth/set-password", { name: "bob", password: PASSWORD });
+        await page.getByText("Your session has ended").waitFor();
+      };
+      await logIn(page, "bob");
+      await page.getByRole("button", { name: "Edit" }).click();
+      await page.getByRole("textbox", { name: "Value" }).fill("edited");
+      await endSession();
+      await logIn(page, "bob");
+      await page.getByRole("button", { name: "Save" }).click();
+      await page.getByRole("button", { name: "Edit" }).click();
+      assert.equal((await cluster.call("kv/get", { key: "/app/url" })).kv.value, "edited");
+
+      await endSession();
+      await logIn(page, "root");
+      await page.getByRole("treeitem", { name: "secret" }).waitFor();
+      assert.equal(await page.locator("textarea").count(), 0);
+    }));
+
+  it("accepts an API token, until it expires", () =>
+    visit(cluster, "/ui/keys", async (page) => {
+      const useToken = async (/** @type {string} */ text) => {
+        await page.getByRole("button", { name: "API token" }).click();
+        await page.getByLabel("Token").fill(text);
+        await page.keyboard.press("Enter");
+      };
+      await useToken((await cluster.call("auth/token-create", { role: "bob", ttl_ms: 1 })).token);
+      await page.getByText("The token is not valid").waitFor();
+      const { id, token } = await cluster.call("auth/token-create", { role: "bob" });
+      await useToken(` ${token} `);
+      await assertTree(page, ["/app"]);
+      await cluster.call("auth/token-revoke", { token_id: id });
+      await page.getByText("Your session has ended").waitFor();
+    }));
+
+  it("needs no login with a client certificate", async () => {
+    await cluster.cli(["cert", "client", "bob"]);
+    const [certPath, keyPath] = ["crt", "key"].map((kind) => join(cluster.directory, `certs/bob/client.${kind}`));
+    const clientCertificates = [{ origin: cluster.url, certPath, keyPath }];
+    await visit(cluster, "/ui/keys", (page) => assertTree(page, ["/app"]), { clientCertificates });
+  });
+});
