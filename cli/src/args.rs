@@ -8,8 +8,9 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
-    at, auth, cert, chaos, compact, completions, demo, doctor, elect, import, kv, lease, lock, manual, member, recover,
-    reload, role, serve, service, snapshot, status, token, tree, txn, user, watch,
+    at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, import, kv,
+    lease, lock, manual, member, recover, reload, render, revert, role, serve, service, snapshot, status, token, tree,
+    txn, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -38,6 +39,9 @@ pub struct Global {
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", default_value = "10s", value_parser = input::duration)]
     #[arg(value_name = "DURATION", hide_env_values = true)]
     pub timeout: Duration,
+    /// Whether `timeout` is from the command line. Only then it limits a whole `wait`.
+    #[arg(skip)]
+    pub has_timeout_flag: bool,
 
     /// Format of the results
     #[arg(long, short, global = true, env = "QUORATE_OUTPUT", default_value = "table", value_name = "FORMAT")]
@@ -87,9 +91,33 @@ pub enum Command {
     /// Move a path and everything below it
     #[command(after_help = tree::MV_EXAMPLES)]
     Mv(tree::CopyArgs),
-    /// Print changes as they happen, from now or from a revision
+    /// Write a subtree as JSON, YAML, TOML or a folder of files
+    #[command(after_help = export::EXAMPLES)]
+    Export(export::ExportArgs),
+    /// Change the value of a key in your editor
+    #[command(after_help = edit::EXAMPLES)]
+    Edit(edit::EditArgs),
+    /// Show the earlier values of a key
+    #[command(after_help = history::EXAMPLES)]
+    History(history::HistoryArgs),
+    /// Compare a subtree with an earlier revision, or with another subtree
+    #[command(after_help = diff::EXAMPLES)]
+    Diff(diff::DiffArgs),
+    /// Restore a key or a subtree as it was at a revision
+    #[command(after_help = revert::EXAMPLES)]
+    Revert(revert::RevertArgs),
+    /// Print changes as they happen, or run a command for each revision
     #[command(after_help = watch::EXAMPLES)]
     Watch(watch::WatchArgs),
+    /// Run a program with its environment taken from keys, and restart it when they change
+    #[command(after_help = exec::EXAMPLES)]
+    Exec(exec::ExecArgs),
+    /// Write a file from keys and services, whenever they change
+    #[command(after_help = render::EXAMPLES)]
+    Render(render::RenderArgs),
+    /// Wait for a key, a value, healthy instances or a leader
+    #[command(after_help = wait::EXAMPLES)]
+    Wait(wait::WaitArgs),
     /// Run a transaction, written in a small language
     #[command(after_help = txn::EXAMPLES)]
     Txn(txn::TxnArgs),
@@ -117,7 +145,7 @@ pub enum Command {
     /// Make the members read their settings again
     #[command(after_help = reload::EXAMPLES)]
     Reload(reload::ReloadArgs),
-    /// Copy the data of another system into this cluster
+    /// Copy a file, or the data of another system, into this cluster
     #[command(subcommand, after_help = import::EXAMPLES)]
     Import(import::ImportCommand),
     /// List the clusters that have a name, for --at

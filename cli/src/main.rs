@@ -24,6 +24,7 @@ mod target;
 
 use std::process::ExitCode;
 
+use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::args::Cli;
@@ -36,8 +37,9 @@ fn main() -> ExitCode {
     commands::completions::answer_shell();
     // Help and version go to stdout with code 0, errors to stderr with code 2.
     let mut command = input::with_home_in_files(Cli::command());
-    let cli =
-        Cli::from_arg_matches(&command.get_matches_mut()).unwrap_or_else(|error| error.format(&mut command).exit());
+    let matches = command.get_matches_mut();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
+    cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);
     let format = cli.global.output;
     let code = match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,

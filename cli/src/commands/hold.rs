@@ -17,10 +17,11 @@ use clap::Args;
 use futures::future::OptionFuture;
 use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
 use quorate::{ErrorKind, LeaseGuard};
-use rustix::process::{Signal, getpid};
+use rustix::process::{Signal, getpid, setpgid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep_until};
 
+use self::hooks::HookFailure;
 use self::processes::{Process, Processes};
 use crate::failure::Failure;
 use crate::output::note;
@@ -28,9 +29,13 @@ use crate::signals::Signals;
 use crate::{input, stderr};
 
 mod front;
+mod hooks;
 mod processes;
+mod program;
 
 pub use front::in_two_processes;
+pub use hooks::Hooks;
+pub use program::Program;
 
 /// Before it ends, this process waits at most this long for the release of the hold.
 const RELEASE_WITHIN: Duration = Duration::from_secs(3);
@@ -151,8 +156,7 @@ impl HeldCommand {
         drop(Signals::listen(&[Signal::TTIN, Signal::TTOU])?);
         let mut command = Command::new(program);
         command.args(arguments).envs(environment);
-        let mut processes =
-            Processes::start(command, signals.in_terminal).map_err(|error| unstartable(program, &error))?;
+        let mut processes = start_in_front(command, signals.in_terminal)?;
         // True while processes still run that the command had started.
         let mut has_ended = false;
         let mut name_remaining_at = None;
@@ -215,6 +219,22 @@ impl HeldCommand {
     }
 }
 
+/// Starts a long-running command. In a terminal it stays in the shell's job. This process leaves the job.
+fn start_in_front(command: Command, in_terminal: bool) -> Result<Processes, Failure> {
+    let program = command.get_program().to_owned();
+    let start = || {
+        let processes = Processes::start(command, !in_terminal)?;
+        // From now on the terminal sends its signals only to the command.
+        setpgid(None, None)?;
+        Ok(processes)
+    };
+    start().map_err(|error| {
+        let failure = unstartable(&program, &error);
+        note(&failure.text);
+        Failure::Command(failure.code)
+    })
+}
+
 /// Ends all processes of a command. Returns the status of the command itself.
 async fn end_all(processes: &mut Processes, grace: Duration) -> ExitStatus {
     let left = processes.make_end(grace).await;
@@ -229,10 +249,9 @@ fn names(processes: &[Process]) -> String {
     names.join(", ")
 }
 
-fn unstartable(program: &OsStr, error: &std::io::Error) -> Failure {
-    note(&format!("cannot start {}: {error}", program.display()));
-    let missing = error.kind() == std::io::ErrorKind::NotFound;
-    Failure::Command(if missing { NOT_FOUND } else { NOT_STARTABLE })
+fn unstartable(program: &OsStr, error: &std::io::Error) -> HookFailure {
+    let code = if error.kind() == std::io::ErrorKind::NotFound { NOT_FOUND } else { NOT_STARTABLE };
+    HookFailure { text: format!("cannot start {}: {error}", program.display()), code }
 }
 
 /// The exit code of the command, as a shell would return it.

@@ -1,8 +1,8 @@
 //! The verbs, one file for each verb or family of verbs, and how each one runs.
 //!
 //! Invariants:
-//! - Ctrl-C ends a client verb with exit code 130. `serve`, `demo`, `chaos`, `lock`, `elect` and `service register` handle
-//!   signals themselves, because they must clean up.
+//! - Ctrl-C ends a client verb with exit code 130. `serve`, `demo`, `chaos`, `lock`, `elect`, `service register` and all verbs
+//!   that run a command handle signals themselves, because they must clean up.
 
 pub mod at;
 pub mod auth;
@@ -11,10 +11,16 @@ pub mod chaos;
 pub mod compact;
 pub mod completions;
 pub mod demo;
+pub mod diff;
 pub mod doctor;
+pub mod edit;
 pub mod elect;
+pub mod exec;
+pub mod export;
 pub mod fence;
+pub mod follow;
 pub mod grants;
+pub mod history;
 pub mod hold;
 pub mod import;
 pub mod kv;
@@ -25,6 +31,8 @@ pub mod member;
 pub mod paged;
 pub mod recover;
 pub mod reload;
+pub mod render;
+pub mod revert;
 pub mod role;
 pub mod serve;
 pub mod service;
@@ -34,6 +42,7 @@ pub mod token;
 pub mod tree;
 pub mod txn;
 pub mod user;
+pub mod wait;
 pub mod watch;
 
 use quorate::Client;
@@ -83,7 +92,16 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Stat(args) => request(global, output, async |client| tree::stat(args, client, output).await),
         Command::Cp(args) => request(global, output, async |client| tree::copy(args, client, output).await),
         Command::Mv(args) => request(global, output, async |client| tree::rename(args, client, output).await),
+        Command::Watch(args) if !args.command.is_empty() => run_watch_command(args, global, output),
         Command::Watch(args) => request(global, output, async |client| watch::run(args, client, output).await),
+        Command::Export(args) => export::run(args, global, output),
+        Command::Edit(args) => edit::run(args, global, output),
+        Command::History(args) => history::run(args, global, output),
+        Command::Diff(args) => diff::run(args, global, output),
+        Command::Revert(args) => revert::run(args, global, output),
+        Command::Exec(args) => run_exec(args, global, output),
+        Command::Render(args) => run_render(args, global, output),
+        Command::Wait(args) => block_on(until_interrupted(wait::run(args, global, output))),
         Command::Txn(args) => request(global, output, async |client| txn::run(args, client, output).await),
         Command::Lease(verb) => request(global, output, async |client| lease::run(verb, client, output).await),
         Command::Service(verb) => request(global, output, async |client| service::run(verb, client, output).await),
@@ -92,19 +110,35 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
             request(global, output, async |client| snapshot::save(args, client, output).await)
         }
         Command::Compact(args) => request(global, output, async |client| compact::run(args, client, output).await),
-        Command::Auth(verb) => {
-            let connection = &global.connection()?;
-            let caller = connection.user().map(str::to_owned);
-            request_on(connection, output, async |client| auth::run(verb, caller, client, output).await)
-        }
-        Command::User(verb) => {
-            let connection = &global.connection()?;
-            let password = verb.ask()?;
-            request_on(connection, output, async |client| user::run(verb, password, client, output).await)
-        }
+        Command::Auth(verb) => run_auth(verb, global, output),
+        Command::User(verb) => run_user(verb, global, output),
         Command::Role(verb) => request(global, output, async |client| role::run(verb, client, output).await),
         Command::Token(verb) => request(global, output, async |client| token::run(verb, client, output).await),
     }
+}
+
+fn run_watch_command(args: watch::WatchArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(true, global, output, async |connection| watch::run_command(args, connection, output).await)
+}
+
+fn run_exec(args: exec::ExecArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(!args.dry_run, global, output, async |connection| exec::run(args, connection, output).await)
+}
+
+fn run_render(args: render::RenderArgs, global: &Global, output: Output) -> Result<(), Failure> {
+    holding(args.has_command(), global, output, async |connection| render::run(args, connection, output).await)
+}
+
+fn run_auth(verb: auth::AuthCommand, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = &global.connection()?;
+    let caller = connection.user().map(str::to_owned);
+    request_on(connection, output, async |client| auth::run(verb, caller, client, output).await)
+}
+
+fn run_user(verb: user::UserCommand, global: &Global, output: Output) -> Result<(), Failure> {
+    let connection = &global.connection()?;
+    let password = verb.ask()?;
+    request_on(connection, output, async |client| user::run(verb, password, client, output).await)
 }
 
 /// Runs a verb that needs a client, until it ends or the user presses Ctrl-C.
@@ -125,7 +159,7 @@ fn request_on(
     block_on(until_interrupted(naming_silent_members(verb, connection, output)))
 }
 
-/// Runs a verb that holds a lock, a leadership or a registration.
+/// Runs a verb that may start a command of the user, or hold a lock, a leadership or a registration.
 fn holding(
     has_command: bool,
     global: &Global,

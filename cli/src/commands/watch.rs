@@ -1,13 +1,16 @@
-//! `quorate watch`: prints changes as they happen.
+//! `quorate watch`: prints changes as they happen, or runs a command for them.
 //!
 //! Invariants:
 //! - Each event is one line, which is flushed at once.
 //! - Each change is printed exactly once, even if connections break or members fail.
 
+use std::ffi::OsString;
+use std::time::Duration;
+
 use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
-use quorate::{Client, Event, EventKind, Revision, Watch};
+use quorate::{Client, Event, EventKind, Revision, Watch, WatchStream};
 use serde_json::{Value as Json, json};
 
 use crate::candidates;
@@ -16,10 +19,21 @@ use crate::input;
 use crate::output::{Output, Style, note, printable};
 use crate::render::{self, short_value};
 
+mod command;
+
+pub use command::run as run_command;
+
 pub const EXAMPLES: &str = "\
 Runs until Ctrl-C (exit code 130). If a member fails, the watch continues at another one and misses no change.
 If the cluster is emptied or restored from a snapshot, the watch ends with a message (exit code 1).
 With --output json, each event is a JSON object on its own line.
+
+COMMAND runs once for each revision, one run after the other. Its stdin has all events of the revision
+as lines of JSON. QUORATE_WATCH_REVISION and QUORATE_WATCH_COUNT have the revision and the number of its
+events. QUORATE_WATCH_EVENT (put or delete), QUORATE_WATCH_KEY, QUORATE_WATCH_VALUE and, with --previous,
+QUORATE_WATCH_PREVIOUS describe the first event. A value with a zero byte or above 64 KiB is only on stdin.
+If COMMAND fails, the watch ends with its exit code (124 after --command-timeout). With --output json,
+each run adds a JSON object to stderr.
 
 Examples:
   quorate watch /config/db/url
@@ -27,7 +41,8 @@ Examples:
   quorate watch --subtree / --from 1                  all changes since the beginning, and new ones
   quorate watch --children /services/web --count 1    wait for one change
   quorate watch --prefix user: --previous             keys that start with user:, with previous values
-  quorate watch --prefix ''                           all keys, including those that are not paths";
+  quorate watch --prefix ''                           all keys, including those that are not paths
+  quorate watch --subtree /config -- ./changed.sh     run a command for each revision";
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
@@ -59,14 +74,20 @@ pub struct WatchArgs {
     /// End after this many events, and the other events of the last revision
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
+    /// Go on with the next revision if COMMAND fails
+    #[arg(long, requires = "command")]
+    pub keep_going: bool,
+    /// End COMMAND after this time, and count it as failed
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, requires = "command")]
+    pub command_timeout: Option<Duration>,
+    /// Command to run for each revision, instead of printing its events
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
 }
 
 pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let mut left = args.count;
-    let mut stream = builder(&args, client)?.start().await?;
-    if let (Some(from), false) = (args.from, output.is_json()) {
-        note_if_future(from, client).await?;
-    }
+    let mut stream = start(&args, client, output).await?;
     while let Some(changes) = stream.next().await {
         // A script continues with `--from` and the next revision, so it must get the whole last one.
         for events in changes?.events.chunk_by(|one, next| one.kv.mod_revision == next.kv.mod_revision) {
@@ -78,6 +99,14 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<(),
         }
     }
     Err(Failure::Failed("the watch ended by itself".to_owned()))
+}
+
+async fn start(args: &WatchArgs, client: &Client, output: Output) -> Result<WatchStream, Failure> {
+    let stream = builder(args, client)?.start().await?;
+    if let (Some(from), false) = (args.from, output.is_json()) {
+        note_if_future(from, client).await?;
+    }
+    Ok(stream)
 }
 
 /// Warns about a revision that is still far away, for example one from before the cluster was emptied.

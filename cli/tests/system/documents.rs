@@ -21,6 +21,8 @@ use crate::support;
 
 /// The section of `docs/install.md` whose commands run before those of other documents.
 const CLUSTER: &str = "## Three members";
+/// The tests of `recipes.rs` run this document, section by section.
+pub const RECIPES: &str = "docs/recipes.md";
 /// Creates the programs that the documents assume.
 const PROGRAMS: &str = "for each in backup.sh orders; do printf '#!/bin/sh\\n' > $each; chmod +x $each; done";
 /// Failures that this test causes before the commands below a heading. The first three jobs are the members of [`CLUSTER`].
@@ -44,7 +46,7 @@ done
 echo PASSED
 "#;
 
-fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
@@ -86,10 +88,9 @@ fn missing_output<'a>(text: &'a str, said: &str) -> Option<&'a str> {
         .find(|shown| !said.any(|line| stable(line) == stable(shown)))
 }
 
-/// Runs all commands of a document.
-fn run(document: &Path, prelude: &str) -> Result<(), String> {
-    let page = std::fs::read_to_string(document).unwrap();
-    let text = commands(&page);
+/// Runs all commands of `page`, which is the text of a document or a part of it.
+pub fn run(document: &Path, page: &str, prelude: &str) -> Result<(), String> {
+    let text = commands(page);
     if text.trim().is_empty() {
         return Ok(());
     }
@@ -119,7 +120,7 @@ fn run(document: &Path, prelude: &str) -> Result<(), String> {
     let _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);
     let said = std::fs::read_to_string(dir.path().join("output")).unwrap();
     if status.success() && said.lines().any(|line| line == "PASSED") {
-        let missing = missing_output(&page, &said);
+        let missing = missing_output(page, &said);
         return missing.map_or(Ok(()), |line| Err(format!("{}: `{line}` is not in:\n{said}", document.display())));
     }
     let failed = said.lines().find(|line| line.starts_with("FAILED")).unwrap_or("the shell ended early");
@@ -138,12 +139,12 @@ fn every_command_of_the_documents_works_as_it_stands() {
     let cluster = commands(cluster);
     let mut documents: Vec<PathBuf> =
         std::fs::read_dir(root().join("docs")).unwrap().map(|each| each.unwrap().path()).collect();
-    documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    documents.retain(|path| path.extension().is_some_and(|extension| extension == "md") && !path.ends_with(RECIPES));
     documents.sort();
     let mut wrong = String::new();
     for document in std::iter::once(&readme).chain(&documents) {
         let prelude = if [&readme, &install].contains(&document) { "" } else { &*cluster };
-        if let Err(failure) = run(document, prelude) {
+        if let Err(failure) = run(document, &std::fs::read_to_string(document).unwrap(), prelude) {
             writeln!(wrong, "{failure}").unwrap();
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The shell starts the front, and users see and signal it. The front starts the holder and forwards signals to it. The
 //! holder keeps the lock and runs the command. So the lock is kept while the shell's job is stopped (Ctrl-Z). If SIGKILL
-//! ends one of the two processes, the other one ends the command.
+//! ends one of the two processes, the other one ends the command. For this reason `exec`, `watch` and `render` split too.
 //!
 //! Invariants:
 //! - The front ends after the holder.
@@ -36,7 +36,7 @@ pub fn in_two_processes(has_command: bool, verb: impl FnOnce() -> Result<(), Fai
     if !has_command {
         return verb();
     }
-    let cannot = |error: std::io::Error| Failure::io("cannot start the process that holds the lock", &error);
+    let cannot = |error: std::io::Error| Failure::io("cannot start the process that runs the command", &error);
     if let Some(front) = front_pid() {
         // `pkill quorate` must find only the front, which forwards the signal.
         rustix::thread::set_name(c"holder").map_err(|error| cannot(error.into()))?;
@@ -47,7 +47,7 @@ pub fn in_two_processes(has_command: bool, verb: impl FnOnce() -> Result<(), Fai
     set_child_subreaper(Some(getpid())).map_err(|error| cannot(error.into()))?;
     let status = run_holder().map_err(cannot)?;
     if status.code().is_none() && kill_command() {
-        let text = "the process that held the lock was killed, so the command was killed too";
+        let text = "the process that supervised the command was killed, so the command was killed too";
         return Err(Failure::Lost(text.to_owned()));
     }
     result_of(status)

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - When the parent of such a process ends, this process becomes the parent. So none of them gets lost.
-//! - This process has no other children.
+//! - This process starts no other children while the command runs. Processes of earlier commands are left alone.
 
 use std::collections::HashMap;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, getsid, kill_process, kill_process_group, set_child_subreaper, setpgid, wait,
+    Pid, Signal, WaitOptions, getpid, getsid, kill_process, kill_process_group, set_child_subreaper, wait,
 };
 use tokio::signal::unix::{Signal as Incoming, SignalKind, signal};
 use tokio::time::{Instant, timeout};
@@ -27,27 +27,38 @@ pub struct Processes {
     main: Pid,
     /// Whether the command has its own process group.
     grouped: bool,
+    /// The processes that earlier commands have left.
+    spared: Vec<Pid>,
     status: Option<ExitStatus>,
     children: Incoming,
 }
 
 impl Processes {
-    /// Starts `command`. In a terminal the command stays in the shell's job, and this process leaves the job.
-    pub fn start(mut command: Command, in_terminal: bool) -> std::io::Result<Self> {
+    /// Starts `command`. With `grouped` it gets a process group of its own.
+    pub fn start(mut command: Command, grouped: bool) -> std::io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         let children = signal(SignalKind::child())?;
-        if !in_terminal {
+        // The search in /proc is slow, and this call fails if there are no children.
+        let spared = if wait(WaitOptions::NOHANG).is_ok() { below(getpid()) } else { Vec::new() };
+        let spared = spared.into_iter().map(|process| process.id).collect();
+        if grouped {
             command.process_group(0);
         }
         let main = Pid::from_child(&command.spawn()?);
-        // From now on the terminal sends its signals only to the command.
-        setpgid(None, None)?;
-        Ok(Self { main, grouped: !in_terminal, status: None, children })
+        Ok(Self { main, grouped, spared, status: None, children })
     }
 
     /// The status of the command itself, if it has ended.
     pub fn status(&self) -> Option<ExitStatus> {
         self.status
+    }
+
+    /// Sends `signal` to the command itself.
+    pub fn send_to_main(&self, signal: Signal) {
+        if self.status.is_none() {
+            // This fails if the process belongs to another user.
+            let _ = kill_process(self.main, signal);
+        }
     }
 
     /// Sends `signal` to all processes.
@@ -57,7 +68,7 @@ impl Processes {
             let _ = kill_process_group(self.main, signal);
         }
         let session = getsid(None).map_or(0, Pid::as_raw_pid);
-        for process in below(getpid()) {
+        for process in self.all() {
             if !self.grouped || process.group != self.main.as_raw_pid() {
                 // In a session without a shell, the kernel ignores SIGTSTP.
                 let ignores_stop = signal == Signal::TSTP && process.session != session;
@@ -82,7 +93,7 @@ impl Processes {
     pub async fn make_end(&mut self, grace: Duration) -> Vec<Process> {
         self.send(Signal::TERM);
         // Interactive shells ignore SIGTERM. After SIGHUP they end and return the terminal to their parent.
-        for process in below(getpid()).iter().filter(|process| ignores(process.id, Signal::TERM)) {
+        for process in self.all().iter().filter(|process| ignores(process.id, Signal::TERM)) {
             let _ = kill_process(process.id, Signal::HUP);
         }
         // A stopped process must continue before it can handle the other signals.
@@ -97,7 +108,11 @@ impl Processes {
                 return Vec::new();
             }
         }
-        below(getpid())
+        self.all()
+    }
+
+    fn all(&self) -> Vec<Process> {
+        below_except(getpid(), &self.spared)
     }
 
     /// Collects the status of ended processes. Returns whether any process still runs.
@@ -106,7 +121,7 @@ impl Processes {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((id, status))) if id == self.main => self.status = Some(ExitStatus::from_raw(status.as_raw())),
                 Ok(Some(_)) | Err(Errno::INTR) => {}
-                Ok(None) => return true,
+                Ok(None) => return self.spared.is_empty() || !self.all().is_empty(),
                 Err(_) => return false,
             }
         }
@@ -133,11 +148,16 @@ pub struct Process {
 
 /// All processes that descend from `root`.
 pub fn below(root: Pid) -> Vec<Process> {
+    below_except(root, &[])
+}
+
+/// Leaves out the processes of `spared`, and all that descend from them.
+fn below_except(root: Pid, spared: &[Pid]) -> Vec<Process> {
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         // Some entries are not processes, and a process may end at any time. Its name may be any bytes.
         let stat = std::fs::read(entry.path().join("stat")).unwrap_or_default();
-        if let Some(process) = parse(&String::from_utf8_lossy(&stat)) {
+        if let Some(process) = parse(&String::from_utf8_lossy(&stat)).filter(|each| !spared.contains(&each.id)) {
             children.entry(process.parent).or_default().push(process);
         }
     }

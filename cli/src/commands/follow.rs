@@ -1,0 +1,217 @@
+//! Reads keys, services and leaders, and notices when they change: the common part of `exec`, `render` and `wait`.
+//!
+//! A verb works in rounds. Each round reads a new [`Reading`], acts on it, and waits until it is outdated. Watches only end
+//! a round, so a compaction, a restore or a long outage needs no special handling.
+//!
+//! Invariants:
+//! - All keys of one reading are from one revision, so it never shows a part of a transaction.
+//! - A followed reading notices each later change of all that it has read, also of keys that did not exist.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use futures::stream::{BoxStream, SelectAll};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use quorate::{Client, Health, Instance, KeyValue, Leader, Reason, Revision, Watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::service::FilterArgs;
+use crate::failure::Failure;
+use crate::input::{self, prefix_below};
+use crate::output::printable;
+
+mod trouble;
+
+pub use trouble::{Trouble, tell};
+
+/// A directory that is read as a whole has at most so many keys and bytes, because all of them are kept in memory.
+const KEYS_MAX: usize = 100_000;
+const BYTES_MAX: usize = 64 << 20;
+/// A watch without a member ends the round after this time. The next round then tells the user of the outage.
+const OUTAGE_AFTER: Duration = Duration::from_secs(5);
+/// Changes that never pause delay a round by at most so many times `--settle`.
+const SETTLES_MAX: u32 = 10;
+/// The directory that holds the instances of all services.
+const SERVICES: &str = "/services";
+
+/// When a verb acts on a change.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Pace {
+    /// After a change, wait until there was no other one for this time, but at most ten times as long
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "200ms")]
+    pub settle: Duration,
+    /// Then wait a random time up to this, so that many machines do not act at the same moment
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "0s")]
+    pub splay: Duration,
+}
+
+/// The reads of one round.
+pub struct Reading {
+    client: Client,
+    /// The time limit for the first item of a stream.
+    within: Duration,
+    is_followed: bool,
+    /// The first read of keys sets it.
+    revision: Option<Revision>,
+    /// Each item is a change, or the failure of a watch.
+    changes: SelectAll<BoxStream<'static, ()>>,
+}
+
+impl Reading {
+    pub fn new(client: &Client, within: Duration, is_followed: bool) -> Self {
+        Self { client: client.clone(), within, is_followed, revision: None, changes: SelectAll::new() }
+    }
+
+    /// The revision of the keys, if any were read.
+    pub fn revision(&self) -> Option<i64> {
+        self.revision.map(Revision::get)
+    }
+
+    /// Whether a change in the cluster can outdate this reading.
+    pub fn follows_anything(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    pub async fn key(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Failure> {
+        let key = Bytes::copy_from_slice(key);
+        let answer = match self.revision {
+            Some(revision) => self.client.get(&key).at(revision).await,
+            None => self.client.get(&key).await,
+        };
+        let answer = answer.map_err(failure_of)?;
+        let revision = *self.revision.get_or_insert(answer.header.revision);
+        self.follow_keys(self.client.watch(key), revision).await?;
+        Ok(answer.kv)
+    }
+
+    /// All keys below a directory, in byte order.
+    pub async fn tree(&mut self, directory: &str) -> Result<Vec<KeyValue>, Failure> {
+        let revision = self.follow_below(directory).await?;
+        let mut stream = self.client.prefix(prefix_below(directory)).at(revision).stream();
+        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        while let Some(kv) = stream.try_next().await.map_err(failure_of)? {
+            bytes += kv.key.len() + kv.value.len();
+            kvs.push(kv);
+            check_size(directory, kvs.len(), bytes)?;
+        }
+        Ok(kvs)
+    }
+
+    /// The names of the keys and directories in a directory.
+    pub async fn names(&mut self, directory: &str) -> Result<Vec<String>, Failure> {
+        let revision = self.follow_below(directory).await?;
+        let mut stream = self.client.list(directory).at(revision).stream();
+        let (mut names, mut bytes) = (Vec::new(), 0);
+        while let Some(child) = stream.next().await {
+            let name = match child {
+                Err(error) if error.reason() == Some(Reason::KeyNotFound) => break,
+                child => child.map_err(failure_of)?.name,
+            };
+            bytes += name.len();
+            names.push(name);
+            check_size(directory, names.len(), bytes)?;
+        }
+        Ok(names)
+    }
+
+    /// The instances of a service as they are now, in the order of their ids.
+    pub async fn instances(&mut self, name: &str, filter: &FilterArgs) -> Result<Vec<Instance>, Failure> {
+        let mut service = filter.tag.iter().fold(self.client.service(name), quorate::Service::tag);
+        if let Some(zone) = &filter.zone {
+            service = service.only_zone(zone);
+        }
+        if filter.all {
+            service = service.worst(Health::Maintenance);
+        }
+        self.follow_state(service.watch()).await?;
+        Ok(service.resolve().await?.instances)
+    }
+
+    /// The names of all services as they are now.
+    pub async fn services(&mut self) -> Result<Vec<String>, Failure> {
+        self.follow_below(SERVICES).await?;
+        Ok(self.client.services().await?.into_iter().map(|service| service.name).collect())
+    }
+
+    /// The leader of an election as it is now.
+    pub async fn leader(&mut self, name: &[u8]) -> Result<Option<Leader>, Failure> {
+        let election = self.client.election(Bytes::copy_from_slice(name));
+        self.follow_state(election.observe()).await?;
+        Ok(election.leader().await?)
+    }
+
+    /// Waits until this reading may be outdated. Safe to cancel.
+    pub async fn outdated(&mut self) {
+        if self.changes.next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits for a change, and then for the end of its burst.
+    pub async fn settled(&mut self, pace: Pace) {
+        self.outdated().await;
+        let first = Instant::now();
+        while let Some(left) = pace.settle.saturating_mul(SETTLES_MAX).checked_sub(first.elapsed()) {
+            if timeout(pace.settle.min(left), self.outdated()).await.is_err() {
+                break;
+            }
+        }
+        sleep(rand::random_range(Duration::ZERO..=pace.splay)).await;
+    }
+
+    /// Follows all keys below a directory. Returns the revision at which to read them.
+    async fn follow_below(&mut self, directory: &str) -> Result<Revision, Failure> {
+        let prefix = prefix_below(directory);
+        let revision = match self.revision {
+            Some(revision) => revision,
+            // The read stays within the directory, because the user may have no other right.
+            None => self.client.prefix(&prefix).keys_only().limit(1).page().await?.header.revision,
+        };
+        self.revision = Some(revision);
+        self.follow_keys(self.client.watch(prefix).prefix(), revision).await?;
+        Ok(revision)
+    }
+
+    async fn follow_keys(&mut self, watch: Watch, read_at: Revision) -> Result<(), Failure> {
+        if self.is_followed {
+            let stream = watch.from(read_at.next()).give_up_after(OUTAGE_AFTER).start().await.map_err(failure_of)?;
+            let changes = stream.try_filter(|changes| std::future::ready(!changes.is_progress()));
+            self.changes.push(changes.map(drop).boxed());
+        }
+        Ok(())
+    }
+
+    /// Follows a stream whose first item is the present state. The caller reads afterwards, so it misses no change.
+    async fn follow_state<T: 'static>(
+        &mut self,
+        mut stream: impl Stream<Item = quorate::Result<T>> + Send + Unpin + 'static,
+    ) -> Result<(), Failure> {
+        if self.is_followed {
+            let silent = format!("no member with a quorum answered within {} ms", self.within.as_millis());
+            timeout(self.within, stream.try_next()).await.map_err(|_| Failure::Unavailable(silent))??;
+            self.changes.push(stream.map(drop).boxed());
+        }
+        Ok(())
+    }
+}
+
+/// A compaction or a restore during a round is temporary, because the next round reads at another revision.
+fn failure_of(error: quorate::Error) -> Failure {
+    match error.reason() {
+        Some(Reason::Compacted | Reason::FutureRevision) => {
+            Failure::Unavailable(format!("the history changed during the read: {error}"))
+        }
+        _ => error.into(),
+    }
+}
+
+fn check_size(directory: &str, keys: usize, bytes: usize) -> Result<(), Failure> {
+    if keys <= KEYS_MAX && bytes <= BYTES_MAX {
+        return Ok(());
+    }
+    let (directory, mebibytes) = (printable(directory.as_bytes()), BYTES_MAX >> 20);
+    Err(Failure::Failed(format!(
+        "{directory} has more than {KEYS_MAX} keys or {mebibytes} MiB; read a smaller directory"
+    )))
+}

@@ -1,0 +1,88 @@
+//! Runs the program of `quorate exec`, which is started again after a change.
+//!
+//! Invariants:
+//! - No process of a run outlives it, so two runs never overlap.
+//! - After a signal that asks for the end, the program is not started again.
+
+use std::process::Command;
+use std::time::Duration;
+
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use rustix::process::{Signal, getpid};
+
+use super::processes::{self, Processes};
+use super::{HARMLESS, end_all, ended_by, front, names, result_of, start_in_front};
+use crate::failure::Failure;
+use crate::output::note;
+use crate::signals::{self, Signals};
+
+pub struct Program {
+    signals: Signals,
+    grace: Duration,
+    /// The signal for a change. Without one, a change ends the run.
+    on_change: Option<Signal>,
+}
+
+impl Program {
+    pub fn new(grace: Duration, on_change: Option<Signal>) -> Result<Self, Failure> {
+        let signals = Signals::listen(&[&signals::ending(), HARMLESS].concat())?;
+        // A terminal stops a whole job with these. The handlers stay after the drop, so this process is not stopped.
+        drop(Signals::listen(&[Signal::TTIN, Signal::TTOU])?);
+        Ok(Self { signals, grace, on_change })
+    }
+
+    /// Runs the program until it ends, which gives `None` or its exit code, or until a change ends it.
+    pub async fn run<T>(
+        &mut self,
+        command: Command,
+        changes: &mut (impl Stream<Item = T> + Unpin),
+    ) -> Result<Option<T>, Failure> {
+        while let Some(signal) = self.signals.next().now_or_never() {
+            if is_end(signal) || (signal == Signal::HUP && self.signals.is_terminal_closed()) {
+                return Err(ended_by(signal));
+            }
+        }
+        let mut processes = start_in_front(command, self.signals.in_terminal)?;
+        let mut is_ending = false;
+        let change = loop {
+            tokio::select! {
+                biased;
+                _ = processes.ended(false) => {
+                    note_remaining();
+                    break None;
+                }
+                signal = self.signals.next() => {
+                    if front::was_killed() || (signal == Signal::HUP && self.signals.is_terminal_closed()) {
+                        break None;
+                    }
+                    is_ending |= is_end(signal);
+                    forward(signal, &processes);
+                }
+                Some(change) = changes.next(), if !is_ending => match self.on_change {
+                    Some(signal) => processes.send_to_main(signal),
+                    None => break Some(change),
+                },
+            }
+        };
+        // Ctrl-C must reach this process until the next run, and that run must be a part of the job.
+        front::join_job();
+        let status = end_all(&mut processes, self.grace).await;
+        if change.is_some() { Ok(change) } else { result_of(status).map(|()| None) }
+    }
+}
+
+fn is_end(signal: Signal) -> bool {
+    matches!(signal, Signal::INT | Signal::QUIT | Signal::TERM)
+}
+
+/// Only the program itself gets signals such as SIGHUP, because they would end workers that do not expect them.
+fn forward(signal: Signal, processes: &Processes) {
+    if is_end(signal) || HARMLESS.contains(&signal) { processes.send(signal) } else { processes.send_to_main(signal) }
+}
+
+fn note_remaining() {
+    let remaining = processes::below(getpid());
+    if !remaining.is_empty() {
+        note(&format!("the program has ended, so its other processes are ended too: {}", names(&remaining)));
+    }
+}

@@ -1,0 +1,253 @@
+//! `quorate render`: writes a file from keys and services whenever they change, and runs a command that reloads it.
+//!
+//! Invariants:
+//! - The file is replaced only by a complete result that has passed the check.
+//! - The reload runs only after a replacement, and again until it has succeeded.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use rustix::process::Signal;
+use serde_json::json;
+
+use self::destination::Destination;
+use self::template::Template;
+use super::follow::{Pace, Reading, Trouble};
+use super::hold::{self, Hooks};
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::input;
+use crate::output::{Output, byte_count};
+use crate::signals::{self, Signals};
+
+mod destination;
+mod functions;
+mod reads;
+mod template;
+
+pub const EXAMPLES: &str = "\
+The template has the syntax of Jinja. quorate follows all that it reads with these functions:
+  key(KEY), key(KEY, default=…), exists(KEY), ls(PATH), tree(PATH), leader(ELECTION),
+  service(NAME, tag=…, zone=…, all=true), services(), env(NAME), fail(MESSAGE)
+
+  {% for each in service('orders') %}server {{ each.endpoint }};{% endfor %}
+
+The file is replaced in one step, and only if its content changes. Then RELOAD runs, and is repeated
+until it succeeds. The old file stays if the template, the check or the cluster fails. SIGHUP reads
+the template again. With --output json, each event is a JSON object on its own line.
+
+Exit code: 2 if the template has a syntax error, 5 if the cluster is away at the start. With --once
+also 3 if a key is missing, 1 if the template or the check fails, and the code of a failed RELOAD.
+
+Examples:
+  quorate render nginx.conf.j2                      print the result once
+  quorate render app.toml.j2 --to app.toml --once --mode 600
+  quorate render nginx.conf.j2 --to /etc/nginx/nginx.conf --check 'nginx -t -c \"$1\"' -- nginx -s reload";
+
+#[derive(Debug, Args)]
+pub struct RenderArgs {
+    /// File with the template
+    pub template: PathBuf,
+    /// File to write; without it, print the result once
+    #[arg(long, value_name = "FILE")]
+    pub to: Option<PathBuf>,
+    /// Write the file once, and do not follow changes
+    #[arg(long)]
+    pub once: bool,
+    /// Shell command that must accept the new file before it replaces the old one; "$1" is its name
+    #[arg(long, value_name = "COMMAND", requires = "to", value_parser = check)]
+    pub check: Option<String>,
+    /// Mode of the file in octal; by default an existing file keeps its mode
+    #[arg(long, requires = "to", value_parser = mode)]
+    pub mode: Option<u32>,
+    /// End the check or RELOAD after this time, and count it as failed
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "1m")]
+    pub command_timeout: Duration,
+    #[command(flatten)]
+    pub pace: Pace,
+    /// Command to run after the file has changed
+    #[arg(last = true, value_name = "RELOAD", requires = "to")]
+    pub reload: Vec<OsString>,
+}
+
+impl RenderArgs {
+    pub fn has_command(&self) -> bool {
+        self.check.is_some() || !self.reload.is_empty()
+    }
+}
+
+pub async fn run(args: RenderArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    let template = Template::read(&args.template)?;
+    let client = connection.client()?;
+    let Some(name) = args.to.as_deref().filter(|name| *name != "-" || args.has_command()) else {
+        let mut reading = Reading::new(&client, connection.timeout, false);
+        let text = template.render(&mut reading).await?;
+        let document = || json!({"text": text, "revision": reading.revision()});
+        return if output.is_json() { output.json(&document()) } else { output.raw(text.as_bytes()) };
+    };
+    let destination = Destination::new(name, &args.template, args.mode)?;
+    let (hang_up, ending): (Vec<_>, Vec<_>) = signals::ending().into_iter().partition(|each| *each == Signal::HUP);
+    let hooks = Hooks::new(&ending, Some(args.command_timeout))?;
+    let mut renderer = Renderer { args: &args, connection, output, destination, hooks, is_first: true };
+    renderer.follow(template, &client, Signals::listen(&hang_up)?).await
+}
+
+/// A round that has failed. A later round may succeed.
+struct Setback {
+    failure: Failure,
+    consequence: &'static str,
+    /// The exit code of the reload, if that has failed.
+    code: Option<u8>,
+}
+
+impl From<Failure> for Setback {
+    fn from(failure: Failure) -> Self {
+        Self { failure, consequence: "the file stays as it is", code: None }
+    }
+}
+
+/// The outer error ends the verb.
+type Attempt = Result<Result<(), Setback>, Failure>;
+
+struct Renderer<'a> {
+    args: &'a RenderArgs,
+    connection: &'a Connection,
+    output: Output,
+    destination: Destination,
+    hooks: Hooks,
+    is_first: bool,
+}
+
+impl Renderer<'_> {
+    async fn follow(
+        &mut self,
+        mut template: Template,
+        client: &quorate::Client,
+        mut hang_up: Signals,
+    ) -> Result<(), Failure> {
+        let mut trouble = Trouble::new(self.output);
+        loop {
+            let mut reading = Reading::new(client, self.connection.timeout, !self.args.once);
+            match self.round(&template, &mut reading).await? {
+                Ok(()) if self.args.once => return Ok(()),
+                Ok(()) => trouble.succeeded(),
+                Err(Setback { failure, code: Some(code), .. }) if self.args.once => {
+                    trouble.failed(&failure, "the next run repeats it");
+                    return Err(Failure::Command(code));
+                }
+                Err(setback) if self.args.once => return Err(setback.failure),
+                Err(setback) => trouble.failed(&setback.failure, setback.consequence),
+            }
+            self.is_first = false;
+            let next = async {
+                tokio::select! {
+                    () = trouble.next_attempt(reading.settled(self.args.pace)) => false,
+                    _ = hang_up.next() => true,
+                }
+            };
+            if self.hooks.between(next).await? {
+                if hang_up.is_terminal_closed() {
+                    return Err(hold::ended_by(Signal::HUP));
+                }
+                match Template::read(&self.args.template) {
+                    Ok(new) => template = new,
+                    Err(failure) => Trouble::new(self.output).failed(&failure, "the old template stays in use"),
+                }
+            }
+        }
+    }
+
+    async fn round(&mut self, template: &Template, reading: &mut Reading) -> Attempt {
+        let written = match self.hooks.between(template.render(reading)).await? {
+            Ok(text) => self.write(&text, reading.revision()).await?,
+            // At the start, only a failure that a change in the cluster can repair is worth waiting for.
+            Err(failure @ (Failure::Unavailable(_) | Failure::Denied(_))) if self.is_first => return Err(failure),
+            Err(failure) if self.is_first && !reading.follows_anything() => return Err(failure),
+            Err(failure) => Err(failure.into()),
+        };
+        // The file of an earlier round may still need its reload.
+        let reloaded = self.reload().await?;
+        Ok(written.and(reloaded))
+    }
+
+    async fn write(&mut self, text: &str, revision: Option<i64>) -> Attempt {
+        let is_changed = !self.destination.has(text);
+        if is_changed && let Err(setback) = self.check(text).await? {
+            return Ok(Err(setback));
+        }
+        let written = if is_changed {
+            self.destination.replace(text, !self.args.reload.is_empty())
+        } else {
+            self.destination.set_mode()
+        };
+        match written {
+            Err(failure) if self.is_first => return Err(failure),
+            Err(failure) => return Ok(Err(failure.into())),
+            Ok(()) if is_changed => {
+                self.print("written", &format!("written ({})", byte_count(text.len() as u64)), revision)?;
+            }
+            Ok(()) if self.is_first => self.print("unchanged", "unchanged", revision)?,
+            Ok(()) => {}
+        }
+        Ok(Ok(()))
+    }
+
+    async fn check(&mut self, text: &str) -> Attempt {
+        let Some(check) = &self.args.check else { return Ok(Ok(())) };
+        let candidate = match self.destination.candidate(text) {
+            Ok(candidate) => candidate,
+            Err(failure) => return Ok(Err(failure.into())),
+        };
+        let mut command = self.command("/bin/sh".as_ref());
+        command.args(["-c", check, "check"]).arg(candidate.as_os_str());
+        let checked = self.hooks.run(command).await?;
+        Ok(checked.map_err(|failure| Failure::Failed(format!("the check {}", failure.text)).into()))
+    }
+
+    async fn reload(&mut self) -> Attempt {
+        let due = self.args.reload.split_first().filter(|_| self.destination.needs_reload());
+        let Some((program, arguments)) = due else { return Ok(Ok(())) };
+        let mut command = self.command(program);
+        command.args(arguments);
+        if let Err(hook) = self.hooks.run(command).await? {
+            let failure = Failure::Failed(format!("the reload {}", hook.text));
+            return Ok(Err(Setback {
+                failure,
+                consequence: "it is repeated until it succeeds",
+                code: Some(hook.code),
+            }));
+        }
+        self.destination.reloaded()?;
+        self.print("reloaded", "reloaded", None).map(Ok)
+    }
+
+    /// The output of the command goes to stderr, because stdout has the events.
+    fn command(&self, program: &std::ffi::OsStr) -> Command {
+        let mut command = Command::new(program);
+        command.envs(self.connection.environment()).stdin(Stdio::null()).stdout(std::io::stderr());
+        command
+    }
+
+    fn print(&self, event: &str, text: &str, revision: Option<i64>) -> Result<(), Failure> {
+        let file = self.destination.name().display().to_string();
+        if self.output.is_json() {
+            return self.output.json_line(&json!({"event": event, "file": file, "revision": revision}));
+        }
+        self.output.line(&format!("{file}: {text}"))
+    }
+}
+
+fn check(text: &str) -> Result<String, String> {
+    if text.contains("$1") || text.contains("${1") {
+        return Ok(text.to_owned());
+    }
+    Err("the command must read the new file \"$1\"; put it in single quotes, as in 'nginx -t -c \"$1\"'".to_owned())
+}
+
+fn mode(text: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| "a mode is an octal number up to 777, as in 640".to_owned())
+}

@@ -1,0 +1,116 @@
+//! Reads a template, and renders it within limits.
+//!
+//! The template engine cannot await, so it runs on a thread of its own and asks the caller's task for each read.
+//!
+//! Invariants:
+//! - One rendering makes each read once, so equal calls give equal results.
+//! - An undefined name is an error, never an empty text.
+
+use std::collections::HashMap;
+use std::error::Error as _;
+use std::io::Read as _;
+use std::path::Path;
+
+use minijinja::syntax::SyntaxConfig;
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use tokio::sync::{mpsc, oneshot};
+
+use super::functions::{self, MissingKey};
+use super::reads::Read;
+use crate::commands::export::formats::text::decode;
+use crate::commands::follow::Reading;
+use crate::failure::Failure;
+use crate::output::printable;
+use crate::output_file;
+
+/// Limits of the template file and of its result, far above those of real configuration files.
+const TEMPLATE_BYTES_MAX: u64 = 1 << 20;
+const RESULT_BYTES_MAX: usize = 16 << 20;
+/// A step is an instruction or 64 bytes of data, so this also bounds memory: a text that doubles ends near 570 MB.
+const STEPS_MAX: u64 = 5_000_000;
+/// Each different read costs a request and a watch in each round.
+const READS_MAX: usize = 1_000;
+/// Enough for the deepest recursion that the engine allows, also without optimisation.
+const STACK_BYTES: usize = 64 << 20;
+
+pub struct Template {
+    name: String,
+    environment: Environment<'static>,
+}
+
+impl Template {
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let name = path.display().to_string();
+        let mut bytes = Vec::new();
+        let read = output_file::read(path).and_then(|file| file.take(TEMPLATE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        if read.map_err(|error| Failure::io(&format!("cannot read {name}"), &error))? as u64 > TEMPLATE_BYTES_MAX {
+            return Err(Failure::Usage(format!("{name} is too large: a template has at most 1 MiB")));
+        }
+        let source = decode(&bytes).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
+        let invalid = |error: Error| Failure::Usage(describe(&name, &error));
+        let mut environment = Environment::new();
+        environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(invalid)?);
+        environment.set_undefined_behavior(UndefinedBehavior::Strict);
+        // By default, the extension of the name would choose an escaping.
+        environment.set_auto_escape_callback(|_| AutoEscape::None);
+        environment.set_fuel(Some(STEPS_MAX));
+        // With this, an error names the undefined variable.
+        environment.set_debug(true);
+        environment.add_template_owned(name.clone(), source).map_err(invalid)?;
+        Ok(Self { name, environment })
+    }
+
+    pub async fn render(&self, reading: &mut Reading) -> Result<String, Failure> {
+        let (sender, mut requests) = mpsc::channel(1);
+        let (finish, mut finished) = oneshot::channel();
+        let (name, mut environment) = (self.name.clone(), self.environment.clone());
+        functions::add(&mut environment, sender);
+        let render =
+            move || drop(finish.send(environment.get_template(&name).and_then(|template| template.render(()))));
+        let thread = std::thread::Builder::new().name("template".to_owned()).stack_size(STACK_BYTES).spawn(render);
+        thread.map_err(|error| Failure::io("cannot start a thread", &error))?;
+        let mut known: HashMap<Read, Value> = HashMap::new();
+        let rendered = loop {
+            // The channel of requests may stay open, because an error keeps the functions that its line has used.
+            let (read, reply) = tokio::select! {
+                rendered = &mut finished => break rendered,
+                Some(request) = requests.recv() => request,
+            };
+            let result = match known.get(&read) {
+                Some(value) => Ok(value.clone()),
+                None if known.len() >= READS_MAX => Err(functions::error(format!(
+                    "a template makes at most {READS_MAX} different reads; tree() reads many keys at once"
+                ))),
+                None => read.run(reading).await?.inspect(|value| drop(known.insert(read, value.clone()))),
+            };
+            let _ = reply.send(result);
+        };
+        match rendered {
+            Ok(Ok(text)) if text.len() <= RESULT_BYTES_MAX => Ok(text),
+            Ok(Ok(_)) => Err(Failure::Failed(format!("the result of {} is larger than 16 MiB", self.name))),
+            Ok(Err(error)) if root(&error).source().is_some_and(<dyn std::error::Error>::is::<MissingKey>) => {
+                Err(Failure::NotFound(describe(&self.name, &error)))
+            }
+            Ok(Err(error)) => Err(Failure::Failed(describe(&self.name, &error))),
+            Err(_) => Err(Failure::Failed(format!("the template engine has failed on {}", self.name))),
+        }
+    }
+}
+
+/// The engine wraps the errors of blocks.
+fn root(error: &Error) -> &Error {
+    error.source().and_then(|source| source.downcast_ref()).map_or(error, root)
+}
+
+fn describe(name: &str, error: &Error) -> String {
+    let error = root(error);
+    let cause = match (error.kind(), error.detail()) {
+        (ErrorKind::OutOfFuel, _) => format!("the template takes more than {STEPS_MAX} steps"),
+        (ErrorKind::TemplateNotFound, _) => "a template cannot include other files".to_owned(),
+        (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
+        (kind, Some(detail)) => format!("{kind}: {detail}"),
+        (kind, None) => kind.to_string(),
+    };
+    let line = error.line().map(|line| format!(", line {line}")).unwrap_or_default();
+    format!("{name}{line}: {}", printable(cause.as_bytes()))
+}
