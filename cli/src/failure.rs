@@ -17,7 +17,7 @@ Exit codes:
   1    failed, for a reason without a code of its own
   2    wrong usage: unknown flag, invalid argument, contradictory settings
   3    not found: the key, directory, lease or member does not exist
-  4    precondition failed: an --if-… condition or a compare of a transaction did not hold
+  4    precondition failed: an --if-… condition or a compare of a transaction did not hold, or wait ran out of time
   5    unavailable: no member answered, or the cluster has no quorum; nothing was changed
   6    outcome unknown: the write may or may not have happened; read before you repeat it
   7    busy: another client held the lock or led the election until --wait ran out, or --try was given
@@ -25,7 +25,7 @@ Exit codes:
   9    violated: chaos found a broken promise
   10   denied: the credentials are missing or wrong, or a right is missing
   130  interrupted by Ctrl-C
-lock and elect return the exit code of the command that they ran.";
+lock, elect, exec, watch and render --once return the exit code of the command that they ran.";
 
 /// Why a command did not succeed. [`EXIT_CODES`] explains each variant.
 #[derive(Debug, thiserror::Error)]

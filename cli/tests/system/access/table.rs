@@ -67,6 +67,7 @@ const KV: &[Rpc] = &[
     rpc("Delete", Write, "key: '/orders/a'"),
     rpc("Range", Read, "start: '/orders/' end: '/orders0'"),
     rpc("List", Read, "path: '/orders'"),
+    rpc("History", Read, "key: '/orders/a'"),
     rpc("Stat", Read, "path: '/orders'"),
     rpc("Txn", Write, "then { put { key: '/orders/a' value: 'b' } }"),
     rpc("Copy", Write, "from: '/orders/a' to: '/orders/copy-{n}'"),
@@ -86,6 +87,7 @@ const LOCK: &[Rpc] = &[
     rpc("Acquire", Write, "name: '/orders/new-lock-{n}' acquire_id: {n} ttl_ms: 3600000"),
     rpc("Release", Write, "name: '/orders/lock-{n}' lease_id: {lease} acquire_id: {n} token: {token}"),
     rpc("Downgrade", Write, "name: '/orders/lock-{n}' lease_id: {lease} acquire_id: {n} token: {token}"),
+    rpc("List", Login, ""),
     rpc("Describe", Read, "name: '/orders/lock-{n}'"),
     rpc("ForceRelease", Write, "name: '/orders/lock-{n}' token: {token}"),
 ];
@@ -130,6 +132,7 @@ const ADMIN: &[Rpc] = &[
     rpc("Status", Nothing, ""),
     rpc("Digest", Cluster, ""),
     rpc("Snapshot", Snapshot, ""),
+    rpc("Overview", Login, ""),
     rpc("MeasureDisk", Cluster, ""),
     rpc("Reload", Cluster, ""),
 ];

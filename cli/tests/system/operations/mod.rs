@@ -1,6 +1,7 @@
 //! What operators use, with real members: HTTP, metrics, traces, the doctor, backups, the import and the packages.
 
 mod backups;
+mod console;
 mod doctor;
 mod etcdctl;
 mod gateway;

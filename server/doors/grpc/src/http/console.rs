@@ -11,7 +11,7 @@ use http::{Response, StatusCode};
 use include_dir::Dir;
 use tonic::body::Body;
 
-use super::{Gateway, authority, host_of, is_fixed, response, text, whole};
+use super::{Gateway, host_of, is_fixed, response, text, whole};
 
 pub type ConsoleFiles = &'static Dir<'static>;
 
@@ -59,15 +59,24 @@ impl Gateway {
 
     /// Whether a request with this `Origin` comes from a page that this member has served.
     pub(super) fn is_of_console(&self, origin: &str, head: &Parts) -> bool {
-        // A proxy may end TLS in front of a plain port. But a plain page must not use a client certificate.
-        let named = origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !self.has_tls));
-        let is_same = named.zip(authority(head)).is_some_and(|(named, asked)| named.eq_ignore_ascii_case(asked));
+        let is_same = match origin.split_once("://") {
+            // Only the browser can set this header. The host is no help: `port/authority.rs` masks it in HTTP/2.
+            Some(("https", _)) => head.headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin"),
+            // A page without TLS must not use a client certificate.
+            Some(("http", named)) => !self.has_tls && named.eq_ignore_ascii_case(host_header(head)),
+            _ => false,
+        };
         self.console.is_some() && is_same && self.has_own_name(head)
     }
 
     /// With TLS, the certificate proves the name. The `*` of `http-hosts` proves nothing.
     fn has_own_name(&self, head: &Parts) -> bool {
-        let host = authority(head).and_then(host_of).unwrap_or_default();
+        let host = host_of(host_header(head)).unwrap_or_default();
         self.has_tls || is_fixed(&host) || host != "*" && self.access.hosts.contains(&host)
     }
+}
+
+/// The host and the port that the client has asked for.
+fn host_header(head: &Parts) -> &str {
+    head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
 }

@@ -160,11 +160,6 @@ impl Gateway {
     }
 }
 
-/// The host and the port that the client has asked for.
-fn authority(head: &Parts) -> Option<&str> {
-    head.uri.authority().map(Authority::as_str).or_else(|| head.headers.get(header::HOST)?.to_str().ok())
-}
-
 /// In lower case.
 fn host_of(authority: &str) -> Option<String> {
     Some(Authority::try_from(authority).ok()?.host().trim_matches(['[', ']']).to_ascii_lowercase())
