@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
 
 help:
 	@echo "make demo    build, then show a three-member cluster at work on this machine"
@@ -20,6 +20,9 @@ help:
 	@echo "make sdk     build the wheel, the npm tarball and the jar in $(CARGO_TARGET_DIR)/sdk/*/dist"
 	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
 	@echo "make bench-sdk  compare each library with its bare stub"
+	@echo "make test-console  lint the web console, and drive it in Chromium; a part of test-slow"
+	@echo "make screenshots  renew the pictures of the console in docs/pictures"
+	@echo "make bench-console  compare the first page of a large directory with that of a small one"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
@@ -72,7 +75,7 @@ test: check
 RELEASED = ../shared/released/*/quorate.xz
 UNRUNNABLE = $(if $(wildcard $(RELEASED)),,a_rolling_upgrade_fails_no_retryable_request only_the_holder_writes_at_a_released_member)
 
-test-slow: foreign test-sdk
+test-slow: foreign test-sdk test-console
 	@scripts/announce-build
 	$(TEST) --no-run
 	$(TEST) --tests -- --ignored --test-threads 6 $(addprefix --skip ,$(UNRUNNABLE))
@@ -100,6 +103,17 @@ bench-sdk: build
 	$(CARGO) build --locked --workspace --example put_overhead
 	$(CARGO_TARGET_DIR)/debug/examples/put_overhead
 	@$(call each_library,bench)
+
+CONSOLE = scripts/setup console && $(MAKE) -C tests/console OUT=$(abspath $(CARGO_TARGET_DIR))/console QUORATE_BIN=$(abspath $(BIN))
+
+test-console: build
+	@$(CONSOLE) verify test
+
+screenshots: build
+	@$(CONSOLE) screenshots
+
+bench-console: build
+	@$(CONSOLE) bench
 
 restart: build
 	$(CARGO) build --locked --workspace --examples
