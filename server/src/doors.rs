@@ -63,7 +63,7 @@ impl Doors {
         if let Some(metrics) = &metrics {
             tracing::info!(address = %metrics.address(), "serving probes and metrics");
         }
-        let console = config.http.console.then_some(&CONSOLE);
+        let console = config.console.then_some(&CONSOLE);
         Ok(Self { clients: GrpcDoor::open(member, bound.clients, &config.http, console, threads)?, metrics, dns })
     }
 

@@ -14,7 +14,7 @@ use crate::output::Output;
 
 /// Logs the address, unless the console is off. With `--output json`, stdout gets it too.
 pub fn announce(config: &Config, server: &Server, output: Output) {
-    if !config.http.console {
+    if !config.console {
         return;
     }
     let url = url(config, server.client_address(), server.peer_address());

@@ -113,6 +113,8 @@ pub struct Config {
     pub backups: Option<Backups>,
     /// Which requests the JSON APIs accept.
     pub http: HttpAccess,
+    /// The client port serves the web console, and accepts requests from its pages.
+    pub console: bool,
 }
 
 /// TLS on one port of a member, and on its connections to the same port of other members.

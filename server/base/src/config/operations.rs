@@ -43,8 +43,6 @@ pub struct HttpAccess {
     pub origins: Vec<String>,
     /// The host names that requests without TLS may name, in lower case. `*` allows all.
     pub hosts: Vec<String>,
-    /// The client port serves the console, and accepts requests from its pages.
-    pub console: bool,
 }
 
 pub(super) fn switch(settings: &Settings, name: &str) -> Result<bool, ConfigError> {
@@ -85,13 +83,13 @@ pub(super) fn backups(settings: &Settings) -> Result<Option<Backups>, ConfigErro
     Ok((!dir.as_os_str().is_empty()).then_some(Backups { dir, interval, keep }))
 }
 
-pub(super) fn http_access(settings: &Settings) -> Result<HttpAccess, ConfigError> {
+pub(super) fn http_access(settings: &Settings) -> HttpAccess {
     let list = |name| {
         let text = settings.text(name).to_ascii_lowercase();
         let parts = text.split([',', ' ']).map(|part| part.trim_end_matches('/'));
         parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
     };
-    Ok(HttpAccess { origins: list("http-origins"), hosts: list("http-hosts"), console: switch(settings, "console")? })
+    HttpAccess { origins: list("http-origins"), hosts: list("http-hosts") }
 }
 
 #[cfg(test)]

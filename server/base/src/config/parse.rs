@@ -64,7 +64,8 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         slow_request: Some(settings.number("slow-request-ms")?).filter(|ms| *ms > 0).map(Duration::from_millis),
         traces: operations::traces(settings)?,
         backups: operations::backups(settings)?,
-        http: operations::http_access(settings)?,
+        http: operations::http_access(settings),
+        console: operations::switch(settings, "console")?,
     })
 }
 
