@@ -111,7 +111,8 @@ async fn start(args: &WatchArgs, client: &Client, output: Output) -> Result<Watc
 
 /// Warns about a revision that is still far away, for example one from before the cluster was emptied.
 async fn note_if_future(from: i64, client: &Client) -> Result<(), Failure> {
-    let newest = client.get("/").await?.header.revision.get();
+    // This call needs no right to any key.
+    let newest = client.members().await?.header.revision.get();
     if from > newest + 1 {
         note(&format!("changes are shown from revision {from} on; the newest revision is {newest}"));
     }

@@ -39,7 +39,12 @@ pub async fn run(args: WatchArgs, connection: &Connection, output: Output) -> Re
         let stdin =
             stdin(&changes.events).map_err(|error| Failure::io("cannot prepare the command's stdin", &error))?;
         command.envs(connection.environment()).stdin(stdin);
-        let failure = hooks.run(command).await?.err();
+        let interrupted = |_: &Failure| {
+            let text =
+                format!("the command for revision {revision} was interrupted; --from {revision} continues there");
+            tell(output, &text, &json!({"event": "interrupted", "revision": revision}));
+        };
+        let failure = hooks.run(command).await.inspect_err(interrupted)?.err();
         let code = failure.as_ref().map_or(0, |failure| failure.code);
         let event = json!({"event": "ran", "revision": revision, "events": changes.events.len(), "exit_code": code});
         if let Some(failure) = failure {

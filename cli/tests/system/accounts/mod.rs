@@ -125,6 +125,7 @@ async fn an_operator_secures_a_running_member_and_opens_it_again() {
     anybody.user("alice", ROOT_PASSWORD).fails("get /config/a", DENIED, "password is wrong");
     assert_eq!(alice.ok("get /config/a"), "1");
     alice.ok("put /config/a 2");
+    assert_eq!(alice.ok("watch /config/a --from 1 --count 2 -- printenv QUORATE_WATCH_VALUE"), "1\n2");
     alice.fails("put /other 1", DENIED, "alice may not write /other");
     alice.fails("role add mine", DENIED, "alice may not");
     assert_eq!(alice.json("user list")["users"].as_array().unwrap().len(), 1, "alice sees only herself");

@@ -40,6 +40,7 @@ ${QUORATE_WATCH_VALUE-unset} ${QUORATE_WATCH_PREVIOUS-unset}""#;
     let mut running = Running::start(&cluster, &watch(&["--", "sh", "-c", script]));
     running.says("second").await;
     assert_eq!(running.end_by(Signal::TERM).await, Some(143));
+    running.says(&format!("was interrupted; --from {} continues", from.parse::<i64>().unwrap() + 1)).await;
     let children = running.lines("child ");
     assert_eq!(children.iter().map(|child| is_alive(child)).collect::<Vec<_>>(), [true, false]);
     kill_process(Pid::from_raw(children[0].parse().unwrap()).unwrap(), Signal::KILL).unwrap();
