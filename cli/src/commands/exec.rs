@@ -116,7 +116,7 @@ impl Source<'_> {
     async fn next(&mut self) -> Variables {
         let mut trouble = Trouble::new(self.output);
         loop {
-            trouble.next_attempt(self.reading.settled(self.args.pace)).await;
+            self.reading.settled(self.args.pace, &trouble).await;
             self.reading = Reading::new(&self.client, self.within, true);
             match self.read().await {
                 Err(failure) => trouble.failed(&failure, "the program keeps running with its old variables"),

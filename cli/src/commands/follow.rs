@@ -148,9 +148,10 @@ impl Reading {
         }
     }
 
-    /// Waits for a change, and then for the end of its burst.
-    pub async fn settled(&mut self, pace: Pace) {
-        self.outdated().await;
+    /// Waits for a change or for the pause after a failure, and then for the end of the burst of changes.
+    pub async fn settled(&mut self, pace: Pace, trouble: &Trouble) {
+        // The pause must not shorten the rest, or all machines would act at the same moment when the failure ends.
+        trouble.next_attempt(self.outdated()).await;
         let first = Instant::now();
         while let Some(left) = pace.settle.saturating_mul(SETTLES_MAX).checked_sub(first.elapsed()) {
             if timeout(pace.settle.min(left), self.outdated()).await.is_err() {
@@ -214,4 +215,23 @@ fn check_size(directory: &str, keys: usize, bytes: usize) -> Result<(), Failure>
     Err(Failure::Failed(format!(
         "{directory} has more than {KEYS_MAX} keys or {mebibytes} MiB; read a smaller directory"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::{Format, Output};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_pause_after_a_failure_does_not_shorten_the_pace() {
+        // The client never connects.
+        let client = Client::builder().endpoints(["127.0.0.1:1"]).build().unwrap();
+        let mut reading = Reading::new(&client, Duration::ZERO, true);
+        reading.changes.push(futures::stream::iter([()]).boxed());
+        let mut trouble = Trouble::new(Output::new(Format::Table));
+        trouble.failed(&Failure::Failed("a failure".to_owned()), "the test goes on");
+        let (start, pace) = (Instant::now(), Pace { settle: Duration::from_secs(60), splay: Duration::ZERO });
+        reading.settled(pace, &trouble).await;
+        assert!(start.elapsed() >= pace.settle, "{:?}", start.elapsed());
+    }
 }

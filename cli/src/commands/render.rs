@@ -144,7 +144,7 @@ impl Renderer<'_> {
             self.is_first = false;
             let next = async {
                 tokio::select! {
-                    () = trouble.next_attempt(reading.settled(self.args.pace)) => false,
+                    () = reading.settled(self.args.pace, &trouble) => false,
                     _ = hang_up.next() => true,
                 }
             };
@@ -152,7 +152,7 @@ impl Renderer<'_> {
                 if hang_up.is_terminal_closed() {
                     return Err(hold::ended_by(Signal::HUP));
                 }
-                match Template::read(&self.args.template) {
+                match Template::read_again(&self.args.template) {
                     Ok(new) => template = new,
                     Err(failure) => Trouble::new(self.output).failed(&failure, "the old template stays in use"),
                 }

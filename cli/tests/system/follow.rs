@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Stdio};
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::until;
@@ -26,10 +26,14 @@ struct Running {
 
 impl Running {
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
+        Self::with_stdin(cluster, arguments, Stdio::null())
+    }
+
+    fn with_stdin(cluster: &Cluster, arguments: &[&str], stdin: Stdio) -> Self {
         let log = tempfile::NamedTempFile::new_in(cluster.dir()).unwrap().keep().unwrap().1;
         let file = File::options().append(true).open(&log).unwrap();
         let mut command = quorate(cluster, arguments);
-        command.env("QUORATE_ENDPOINTS", cluster.endpoints().join(",")).current_dir(cluster.dir());
+        command.env("QUORATE_ENDPOINTS", cluster.endpoints().join(",")).current_dir(cluster.dir()).stdin(stdin);
         Self { child: command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap(), log }
     }
 

@@ -26,7 +26,7 @@ use crate::output_file;
 /// Limits of the template file and of its result, far above those of real configuration files.
 const TEMPLATE_BYTES_MAX: u64 = 1 << 20;
 const RESULT_BYTES_MAX: usize = 16 << 20;
-/// A step is an instruction or 64 bytes of data, so this also bounds memory: a text that doubles ends near 570 MB.
+/// A step is an instruction or 64 bytes of data, so this also bounds memory: endless output ends near 860 MB.
 const STEPS_MAX: u64 = 5_000_000;
 /// Each different read costs a request and a watch in each round.
 const READS_MAX: usize = 1_000;
@@ -58,6 +58,14 @@ impl Template {
         environment.set_debug(true);
         environment.add_template_owned(name.clone(), source).map_err(invalid)?;
         Ok(Self { name, environment })
+    }
+
+    /// Refuses stdin and pipes. They give their text only once, so a second read would give an empty template.
+    pub fn read_again(path: &Path) -> Result<Self, Failure> {
+        if path == "-" || path.metadata().is_ok_and(|file| !file.is_file()) {
+            return Err(Failure::Usage(format!("{} is not a regular file, so it is read only once", path.display())));
+        }
+        Self::read(path)
     }
 
     pub async fn render(&self, reading: &mut Reading) -> Result<String, Failure> {

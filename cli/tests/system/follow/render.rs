@@ -124,4 +124,14 @@ async fn the_file_follows_what_the_template_reads_and_stays_after_a_failure() {
     assert_eq!(render.end_by(Signal::TERM).await, Some(143));
     assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o604);
     assert_eq!(fs::read_dir(cluster.dir().join("out")).unwrap().count(), 1, "nothing is left beside the file");
+
+    // A template from stdin stays in use after SIGHUP.
+    fs::write(&template, "from stdin {{ key('/b') }}").unwrap();
+    let stdin = fs::File::open(&template).unwrap().into();
+    let render = Running::with_stdin(&cluster, &["render", "-", "--to", "out/file"], stdin);
+    has(&file, "from stdin 2").await;
+    signal(&render.child, Signal::HUP);
+    render.says("the old template stays in use").await;
+    client.put("/b", "3").await.unwrap();
+    has(&file, "from stdin 3").await;
 }
