@@ -147,7 +147,9 @@ impl Edit {
         })?;
         if revision.is_some() {
             note_if_hidden(&key.as_bytes().to_vec().into(), self.output);
-            discovery::fault(key, value.as_bytes()).iter().for_each(|fault| note(&printable(fault.as_bytes())));
+            if let Some(fault) = discovery::fault(key, value.as_bytes()) {
+                note(&printable(fault.as_bytes()));
+            }
         }
         Ok(revision)
     }

@@ -30,7 +30,9 @@ use side::{Product, Side};
 pub const EXAMPLES: &str = "\
 Examples:
   quorate import file config.yaml --to /config
-  quorate import etcd --from 10.0.0.5:2379";
+  quorate import etcd --from 10.0.0.5:2379
+  quorate import etcd --from 10.0.0.5:2379 --overwrite
+  quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password";
 
 const ETCD_EXAMPLES: &str = "\
 Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \

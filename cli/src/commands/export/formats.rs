@@ -33,6 +33,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use crate::output::printable;
+use crate::render::short_value;
+
 /// The size of a file, and of all keys and values that it gives. An import holds them in memory.
 pub const BYTES_MAX: usize = 256 << 20;
 /// The values in a file or folder. Mappings and lists count too.
@@ -54,6 +57,14 @@ pub struct Fault {
 impl Fault {
     fn new(line: usize, cause: impl Into<String>) -> Self {
         Self { line, cause: cause.into() }
+    }
+
+    /// Adds the line to the message of a parser. A no-break space looks like a blank, so it is named.
+    fn quoting(text: &str, line: usize, message: &str) -> Self {
+        let content = text.lines().nth(line.saturating_sub(1)).unwrap_or_default().trim_start_matches(' ');
+        let hint =
+            if text.contains('\u{a0}') { "; the file has a no-break space (U+00A0), which is no blank" } else { "" };
+        Self::new(line, format!("{}, in `{}`{hint}", printable(message.as_bytes()), short_value(content.as_bytes())))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::commands::diff::changes::Changes;
 use crate::commands::diff::subtree::Subtree;
 use crate::commands::export::formats::{BYTES_MAX, FileFormat, Values, folder};
 use crate::failure::Failure;
-use crate::output::{Output, byte_count};
+use crate::output::{Output, byte_count, note};
 use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
@@ -58,6 +58,9 @@ pub async fn run(args: FileArgs, client: &Client, output: Output) -> Result<(), 
         return Err(Failure::Usage(format!(
             "the file has no keys, so --prune would delete all of {to}; `quorate delete --recursive` does that"
         )));
+    }
+    if wanted.is_empty() {
+        note("the file has no keys");
     }
     let mut changes = Changes::between(&Subtree::read(&to, None, client).await?, &wanted);
     changes.0.retain(|change| prune || change.after.is_some());

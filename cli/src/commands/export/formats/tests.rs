@@ -130,6 +130,7 @@ fn a_fault_names_its_line_and_its_cause() {
     assert_refused(Json, "[1]", 1, "quorate put");
     assert_refused(Yaml, "a: 1\n---\nb: 2", 3, "second document");
     assert_refused(Yaml, "a: 1\nb: !secret x", 2, "!secret");
+    assert_refused(Yaml, "a:\u{a0}1\nb: 2", 2, "no-break space");
     assert_refused(Yaml, "a//b: 1", 1, "empty segment");
     assert_refused(Yaml, b"a: 1\nb: \xe4", 2, "not UTF-8");
     assert_refused(Env, "A=1\nB=\"x\nC=2", 2, "closing");

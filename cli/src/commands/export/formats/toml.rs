@@ -11,14 +11,11 @@ use toml::de::{DeTable, DeValue};
 use super::node::{Content, Field, Node, check_limits};
 use super::text::line_at;
 use super::{Fault, json};
-use crate::output::printable;
-use crate::render::short_value;
 
 pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
     let table = DeTable::parse(text).map_err(|error| {
         let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
-        let content = short_value(text.lines().nth(line - 1).unwrap_or_default().trim().as_bytes());
-        Fault::new(line, format!("{}, in `{content}`", printable(error.message().as_bytes())))
+        Fault::quoting(text, line, error.message())
     })?;
     let reader = Reader { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
     Node::new(1, reader.table(table.get_ref(), 1)?)

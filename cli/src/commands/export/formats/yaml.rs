@@ -33,6 +33,7 @@ pub fn check(text: &str) -> Result<(), Fault> {
 }
 
 struct Reader<'a> {
+    text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
     allows_any_tag: bool,
     anchors: HashMap<usize, Rc<Node>>,
@@ -44,7 +45,7 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn new(text: &'a str, allows_any_tag: bool) -> Self {
         let parser = Parser::new_from_str(text);
-        Self { parser, allows_any_tag, anchors: HashMap::new(), values: 0, alias_values: 0, alias_bytes: 0 }
+        Self { text, parser, allows_any_tag, anchors: HashMap::new(), values: 0, alias_values: 0, alias_bytes: 0 }
     }
 
     /// The documents that are not empty.
@@ -64,7 +65,7 @@ impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, usize), Fault> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
-            Some(Err(error)) => Err(Fault::new(error.marker().line(), printable(error.info().as_bytes()))),
+            Some(Err(error)) => Err(Fault::quoting(self.text, error.marker().line(), error.info())),
             None => Ok((Event::StreamEnd, 1)),
         }
     }
