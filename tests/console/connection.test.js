@@ -60,6 +60,17 @@ describe("connection", () => {
       await page.getByText("The member refuses this page. Not from this network.").waitFor();
     }));
 
+  it("says when a view keeps failing although the member answers", () =>
+    visit(cluster, "/ui/", async (page) => {
+      const json = { error: "too many requests", kind: "overloaded", happened: "no" };
+      await page.route("**/v1/lock/list", (route) => route.fulfill({ status: 429, json }));
+      await page.getByRole("link", { name: "Locks" }).click();
+      await page.getByText("Too many requests").waitFor();
+      await page.unroute("**/v1/lock/list");
+      await page.getByText("Too many requests").waitFor({ state: "detached" });
+      await page.getByText("No locks are held").waitFor();
+    }));
+
   it("says when the quorum or the member is lost, keeps an edit, and recovers", async () => {
     await cluster.putAll([
       ["/a", "one"],

@@ -111,6 +111,36 @@ describe("keys", () => {
     });
   });
 
+  it("warns that a restored key has no lease", async () => {
+    const { header, lease_id } = await cluster.call("kv/put", { key: "/worker", value: "here", ttl_ms: 3_600_000 });
+    await cluster.call("lease/revoke", { lease_id });
+    await visit(cluster, urlOf("/worker"), async (page) => {
+      await button(page, `Compare revision ${header.revision}`).click();
+      await page.getByText("The restored key has none").waitFor();
+    });
+  });
+
+  it("opens and deletes the longest key, and does not deny a delete whose answer was lost", async () => {
+    const key = `/${"ä".repeat(2047)}x`;
+    await put(key, `["${"a".repeat(16_000)} the end"]`);
+    await visit(cluster, urlOf(key), async (page) => {
+      for (const part of [2, 3]) {
+        await button(page, "Next part").click();
+        await page.getByText(`Part ${part} of 3`).waitFor();
+      }
+      await shownValue(page).getByText('the end"').waitFor();
+
+      const unknown = { status: 424, json: { error: "too old", kind: "request_expired", happened: "unknown" } };
+      await page.route("**/v1/kv/txn", (route) => route.fetch().then(() => route.fulfill(unknown)), { times: 1 });
+      await button(page, "Delete key").click();
+      await button(page, "Delete").click();
+      await page.getByText("The change may have happened").waitFor();
+      await button(page, "Delete").click();
+      await page.getByText("The keys are already gone.").waitFor();
+      assert.equal(await stored(key), undefined);
+    });
+  });
+
   it("deletes only the keys that its question has counted", async () => {
     await cluster.putAll([
       ["/old", ""],

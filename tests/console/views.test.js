@@ -115,6 +115,10 @@ describe("the views", () => {
       await page.reload();
       await row(page, "i-4999").waitFor();
       assert.deepEqual(await shown(), ["i-4999"]);
+      await page.getByRole("link", { name: /^big / }).click();
+      await row(page, "i-0000").waitFor();
+      await page.goBack();
+      await row(page, "i-4999").waitFor();
     });
   });
 

@@ -87,10 +87,11 @@ export async function deleteKeys(key, withChildren) {
     };
     if (await deleteUnchanged(ranges, counted, onProgress)) return true;
     counted = await countKeys(ranges);
-    const done = deleted > 0 ? `Only ${plural(deleted, "key")} went.` : "Nothing was deleted.";
+    // An earlier attempt without an answer may have deleted keys too, so no text says that nothing was deleted.
+    const done = deleted > 0 ? ` ${plural(deleted, "key")} went before that.` : "";
     render(
       body,
-      notice("warn", `The keys have changed since this question. ${done} Check the new count.`),
+      notice("warn", `The keys have changed since this question.${done} Check the new count.`),
       summary(key, counted),
     );
     return false;
@@ -102,7 +103,7 @@ export async function deleteKeys(key, withChildren) {
     danger: true,
     action,
   });
-  if (isDone) toast(`Deleted ${plural(deleted, "key")}.`);
+  if (isDone) toast(deleted > 0 ? `Deleted ${plural(deleted, "key")}.` : "The keys are already gone.");
   return isDone;
 }
 

@@ -14,6 +14,7 @@ import { diffView } from "./diff.js";
 /** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number }} Version */
 
 const PAGE_SIZE = 10;
+const LOSES_LEASE = "This version had a lease. The restored key has none, so it stays until you delete it.";
 
 export class HistoryPanel {
   element = h("div");
@@ -92,8 +93,10 @@ export class HistoryPanel {
     if (versions[0]?.kv.mod_revision !== revision) throw new Error("this version has just been compacted");
     const value = bytesOf(versions[0].kv, "value");
     let base = this.#current;
-    const difference = () =>
-      diffView(bytesOf(base ?? {}, "value"), value, [base ? "Stored now" : "Deleted now", `Revision ${revision}`]);
+    const difference = () => [
+      versions[0].kv.lease_id && !base?.lease_id && notice("warn", LOSES_LEASE),
+      diffView(bytesOf(base ?? {}, "value"), value, [base ? "Stored now" : "Deleted now", `Revision ${revision}`]),
+    ];
     const body = h(
       "div",
       { class: "stack" },
@@ -103,11 +106,7 @@ export class HistoryPanel {
     const action = async () => {
       if (await compareAndSet(this.#key, value, base)) return true;
       base = (await read("kv/get", key)).kv ?? null;
-      render(
-        body,
-        notice("warn", "The key has changed meanwhile, so nothing was restored. This is the new difference."),
-        difference(),
-      );
+      render(body, notice("warn", "The key has changed meanwhile. Check the new difference."), difference());
       return false;
     };
     if (!(await ask({ title: `Revision ${revision}`, body, confirm: "Restore", cancel: "Close", wide: true, action })))

@@ -51,7 +51,8 @@ export function indented(text) {
 /** @param {string} line A line of `indented`. */
 export function coloured(line) {
   if (line.length > COLOURED_LENGTH_MAX) return userText(line, { max: line.length, lines: true });
-  const tokens = line.match(new RegExp(`${TOKEN.source}|\\s+`, "g")) ?? [];
+  // The viewer cuts a very long string, so a line may have a quote without its partner.
+  const tokens = line.match(new RegExp(`${TOKEN.source}|\\s+|"`, "g")) ?? [];
   return tokens.map((token, at) => {
     if (/^[\s{}[\],:]/.test(token)) return token;
     const kind = tokens[at + 1] === ":" ? "name" : token.startsWith('"') ? "string" : "literal";

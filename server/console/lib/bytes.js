@@ -1,5 +1,8 @@
 // Keys, names and values are bytes. The API sends them as text if they are UTF-8, and otherwise in `NAME_base64`.
 
+/** The member also refuses a longer bound of a range. */
+const KEY_BYTES_MAX = 4096;
+
 const encoder = new TextEncoder();
 // A byte order mark is a part of the value, so the decoder must keep it.
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -91,7 +94,7 @@ export function compareBytes(a, b) {
  * @param {Uint8Array} key
  */
 export function successor(key) {
-  return Uint8Array.of(...key, 0);
+  return key.length === KEY_BYTES_MAX ? prefixEnd(key) : Uint8Array.of(...key, 0);
 }
 
 /**

@@ -36,13 +36,13 @@ export const state = {
   clockOffsetMs: 0,
 };
 
-/** @type {Set<() => void>} */
-const listeners = new Set();
+/** It reports the error of a listener without throwing it, so a faulty view cannot stop the heartbeat. */
+const events = new EventTarget();
 
 /** @param {Partial<typeof state>} changes */
 export function update(changes) {
   Object.assign(state, changes);
-  for (const listener of [...listeners]) listener();
+  events.dispatchEvent(new Event("change"));
 }
 
 /**
@@ -51,9 +51,7 @@ export function update(changes) {
  * @param {AbortSignal} [signal]
  */
 export function subscribe(listener, signal) {
-  if (signal?.aborted) return;
-  listeners.add(listener);
-  signal?.addEventListener("abort", () => listeners.delete(listener));
+  events.addEventListener("change", listener, { signal });
 }
 
 /** The member's wall clock. Ages need it, because the browser's clock may be wrong. */

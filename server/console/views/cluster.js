@@ -23,6 +23,8 @@ import { Traffic } from "./cluster/traffic.js";
 
 /** The members report at slightly different times. Under load, a smaller lag means nothing. */
 const LAG_WARNING_ENTRIES = 1000;
+/** From here on, a number needs small digits, and may wrap between their groups. After a restore, the revision has 16 digits. */
+const LONG_NUMBER = 10_000_000;
 
 /** The samples outlive the view, so a short look at another view keeps the graphs. */
 const traffic = new Traffic();
@@ -98,7 +100,9 @@ function tiles(overview) {
       view ? "a" : "div",
       { class: "card tile", href: view && href(view) },
       h("span", { class: "muted" }, title),
-      h("strong", null, count(value)),
+      value < LONG_NUMBER
+        ? h("strong", null, count(value))
+        : h("strong", { class: "long" }, count(value).replace(/\s/g, " ")),
     );
   return h(
     "div",

@@ -288,7 +288,7 @@ function releaseButton(lock, holder, reload) {
       },
     });
     if (!isDone) return;
-    toast(wasHeld ? ["Released ", userText(name), "."] : "That hold had already ended. Nothing was released.");
+    toast(wasHeld ? ["Released ", userText(name), "."] : "That hold had already ended.");
     reload();
   };
   return button("Release", release, {

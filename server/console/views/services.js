@@ -40,10 +40,10 @@ export function mount(root, page) {
   let answer = null;
   let chosen = "";
   let life = new AbortController();
-  const draw = () => {
+  const draw = (isNewUrl = false) => {
     if (!answer) return;
     const name = page.params.get("name") || chosen || answer.services[0]?.name || "";
-    if (name !== chosen) {
+    if (name !== chosen || (name && isNewUrl)) {
       chosen = name;
       life.abort();
       life = new AbortController();
@@ -69,7 +69,8 @@ export function mount(root, page) {
       !filter && pager.controls({ shown: matching.length, next: answer.next_cursor || null }),
     );
   };
-  page.onParams(draw);
+  // A new URL may have another filter for the same service.
+  page.onParams(() => draw(true));
   const updates = page.live(async (signal) => {
     answer = await read(
       "discovery/services",
