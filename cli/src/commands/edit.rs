@@ -7,6 +7,7 @@
 
 mod draft;
 
+use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -159,7 +160,8 @@ impl Edit {
         let current = self.read()?;
         let output = self.output.to_stderr();
         let (before, after) = (self.seen.as_ref().map(|kv| &kv.value[..]), current.as_ref().map(|kv| &kv.value[..]));
-        if !output.is_json() && before != after {
+        // In a terminal a question follows, and its yes replaces this change.
+        if before != after && (!output.is_json() || std::io::stdin().is_terminal()) {
             output.line(&format!("The change of another client:\n{}", value_diff(before, after, output.paint)))?;
         }
         let what = if current.is_some() { "changed" } else { "deleted" };
@@ -187,8 +189,10 @@ impl Edit {
             Some(kv) => format!("--if-revision {}", kv.mod_revision),
             None => "--if-absent".to_owned(),
         };
-        let (key, value) = (shell_word(&printable(self.args.key.as_bytes())), shell_word(&format!("@{file}")));
-        let advice = format!("Your edit is in {file}\nWhen it is ready: quorate put {key} {value} {condition}");
+        let (key, value) = (shell_word(self.args.key.as_bytes()), shell_word(format!("@{file}").as_bytes()));
+        let advice = format!(
+            "Your edit is in {file}\nWrite it with the same --at or --endpoints: quorate put {key} {value} {condition}"
+        );
         match failure {
             Failure::Usage(text) => Failure::Usage(format!("{text}\n{advice}")),
             Failure::Precondition(text) => Failure::Precondition(format!("{text}\n{advice}")),
@@ -212,7 +216,13 @@ impl Edit {
 }
 
 /// Quotes a word for a command that the user may paste.
-fn shell_word(word: &str) -> String {
+fn shell_word(bytes: &[u8]) -> String {
+    let word = printable(bytes);
+    if word.as_bytes() != bytes {
+        // The shell would take the escapes of `printable` as part of another key.
+        let octal: Vec<String> = bytes.iter().map(|byte| format!("\\{byte:03o}")).collect();
+        return format!("\"$(printf '{}')\"", octal.concat());
+    }
     let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/@._-".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    if is_plain { word } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

@@ -17,7 +17,8 @@ use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 Shows the changes and asks. Keys that did not exist at the revision are deleted. Keys with a lease are left alone.
-Exit code 3 if the key exists neither now nor at the revision, 4 if another client has changed a key since the diff.
+Exit code 3 if the key exists neither now nor at the revision.
+Exit code 4 if a lease prevents the revert of the key, or another client has changed a key since the diff.
 
 Examples:
   quorate history /config/db/url                              find the revision
@@ -69,6 +70,18 @@ async fn revert(args: RevertArgs, client: &Client, output: Output) -> Result<(),
         }
         false
     });
+    if !args.recursive && !left_out.is_empty() {
+        return Err(Failure::Precondition(format!(
+            "{key} had a lease at revision {revision}, so nothing was changed; \
+             --include-leased restores it only while it still has a lease"
+        )));
+    }
+    let has_lease = now.keys.values().any(|kv| kv.lease.is_some());
+    if !args.recursive && !args.apply.include_leased && old.keys.is_empty() && has_lease {
+        return Err(Failure::Precondition(format!(
+            "{key} has a lease, so a running program may own it; nothing was changed. --include-leased deletes it"
+        )));
+    }
     note_leased(&left_out, "--include-leased restores those that still have a lease");
     args.apply.run(Changes::between(&now, &old.values()), client, output).await
 }

@@ -127,6 +127,8 @@ async fn a_large_import_says_that_it_needs_several_revisions(user: &User) {
     let import = |text: &str| format!("import file {} --to /many --separator . -y", user.file("a.properties", text));
     assert!(user.expect(1, &import(&format!("{lines}\nz={}", "x".repeat(2 << 20)))).contains("/many/z is too large"));
     user.expect(1, &format!("{} --atomic", import(&lines)));
+    user.expect(1, &format!("{} --atomic --dry-run", import(&lines)));
+    user.expect(0, &format!("{} --atomic --dry-run", import("a=1")));
     assert_eq!(user.keys("/many").await, []);
     let said = user.expect(0, &import(&lines));
     assert!(said.contains("do not fit into one revision") && said.contains("in 3 revisions"), "{said}");
@@ -168,7 +170,9 @@ async fn keys_with_a_lease_are_left_alone(user: &User) {
     user.expect(0, &format!("{} --include-leased", import("held=2")));
     let kv = user.client.get("/leased/held").await.unwrap().kv.unwrap();
     assert_eq!((kv.value, kv.version, kv.lease), ("2".into(), 2, held.lease));
+    user.expect(4, &format!("revert /leased/held --revision {start} --yes"));
     user.client.delete("/leased/held").await.unwrap();
+    user.expect(4, &format!("revert /leased/held --revision {} --yes", held.header.revision));
     user.expect(0, &format!("revert /leased -r --revision {} --yes --include-leased", held.header.revision));
     assert_eq!(user.keys("/leased").await, [("/plain".into(), "1".into())], "no lock returns without its lease");
 }
@@ -188,9 +192,12 @@ async fn an_edit_is_written_or_kept(user: &User) {
     let (code, said) = user.edit(key, r#"echo '[3]' > $1; "$PROGRAM" put "/edit/it's \$(x)" '[4]'"#);
     assert_eq!((code, value().await), (4, "[4]".into()));
     assert!(said.contains("- [1]\n    + [4]"), "{said}");
-    let advice = said.split_once("ready: quorate").unwrap().1;
-    assert_eq!(user.edit("/edit/other", &format!("\"$PROGRAM\" {advice}")).0, 0, "the advice works in a shell");
+    let advice = said.split_once(": quorate put").unwrap().1;
+    assert_eq!(user.edit("/edit/other", &format!("\"$PROGRAM\" put {advice}")).0, 0, "the advice works in a shell");
     assert_eq!(value().await, "[3]");
+    let (_, said) = user.edit("/edit/a\tb", "echo 5 > $1; false");
+    user.edit("/edit/other", &format!("\"$PROGRAM\" put {}", said.split_once(": quorate put").unwrap().1));
+    assert_eq!(user.keys("/edit/a").await, [("\tb".into(), "5".into())], "the advice names the same key");
 }
 
 async fn old_values_are_shown_compared_and_restored(user: &User) {

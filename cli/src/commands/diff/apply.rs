@@ -63,9 +63,14 @@ impl ApplyArgs {
         let left_out = self.leave_out_leased(&mut changes)?;
         check_keys(&changes)?;
         let mut written = Written::default();
-        if self.dry_run && !output.is_json() {
-            changes.print(usize::MAX, true, output)?;
-        } else if !self.dry_run && !changes.0.is_empty() {
+        if self.dry_run {
+            if self.atomic {
+                self.fits_one_revision(&changes.0, client).await?;
+            }
+            if !output.is_json() {
+                changes.print(usize::MAX, true, output)?;
+            }
+        } else if !changes.0.is_empty() {
             self.show(&changes, output)?;
             let fits = self.fits_one_revision(&changes.0, client).await?;
             if !self.yes {

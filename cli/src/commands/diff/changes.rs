@@ -162,12 +162,10 @@ fn one_line(value: &[u8], focus: usize) -> String {
 fn escaped(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
-        // Marks for the direction of text would reorder the line.
-        let is_mark = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}');
-        if is_mark || (character.is_control() && character != '\t') {
-            shown.extend(character.escape_default());
-        } else {
-            shown.push(character);
+        match character {
+            '\t' | ' '..='~' => shown.push(character),
+            '\u{feff}' => shown.extend(character.escape_default()),
+            _ => shown.push_str(&printable(character.encode_utf8(&mut [0; 4]).as_bytes())),
         }
     }
     shown
@@ -186,6 +184,7 @@ mod tests {
     fn invisible_differences_are_shown() {
         assert_eq!(diff("a", "a\n"), "    - a  (no newline at the end)\n    + a");
         assert_eq!(diff("a\n", "a\x1b\r\n"), "    - a\n    + a\\u{1b}\\r");
+        assert_eq!(diff("ä", "ä\u{200f}"), "    - ä\n    + ä\\u{200f}");
     }
 
     #[test]

@@ -104,7 +104,7 @@ fn like_original(mut edited: String, original: &str) -> String {
     }
     let is_new_file = original.is_empty() && edited.lines().count() > 1;
     if !original.ends_with('\n') && !is_new_file && edited.ends_with('\n') {
-        edited.pop();
+        edited.truncate(edited.len() - if edited.ends_with("\r\n") { 2 } else { 1 });
     }
     if original.starts_with('\u{feff}') {
         edited.insert(0, '\u{feff}');
@@ -123,6 +123,7 @@ mod tests {
             ("1", "2\r\n", "2"),
             ("1\n", "2\r\n3\r\n", "2\n3\n"),
             ("1\r\n", "2\r\n", "2\r\n"),
+            ("1\r\n2", "1\r\n2\r\n", "1\r\n2"),
             ("", "2\n", "2"),
             ("", "2\n3\n", "2\n3\n"),
             ("\u{feff}1", "1", "\u{feff}1"),

@@ -1,13 +1,14 @@
 //! Writes and reads a subtree as a folder: each key is a file with exactly the bytes of its value.
 //!
 //! Invariants:
-//! - A written folder appears only when it is complete, and never replaces a file.
+//! - The files appear only when all are written, and only their owner can read them.
+//! - An existing folder is filled, not replaced: it may be a mount point, or the directory of the user's shell.
 //! - Reading never leaves the folder, also not through a link.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -32,7 +33,8 @@ pub fn write(values: &Values, folder: &Path) -> Result<(), Failure> {
     let target = folder.canonicalize().or_else(|_| std::path::absolute(folder)).map_err(cannot)?;
     let mut builder = tempfile::Builder::new();
     builder.prefix(".quorate-").permissions(Permissions::from_mode(0o700));
-    let mut temporary = builder.tempdir_in(target.parent().unwrap_or(&target)).map_err(cannot)?;
+    let exists = target.is_dir();
+    let mut temporary = builder.tempdir_in(target.parent().filter(|_| !exists).unwrap_or(&target)).map_err(cannot)?;
     let mut progress = Progress::new();
     for (done, (key, value)) in values.iter().enumerate() {
         let mut file: PathBuf = key.split(|byte| *byte == b'/').skip(1).map(names::to_file).collect();
@@ -49,9 +51,17 @@ pub fn write(values: &Values, folder: &Path) -> Result<(), Failure> {
         })?;
         progress.show(|| format!("{done} of {} files written", values.len()));
     }
+    if exists {
+        return move_entries(temporary.path(), &target).map_err(cannot);
+    }
     fs::rename(temporary.path(), &target).map_err(cannot)?;
     temporary.disable_cleanup(true);
     Ok(())
+}
+
+fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
+    let entries: Vec<fs::DirEntry> = fs::read_dir(from)?.collect::<io::Result<_>>()?;
+    entries.iter().try_for_each(|entry| fs::rename(entry.path(), to.join(entry.file_name())))
 }
 
 fn write_file(folder: &Path, file: &Path, value: &[u8]) -> io::Result<()> {
@@ -61,7 +71,7 @@ fn write_file(folder: &Path, file: &Path, value: &[u8]) -> io::Result<()> {
     let path = folder.join(file);
     fs::create_dir_all(path.parent().unwrap_or(folder))?;
     // A file system that ignores case must not merge two keys.
-    File::create_new(path)?.write_all(value)
+    File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(value)
 }
 
 pub fn read(folder: &Path) -> Result<Values, Failure> {

@@ -9,15 +9,13 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use quorate::Key;
 
 use super::node::{Content, Field, Node, repeated};
 use super::write::quoted;
 use super::{BYTES_MAX, Fault, Values, names};
 use crate::output::byte_count;
 use crate::render::short_value;
-
-/// The longest key that a cluster accepts.
-const KEY_BYTES_MAX: usize = 4096;
 
 pub fn of(document: &Node, separator: Option<&str>) -> Result<Values, Fault> {
     let mut collected = Collected { separator, values: BTreeMap::new(), bytes: 0 };
@@ -73,8 +71,8 @@ impl Collected<'_> {
             }
             key.push(b'/');
             key.extend_from_slice(&names::from_field(segment));
-            if key.len() > KEY_BYTES_MAX {
-                return Err(Fault::new(field.line, format!("the key has more than {KEY_BYTES_MAX} bytes")));
+            if key.len() > Key::BYTES_MAX {
+                return Err(Fault::new(field.line, format!("the key has more than {} bytes", Key::BYTES_MAX)));
             }
         }
         Ok(key)

@@ -131,10 +131,34 @@ fn a_fault_names_its_line_and_its_cause() {
     assert_refused(Yaml, "a: 1\n---\nb: 2", 3, "second document");
     assert_refused(Yaml, "a: 1\nb: !secret x", 2, "!secret");
     assert_refused(Yaml, "a:\u{a0}1\nb: 2", 2, "no-break space");
+    assert_refused(Yaml, "a:\n\u{a0}\u{a0}b: 2", 2, "indented with a no-break space");
     assert_refused(Yaml, "a//b: 1", 1, "empty segment");
     assert_refused(Yaml, b"a: 1\nb: \xe4", 2, "not UTF-8");
     assert_refused(Env, "A=1\nB=\"x\nC=2", 2, "closing");
     assert_refused(Properties, "a=C:\\users", 1, "four hexadecimal digits");
+}
+
+#[test]
+fn the_parsers_read_only_a_limited_part_ahead() {
+    // The fault at the end shows whether the parser has read that far.
+    let list = format!("[{}\"", "1,".repeat(100));
+    assert!(toml::read_within(&format!("a = {list}"), 50).unwrap_err().cause.contains("more than 50"));
+    assert!(yaml::read_within(&format!("{{a: {list}"), 50).unwrap_err().cause.contains("more than 50"));
+    let cut_value = yaml::read_within(&format!("a: {}", "x,".repeat(100)), 50);
+    assert!(cut_value.unwrap_err().cause.contains("more than 50"));
+    assert!(yaml::read_within(&"- a, b\n".repeat(100), 50).is_ok(), "the limit is for each event");
+    assert!(toml::read_within(&format!("a = '{list}'"), 50).is_ok(), "a string is one token");
+}
+
+#[test]
+fn an_empty_folder_is_filled_and_not_replaced() {
+    use std::os::unix::fs::MetadataExt as _;
+    let dir = tempfile::tempdir().unwrap();
+    let before = dir.path().metadata().unwrap().ino();
+    folder::write(&awkward_values(), dir.path()).unwrap();
+    assert_eq!(dir.path().metadata().unwrap().ino(), before);
+    assert_eq!(folder::read(dir.path()).unwrap(), awkward_values());
+    assert_eq!(dir.path().join("%value").metadata().unwrap().mode() & 0o777, 0o600);
 }
 
 #[test]

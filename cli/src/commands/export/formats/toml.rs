@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - An integer becomes decimal, because few programs read `1_000` or `0o17`. Floats and dates keep their digits.
+//! - The parser builds the whole document before its values can be counted, so the tokens are counted first.
 
 use std::rc::Rc;
 
@@ -10,9 +11,20 @@ use toml::de::{DeTable, DeValue};
 
 use super::node::{Content, Field, Node, check_limits};
 use super::text::line_at;
-use super::{Fault, json};
+use super::{Fault, VALUES_MAX, json};
+
+/// A line such as `a = 1` has six tokens, because the blanks and the line end count.
+const TOKENS_MAX: usize = 6 * VALUES_MAX;
 
 pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
+    read_within(text, TOKENS_MAX)
+}
+
+pub(super) fn read_within(text: &str, tokens_max: usize) -> Result<Rc<Node>, Fault> {
+    if let Some(token) = toml_parser::Source::new(text).lex().nth(tokens_max) {
+        let cause = format!("the document has more than {tokens_max} names, values, signs and blanks; split it");
+        return Err(Fault::new(line_at(text.as_bytes(), token.span().start()), cause));
+    }
     let table = DeTable::parse(text).map_err(|error| {
         let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
         Fault::quoting(text, line, error.message())

@@ -3,11 +3,14 @@
 //! Invariants:
 //! - A scalar keeps its spelling. Only `null` and `~` without quotes mean "no value".
 //! - Aliases share nodes, and their expanded size has a limit. So a small file cannot take much memory.
+//! - The parser may read to a closing bracket before it gives the next event, so its look-ahead has a limit too.
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
+use std::str::Chars;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+use saphyr_parser::{BufferedInput, Event, Parser, ScalarStyle, Tag};
 
 use super::node::{Content, Field, Node, check_limits, refuse_repeated};
 use super::{Fault, json, keys};
@@ -16,10 +19,16 @@ use crate::output::printable;
 /// The values and bytes that all aliases of a file may add. Files that people write stay far below this.
 const ALIAS_VALUES_MAX: usize = 100_000;
 const ALIAS_BYTES_MAX: usize = 16 << 20;
+/// The punctuation marks that the parser may read for one event. It needs up to 560 bytes of memory for each.
+const MARKS_AHEAD_MAX: usize = 2_000_000;
 
 /// Reads a file with one document.
 pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
-    let mut documents = Reader::new(text, false).documents()?.into_iter();
+    read_within(text, MARKS_AHEAD_MAX)
+}
+
+pub(super) fn read_within(text: &str, marks_max: usize) -> Result<Rc<Node>, Fault> {
+    let mut documents = Reader::new(text, false, marks_max).documents()?.into_iter();
     match (documents.next(), documents.next()) {
         (_, Some(second)) => Err(Fault::new(second.line, "a second document begins here; import each one by itself")),
         (Some(document), None) => Ok(document),
@@ -29,12 +38,35 @@ pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
 
 /// Checks the syntax. Several documents and the tags of other programs are allowed.
 pub fn check(text: &str) -> Result<(), Fault> {
-    Reader::new(text, true).documents().map(drop)
+    Reader::new(text, true, MARKS_AHEAD_MAX).documents().map(drop)
+}
+
+/// The text for the parser. It ends early if the parser reads too far ahead.
+struct Source<'a> {
+    rest: Chars<'a>,
+    /// The punctuation marks since the last event. Almost every token between brackets needs one.
+    marks: Rc<Cell<usize>>,
+    marks_max: usize,
+}
+
+impl Iterator for Source<'_> {
+    type Item = char;
+
+    fn next(&mut self) -> Option<char> {
+        let character = self.rest.next()?;
+        // An escape counts once, so that a value of the default maximum size always fits.
+        if character.is_ascii_punctuation() && character != '\\' {
+            self.marks.set(self.marks.get() + 1);
+        }
+        (self.marks.get() <= self.marks_max).then_some(character)
+    }
 }
 
 struct Reader<'a> {
     text: &'a str,
-    parser: Parser<'a, StrInput<'a>>,
+    parser: Parser<'a, BufferedInput<Source<'a>>>,
+    marks: Rc<Cell<usize>>,
+    marks_max: usize,
     allows_any_tag: bool,
     anchors: HashMap<usize, Rc<Node>>,
     values: usize,
@@ -43,9 +75,10 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(text: &'a str, allows_any_tag: bool) -> Self {
-        let parser = Parser::new_from_str(text);
-        Self { text, parser, allows_any_tag, anchors: HashMap::new(), values: 0, alias_values: 0, alias_bytes: 0 }
+    fn new(text: &'a str, allows_any_tag: bool, marks_max: usize) -> Self {
+        let (marks, anchors) = (Rc::new(Cell::new(0)), HashMap::new());
+        let parser = Parser::new_from_iter(Source { rest: text.chars(), marks: Rc::clone(&marks), marks_max });
+        Self { text, parser, marks, marks_max, allows_any_tag, anchors, values: 0, alias_values: 0, alias_bytes: 0 }
     }
 
     /// The documents that are not empty.
@@ -63,11 +96,17 @@ impl<'a> Reader<'a> {
     }
 
     fn next(&mut self) -> Result<(Event<'a>, usize), Fault> {
-        match self.parser.next_event() {
+        let next = match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => Err(Fault::quoting(self.text, error.marker().line(), error.info())),
             None => Ok((Event::StreamEnd, 1)),
+        };
+        if self.marks.take() <= self.marks_max {
+            return next;
         }
+        let cause =
+            format!("a value or a pair of brackets has more than {} punctuation marks; use JSON", self.marks_max);
+        Err(Fault::new(next.map_or_else(|fault| fault.line, |(_, line)| line), cause))
     }
 
     fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Rc<Node>, Fault> {
@@ -137,7 +176,11 @@ impl<'a> Reader<'a> {
     }
 
     fn name(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<String, Fault> {
-        if let Event::Scalar(name, _, 0, None) = event {
+        if let Event::Scalar(name, style, 0, None) = event {
+            // Text from a web page is often indented like this. YAML would put the name one level higher.
+            if style == ScalarStyle::Plain && name.starts_with('\u{a0}') {
+                return Err(Fault::new(line, "the line is indented with a no-break space (U+00A0); use blanks"));
+            }
             return Ok(name.into_owned());
         }
         match &self.node(event, line, depth)?.content {
