@@ -25,12 +25,12 @@ mod trouble;
 
 pub use trouble::{Trouble, tell};
 
-/// A directory that is read as a whole has at most so many keys and bytes, because all of them are kept in memory.
+/// A directory that is read as a whole has at most these numbers of keys and bytes, because all of them are kept in memory.
 const KEYS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 64 << 20;
 /// A watch without a member ends the round after this time. The next round then tells the user of the outage.
 const OUTAGE_AFTER: Duration = Duration::from_secs(5);
-/// Changes that never pause delay a round by at most so many times `--settle`.
+/// Changes that never pause delay a round by at most this multiple of `--settle`.
 const SETTLES_MAX: u32 = 10;
 /// The directory that holds the instances of all services.
 const SERVICES: &str = "/services";
@@ -230,7 +230,7 @@ mod tests {
         reading.changes.push(futures::stream::iter([()]).boxed());
         let mut trouble = Trouble::new(Output::new(Format::Table));
         trouble.failed(&Failure::Failed("a failure".to_owned()), "the test goes on");
-        let (start, pace) = (Instant::now(), Pace { settle: Duration::from_secs(60), splay: Duration::ZERO });
+        let (start, pace) = (Instant::now(), Pace { settle: Duration::from_mins(1), splay: Duration::ZERO });
         reading.settled(pace, &trouble).await;
         assert!(start.elapsed() >= pace.settle, "{:?}", start.elapsed());
     }
