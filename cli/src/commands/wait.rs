@@ -66,7 +66,7 @@ pub enum Condition {
         /// Name of the service
         #[arg(add = candidates::services())]
         service: String,
-        /// Wait for at least so many instances that are passing or have a warning
+        /// Wait for at least this number of instances that are passing or have a warning
         #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         healthy: u32,
         /// Only instances with this tag; may be given more than once
