@@ -183,7 +183,7 @@ mod tests {
         let mut pace = ScrubPace::new(PAUSE_FACTOR);
         assert!(!pace.is_due(1000));
         assert!(pace.is_due(PAUSE_EVERY_BYTES));
-        let began = Instant::now();
+        let began = pace.since;
         while pace.since.elapsed() < Duration::from_millis(4) {
             std::hint::spin_loop();
         }
