@@ -3,10 +3,16 @@
 //! Invariants:
 //! - All listed members join one cluster, whatever the order of their starts and crashes.
 
+use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_proto::CallCodec;
+use quorate_proto::peer::{HelloRequest, HelloResponse};
 use quorate_server::config::Start;
 use tokio::time::{sleep, timeout};
+use tonic::transport::server::TcpIncoming;
+use tower::service_fn;
 
 use crate::peer_support::*;
 
@@ -47,6 +53,42 @@ async fn three_of_five_members_form_a_cluster_and_the_others_join() {
     }
     until_all_vote(&peers).await;
     assert_eq!(peers[1].value("/a").await.as_deref(), Some("1"));
+}
+
+/// Gives each call at this address the same answer.
+fn answer_hello_at(address: SocketAddr, hello: HelloResponse) {
+    let peer = service_fn(move |request: http::Request<tonic::body::Body>| {
+        let hello = hello.clone();
+        let answer = service_fn(move |_: tonic::Request<HelloRequest>| {
+            std::future::ready(Ok::<_, tonic::Status>(tonic::Response::new(hello.clone())))
+        });
+        let mut grpc = tonic::server::Grpc::new(CallCodec::<HelloResponse, HelloRequest>::default());
+        async move { Ok::<_, Infallible>(grpc.unary(answer, request).await) }
+    });
+    tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(peer, TcpIncoming::bind(address).unwrap()));
+}
+
+/// After a restore, the second member got a snapshot from before the other names were awaited. The third member asked it at
+/// that moment, and refused to start, although the leader awaited it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_lags_does_not_turn_an_awaited_one_away() {
+    let root = tempfile::tempdir().unwrap();
+    let mut peers = peers(&root, 5);
+    let start = initial_cluster(&peers);
+    for peer in &mut peers[..3] {
+        peer.start(start.clone()).await;
+    }
+    let cluster = peers[0].joined_cluster().await.unwrap();
+    let lagging = HelloResponse {
+        member_id: 7,
+        cluster_id: cluster.get(),
+        name: peers[3].name.clone(),
+        initialised: true,
+        ..Default::default()
+    };
+    answer_hello_at(peers[3].peer_listen, lagging);
+    peers[4].start(start).await;
+    assert_eq!(peers[4].joined_cluster().await, Ok(cluster));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -64,6 +64,8 @@ struct Replies {
     awaited_at: Option<String>,
     /// The addresses of members whose running cluster does not know this one, which may join it.
     running_at: Vec<String>,
+    /// The name and the address of a member whose running cluster neither knows nor awaits this one.
+    unknown_to: Option<(String, String)>,
     /// A listed member is starting, and may have data.
     is_any_starting: bool,
     /// The empty members, which wait too.
@@ -87,6 +89,14 @@ impl Bootstrap {
             let mut seen = self.ask_all(listed).await?;
             if let Some(cluster) = seen.known_by {
                 return self.belong(cluster);
+            }
+            // A member that has just joined may still have a membership from before this name was awaited.
+            if let (Some((name, address)), None) = (&seen.unknown_to, &seen.awaited_at) {
+                return refused(format!(
+                    "this member is empty (its id is {own}, new), but {name:?} at {address} belongs to a running \
+                     cluster that does not know it; if it is to replace a member that lost its directory, remove the \
+                     old one from the cluster, then start this one with --join instead of --cluster"
+                ));
             }
             let is_majority = seen.newcomers.len() + 1 > listed.len() / 2 && !seen.is_any_starting;
             majority_since = majority_since.filter(|_| is_majority).or(is_majority.then(Instant::now));
@@ -320,13 +330,7 @@ impl Bootstrap {
             }
             (Some(_), _) if is_awaited => seen.awaited_at = Some(address.to_owned()),
             (Some(_), _) if !self.acceptor.may_found => seen.running_at.push(address.to_owned()),
-            _ => {
-                return refused(format!(
-                    "this member is empty (its id is {own}, new), but {name:?} at {address} belongs to a running \
-                     cluster that does not know it; if it is to replace a member that lost its directory, remove the \
-                     old one from the cluster, then start this one with --join instead of --cluster"
-                ));
-            }
+            _ => seen.unknown_to = Some((name.to_owned(), address.to_owned())),
         }
         Ok(())
     }
