@@ -19,7 +19,8 @@ async fn keys_become_variables_or_are_refused_with_the_cause() {
         client.put(key, value).await.unwrap();
     }
     let (code, said) = finish(&cluster, &["exec", "/a", "/b", "--", "printenv", "DB_MAX_SIZE", "TEXT"]).await;
-    assert!(code == 0 && said.ends_with(&format!("2\n{text}\n")), "{said}");
+    // The warnings may come before or after the output of the program.
+    assert!(code == 0 && said.contains(&format!("2\n{text}\n")), "{said}");
     assert!(said.contains("--allow PATH") && said.contains("/a/2fa is left out"), "{said}");
     let allowed = json(&cluster, &["exec", "/a", "--dry-run", "--allow", "PATH"]);
     assert_eq!(allowed["variables"][1], json!({"name": "PATH", "key": "/a/path", "value": "/x"}));
