@@ -83,6 +83,12 @@ pub struct Config {
     pub dns_domain: Name,
     /// The networks to which health checks may connect.
     pub check_networks: Networks,
+    /// `host:port` on which clients of `ZooKeeper` are served. `None`: they are not served.
+    pub zookeeper_listen: Option<String>,
+    /// The directory that clients of `ZooKeeper` see as their root. `None`: `/`.
+    pub zookeeper_root: Option<quorate_proto::Path>,
+    /// The file with the names and passwords for SASL at the port of `zookeeper_listen`. `None`: SASL is refused.
+    pub zookeeper_sasl_file: Option<PathBuf>,
     /// TLS on the client port. `None`: plain text.
     pub client_tls: Option<PortTls>,
     /// TLS on the peer port. `None`: plain text.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 use ipnet::IpNet;
+use quorate_proto::Path;
 
 use super::Networks;
 use super::table::{SETTINGS, Setting};
@@ -18,6 +19,9 @@ use super::{
 
 /// The longest DNS domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 128;
+
+/// The longest `zookeeper-root` in bytes. The root is part of each key, so the paths of nodes need room after it.
+const ROOT_BYTES_MAX: usize = 1_024;
 
 /// Checks all values and fills in the defaults.
 pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
@@ -50,6 +54,9 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         metrics_listen: settings.optional_address("metrics-listen")?,
         dns_domain: dns_domain(settings)?,
         check_networks: check_networks(settings)?,
+        zookeeper_listen: settings.optional_address("zookeeper-listen")?,
+        zookeeper_root: zookeeper_root(settings)?,
+        zookeeper_sasl_file: Some(settings.text("zookeeper-sasl-file")).filter(|file| !file.is_empty()).map(Into::into),
         allowed_members: allowed_members(settings, peer_tls.is_some())?,
         client_tls,
         peer_tls,
@@ -92,6 +99,22 @@ fn check_networks(settings: &Settings) -> Result<Networks, ConfigError> {
         })
     };
     Ok(Networks(parts.map(network).collect::<Result<_, _>>()?))
+}
+
+fn zookeeper_root(settings: &Settings) -> Result<Option<Path>, ConfigError> {
+    let text = settings.text("zookeeper-root");
+    let root = text.strip_suffix('/').unwrap_or(&text);
+    if root.is_empty() {
+        return Ok(None);
+    }
+    let refused = |reason: &str| settings.refuse("zookeeper-root", reason);
+    if root.len() > ROOT_BYTES_MAX {
+        return Err(refused(&format!("write a path of at most {ROOT_BYTES_MAX} bytes")));
+    }
+    if root.split('/').any(|segment| matches!(segment, "." | "..")) || root.contains(char::is_control) {
+        return Err(refused("write a path of keys without '.', '..' and control characters, for example /zk"));
+    }
+    Path::new(root.to_owned()).map(Some).map_err(|error| refused(&error.to_string()))
 }
 
 /// TLS of the client port and of the peer port.

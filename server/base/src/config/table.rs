@@ -216,6 +216,24 @@ pub const SETTINGS: &[Setting] = &[
         "Networks that health checks may connect to; the default is private networks. Add 127.0.0.0/8 only if everyone who can register a service may reach the ports of this machine.",
     ),
     text(
+        "zookeeper-listen",
+        "HOST:PORT",
+        "",
+        "Where clients of ZooKeeper are served, with the TLS settings of the client port; empty: nowhere. Set it to let such programs connect, usually at port 2181.",
+    ),
+    text(
+        "zookeeper-root",
+        "PATH",
+        "/",
+        "The directory that clients of ZooKeeper see as their root. Change it to keep their nodes apart from other keys, and give all members the same value.",
+    ),
+    text(
+        "zookeeper-sasl-file",
+        "FILE",
+        "",
+        "Users for ZooKeeper's SASL DIGEST-MD5: lines of NAME=PASSWORD, or a JAAS file; empty: no SASL. It is read at the start.",
+    ),
+    text(
         "tls-dir",
         "DIR",
         "",

@@ -95,6 +95,18 @@ fn the_domain_and_the_networks_of_health_checks_are_settings() {
 }
 
 #[test]
+fn the_root_of_nodes_is_a_path_with_or_without_a_last_slash() {
+    let root = |text| with(&[("zookeeper-root", text)]).unwrap().zookeeper_root.map(|root| root.as_bytes().to_vec());
+    assert_eq!([root("/"), root("")], [None, None]);
+    assert_eq!([root("/zk/a"), root("/zk/a/")], [Some(b"/zk/a".to_vec()), Some(b"/zk/a".to_vec())]);
+    assert!(refused(&[("zookeeper-root", "zk")]).contains("\"/zk\""));
+    assert!(refused(&[("zookeeper-root", "/a//b")]).contains("empty segment"));
+    assert!(refused(&[("zookeeper-root", "/a/../b")]).contains("'..'"));
+    assert!(refused(&[("zookeeper-root", &"/a".repeat(513))]).contains("1024 bytes"));
+    assert!(refused(&[("zookeeper-listen", "2181")]).contains("HOST:PORT"));
+}
+
+#[test]
 fn limits_of_connections_and_users_are_changed_one_by_one() {
     let none = UsageLimits::default();
     let default = Config::default().connection_limits;
