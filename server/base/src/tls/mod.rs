@@ -17,6 +17,7 @@ pub mod pem;
 pub mod plain;
 pub mod revocation;
 pub mod socket;
+pub mod subject;
 pub mod trust;
 
 use std::collections::BTreeSet;
