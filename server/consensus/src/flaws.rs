@@ -4,34 +4,32 @@
 //! - Nothing here runs unless a test plants the bug.
 
 use bytes::Bytes;
-use quorate_base::error::ConsensusError;
 use quorate_base::telemetry::WriteStages;
 use quorate_proto::Revision;
 use quorate_state::codec::decode_envelope;
 use quorate_state::command::{Command, Expect, Owner, Put};
 use quorate_state::outcome::{Done, Outcome, PutDone};
-use tokio::sync::oneshot;
 
-use crate::Committed;
-
-type FlawedAnswer = oneshot::Sender<Result<Committed, ConsensusError>>;
+use crate::CommittedRun;
+use crate::propose::proposer::WriteAnswer;
 
 /// Answers a batch of plain puts before it is committed. Gives back the answers that are left, which is all of them
 /// when the batch has another command.
 pub fn answer_before_commit(
     envelopes: &[Bytes],
-    answers: Vec<FlawedAnswer>,
+    answers: Vec<WriteAnswer>,
     term: u64,
     revision: i64,
-) -> Vec<FlawedAnswer> {
+) -> Vec<WriteAnswer> {
     let puts: Vec<Option<Put>> = envelopes.iter().map(plain_put).collect();
-    if puts.iter().any(Option::is_none) {
+    if puts.len() != answers.len() || puts.iter().any(Option::is_none) {
         return answers;
     }
     for ((answer, put), revision) in answers.into_iter().zip(puts.into_iter().flatten()).zip(revision + 1..) {
         let done = Done::Put(PutDone { key: put.key, lease: None, previous: None });
         let outcome = Outcome { revision: Revision(revision), replayed: false, result: Ok(done) };
-        let _ = answer.send(Ok(Committed { outcome, log_index: 0, term, stages: WriteStages::default() }));
+        let run = CommittedRun { outcomes: vec![outcome], log_index: 0, term, stages: WriteStages::default() };
+        let _ = answer.caller.send(Ok(run));
     }
     Vec::new()
 }

@@ -6,6 +6,7 @@
 //! - Once one attempt may have happened, no later failure is answered as "did not happen".
 //! - [`Consensus::answer`] never passes a call on.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use quorate_base::runtime::tasks::Tasks;
 use quorate_proto::{LeaseId, MemberId, Revision};
 use quorate_state::command::Envelope;
 use quorate_state::flaw::Flaw;
+use quorate_state::versions;
 use tokio::time::Instant;
 
 use crate::apply::applier::{AppliedMark, AppliedState, Raft};
@@ -30,7 +32,7 @@ use crate::propose::proposer::ProposerHandle;
 use crate::store::rocks::RocksStore;
 use crate::store::snapshot::Snapshots;
 use crate::store::state_dir::CachedStore;
-use crate::{Committed, Leadership, LeaseClock};
+use crate::{Committed, CommittedRun, Leadership, LeaseClock};
 
 /// A refused call waits this long for a change of leadership, then it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -89,6 +91,23 @@ impl Consensus {
         }
     }
 
+    /// Sends a run of commands to the leader, which puts them into one log entry, adjacent and in order. An error holds
+    /// for all of them. A run has 1 to [`crate::RUN_COMMANDS_MAX`] commands.
+    pub async fn submit_run(
+        &self,
+        commands: Vec<EncodedCommand>,
+        deadline: Instant,
+    ) -> Result<CommittedRun, ConsensusError> {
+        // A leader from before this version does not know runs.
+        let needed = commands.iter().map(|command| command.state_version).fold(versions::NODES, u32::max);
+        self.check_state_version(needed, deadline).await?;
+        let count = commands.len();
+        match self.ask_leader(LeaderCall::WriteAll(commands), deadline).await? {
+            LeaderAnswer::WrittenAll(run) if run.outcomes.len() == count => Ok(run),
+            other => Err(wrong_answer(&other)),
+        }
+    }
+
     /// For the leader's own jobs: submits only if this member leads in `term`.
     pub async fn submit_in_term(
         &self,
@@ -100,17 +119,26 @@ impl Consensus {
     }
 
     async fn submit_as_leader(&self, command: EncodedCommand, deadline: Instant) -> Result<Committed, ConsensusError> {
+        self.refuse_if_diverged()?;
+        self.parts.proposer.enqueue(command, None, deadline).await
+    }
+
+    fn refuse_if_diverged(&self) -> Result<(), ConsensusError> {
         if let Some(log_index) = self.diverged() {
             let reason = format!("members differ at log index {log_index} and no digest has a majority; compare them");
             return Err(ConsensusError::MemberFailed { reason, happened: Happened::No });
         }
-        self.parts.proposer.enqueue(command, None, deadline).await
+        Ok(())
     }
 
     /// Answers a call at this member, which must lead.
     pub async fn answer(&self, call: LeaderCall, deadline: Instant) -> Result<LeaderAnswer, ConsensusError> {
         Ok(match call {
             LeaderCall::Write(command) => LeaderAnswer::Written(self.submit_as_leader(command, deadline).await?),
+            LeaderCall::WriteAll(commands) => {
+                self.refuse_if_diverged()?;
+                LeaderAnswer::WrittenAll(self.parts.proposer.enqueue_run(commands, None, deadline).await?)
+            }
             LeaderCall::ReadBarrier => {
                 LeaderAnswer::ReadIndex(self.parts.barrier_here.round(Target::Here, deadline).await?.read_index)
             }
@@ -203,6 +231,23 @@ impl Consensus {
             reached = self.wait_applied(deadline, "a revision to arrive here", |mark| mark.revision >= revision.get()) => reached,
             () = self.parts.tasks.stopped() => Err(ConsensusError::ShuttingDown { happened: Happened::No }),
         }
+    }
+
+    /// Waits until the entry at this index is in the local store, and the [`ApplySink`](crate::ApplySink) has received it.
+    pub async fn wait_index(&self, log_index: u64, deadline: Instant) -> Result<(), ConsensusError> {
+        if self.applied_now().next_index > log_index {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            reached = self.wait_applied(deadline, "a log entry to arrive here", |mark| mark.next_index > log_index) => reached,
+            () = self.parts.tasks.stopped() => Err(ConsensusError::ShuttingDown { happened: Happened::No }),
+        }
+    }
+
+    /// Makes apply report node events. That holds for all entries behind the next read barrier.
+    pub fn collect_node_events(&self) {
+        self.parts.applied.collects_node_events.store(true, Ordering::SeqCst);
     }
 
     pub(super) async fn wait_applied(

@@ -26,6 +26,7 @@ pub mod store;
 pub mod types;
 
 pub use handle::Consensus;
+pub use propose::proposer::RUN_COMMANDS_MAX;
 pub use start::{ConsensusStartError, Params};
 
 use futures::future::BoxFuture;
@@ -33,6 +34,7 @@ use quorate_base::error::ConsensusError;
 use quorate_base::telemetry::WriteStages;
 use quorate_proto::{LeaseId, MemberId, Revision};
 use quorate_state::accounts::AuthStatus;
+use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange, Outcome};
 use tokio::time::Instant;
 
@@ -47,12 +49,26 @@ pub struct Committed {
     pub stages: WriteStages,
 }
 
+/// Commands that were committed in one log entry, and applied.
+#[derive(Debug, Clone)]
+pub struct CommittedRun {
+    /// One for each command, in order.
+    pub outcomes: Vec<Outcome>,
+    pub log_index: u64,
+    /// Term of the leader that answered.
+    pub term: u64,
+    pub stages: WriteStages,
+}
+
 /// Receives the changes of every applied entry, in order, once they are in the store. Runs on the apply thread, so it
 /// must not block.
 pub trait ApplySink: Send + Sync + 'static {
     /// Rights may have ended. This comes before the changes of the same entry, so that no change outruns it. The first
     /// call has the state at the start.
     fn accounts_changed(&self, _auth: AuthStatus) {}
+    /// The whole result of an entry, before [`Self::applied`] gets its changes. It has node events only after
+    /// [`Consensus::collect_node_events`].
+    fn nodes_applied(&self, _applied: &Applied) {}
     fn applied(&self, changes: Changes, leases: &[LeaseChange]);
     /// A snapshot has replaced the store: everything derived from earlier changes is void.
     fn installed(&self, revision: Revision, compact_revision: Revision);

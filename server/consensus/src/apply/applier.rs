@@ -7,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -44,6 +45,8 @@ pub struct AppliedState {
     /// Last applied log id and membership, as openraft needs them.
     pub positions: Mutex<(Option<LogId>, StoredMembership)>,
     pub scrubs: Arc<ScrubStatus>,
+    /// Off at first, so that a member without node watches does no work for them.
+    pub collects_node_events: AtomicBool,
 }
 
 /// How far the store is. It grows with every applied entry.

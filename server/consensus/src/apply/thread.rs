@@ -11,6 +11,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
@@ -80,6 +81,7 @@ impl ApplyThread {
             mark: latest::Sender::new(mark_of(&machine)),
             positions: Mutex::new((meta.last_log_id, meta.last_membership)),
             scrubs: scrubber.scrubs.clone(),
+            collects_node_events: AtomicBool::new(false),
         });
         sink.accounts_changed(machine.auth());
         Ok(Self { machine, dir, caches, shared, snapshots, sink, scrubber, unflushed: Unflushed::default() })
@@ -136,6 +138,7 @@ impl ApplyThread {
     /// Executes entries and writes them to the store, in one write. An entry that asks for a scrub ends a write, and
     /// the next one waits until the scrub has its snapshot.
     async fn write(&mut self, entries: &[StateEntry]) -> io::Result<Vec<Applied>> {
+        self.machine.report_node_events(self.shared.collects_node_events.load(Ordering::SeqCst));
         let mut applied = Vec::with_capacity(entries.len());
         for part in entries.split_inclusive(asks_for_scrub) {
             let decided = self.machine.decide(part).map_err(io::Error::other)?;
@@ -169,6 +172,7 @@ impl ApplyThread {
             if let Some(auth) = applied.auth {
                 self.sink.accounts_changed(auth);
             }
+            self.sink.nodes_applied(&applied);
             self.sink.applied(applied.changes, &applied.leases);
             applied.outcomes
         };

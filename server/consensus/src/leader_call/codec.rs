@@ -12,18 +12,21 @@ use quorate_base::telemetry::WriteStages;
 use quorate_proto::peer::forward_request::Request;
 use quorate_proto::peer::forward_response::Response;
 use quorate_proto::peer::membership_change::Kind as ChangeKind;
-use quorate_proto::peer::{self, CommandDone, Failure, ForwardResponse, MembershipChange, TimeToLiveDone};
+use quorate_proto::peer::{self, CommandDone, Failure, ForwardResponse, MembershipChange, RunDone, TimeToLiveDone};
 use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::{LeaseId, MemberId};
 use quorate_state::codec::{decode_outcome, encode_outcome};
 
 use super::{EncodedCommand, LeaderAnswer, LeaderCall};
-use crate::Committed;
 use crate::errors::{no_quorum, unconfirmed};
+use crate::{Committed, CommittedRun};
 
 pub fn encode_call(call: &LeaderCall) -> Request {
     match call {
         LeaderCall::Write(command) => Request::Command(command.envelope.clone()),
+        LeaderCall::WriteAll(commands) => {
+            Request::Run(peer::Run { commands: commands.iter().map(|command| command.envelope.clone()).collect() })
+        }
         LeaderCall::ReadBarrier => Request::Barrier(peer::Barrier {}),
         LeaderCall::KeepAlive(lease) => Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), unchecked: false }),
         LeaderCall::UncheckedKeepAlive(lease) => {
@@ -39,6 +42,9 @@ pub fn decode_call(request: Option<Request>) -> Result<LeaderCall, ConsensusErro
     let lease = |id| LeaseId::new(id).ok_or_else(unknown);
     Ok(match request {
         Some(Request::Command(envelope)) => LeaderCall::Write(EncodedCommand::received(envelope)?),
+        Some(Request::Run(run)) => {
+            LeaderCall::WriteAll(run.commands.into_iter().map(EncodedCommand::received).collect::<Result<_, _>>()?)
+        }
         Some(Request::Barrier(_)) => LeaderCall::ReadBarrier,
         Some(Request::KeepAlive(asked)) if asked.unchecked => LeaderCall::UncheckedKeepAlive(lease(asked.lease_id)?),
         Some(Request::KeepAlive(asked)) => LeaderCall::KeepAlive(lease(asked.lease_id)?),
@@ -58,6 +64,11 @@ pub fn encode_answer(tag: u64, answer: Result<LeaderAnswer, ConsensusError>) -> 
             let (outcome, WriteStages { log_us, quorum_us, apply_us }) = (encode_outcome(&outcome), stages);
             Response::Command(CommandDone { outcome, log_index, term, log_us, quorum_us, apply_us })
         }
+        Ok(LeaderAnswer::WrittenAll(CommittedRun { outcomes, log_index, term, stages })) => {
+            let WriteStages { log_us, quorum_us, apply_us } = stages;
+            let outcomes = outcomes.iter().map(encode_outcome).collect();
+            Response::Run(RunDone { outcomes, log_index, term, log_us, quorum_us, apply_us })
+        }
         Ok(LeaderAnswer::ReadIndex(index)) => Response::Barrier(index),
         Ok(LeaderAnswer::Renewed(ttl_ms)) => Response::KeepAliveTtlMs(ttl_ms),
         Ok(LeaderAnswer::NeedsRights) => Response::NeedsRights(true),
@@ -76,6 +87,12 @@ pub fn decode_answer(response: ForwardResponse) -> Result<LeaderAnswer, Consensu
             let outcome = decode_outcome(&done.outcome).map_err(|error| unreadable(&error.to_string()))?;
             let stages = WriteStages { log_us: done.log_us, quorum_us: done.quorum_us, apply_us: done.apply_us };
             LeaderAnswer::Written(Committed { outcome, log_index: done.log_index, term: done.term, stages })
+        }
+        Some(Response::Run(done)) => {
+            let outcomes: Result<_, _> = done.outcomes.iter().map(decode_outcome).collect();
+            let outcomes = outcomes.map_err(|error| unreadable(&error.to_string()))?;
+            let stages = WriteStages { log_us: done.log_us, quorum_us: done.quorum_us, apply_us: done.apply_us };
+            LeaderAnswer::WrittenAll(CommittedRun { outcomes, log_index: done.log_index, term: done.term, stages })
         }
         Some(Response::Barrier(index)) => LeaderAnswer::ReadIndex(index),
         Some(Response::KeepAliveTtlMs(ttl_ms)) => LeaderAnswer::Renewed(ttl_ms),

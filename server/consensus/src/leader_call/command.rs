@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_state::codec::{decode_envelope, encode_envelope};
 use quorate_state::command::{Command, Envelope, TxnOp};
+use quorate_state::nodes::{LeaseClaim, Step};
 use quorate_state::versions::since;
 
 /// A command in the encoding of the log. Cheap to clone.
@@ -66,16 +67,28 @@ impl EncodedCommand {
 /// of accounts are small, and an administrator must always be able to take rights away.
 fn grows(command: &Command) -> bool {
     match command {
-        Command::Put(_) | Command::CopyTree(_) | Command::LeaseGrant { .. } => true,
+        Command::Put(_)
+        | Command::CopyTree(_)
+        | Command::LeaseGrant { .. }
+        | Command::LeaseClaim(LeaseClaim::Grant { .. }) => true,
+        Command::Nodes(nodes) => nodes.steps.iter().any(step_grows),
         Command::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(op_grows),
         Command::Delete(_)
         | Command::LeaseRevoke { .. }
+        | Command::LeaseClaim(LeaseClaim::Resume { .. } | LeaseClaim::Revoke(_))
         | Command::LeaseCheckpoint(_)
         | Command::Compact { .. }
         | Command::SetStateVersion(_)
         | Command::Scrub
         | Command::Refused(_)
         | Command::Accounts(_) => false,
+    }
+}
+
+fn step_grows(step: &Step) -> bool {
+    match step {
+        Step::Create(_) | Step::Set { .. } | Step::SetAccess { .. } | Step::Import(_) => true,
+        Step::Delete { .. } | Step::Check { .. } | Step::Fail(_) => false,
     }
 }
 

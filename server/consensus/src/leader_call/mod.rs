@@ -16,13 +16,15 @@ use quorate_proto::peer::membership_change::Kind as ChangeKind;
 use quorate_proto::{LeaseId, MemberId};
 use tokio::time::Instant;
 
-use crate::Committed;
 use crate::errors::unconfirmed;
+use crate::{Committed, CommittedRun};
 pub use command::EncodedCommand;
 
 #[derive(Debug, Clone)]
 pub enum LeaderCall {
     Write(EncodedCommand),
+    /// A run: commands for one log entry, adjacent and in order. The leader refuses all of them or none.
+    WriteAll(Vec<EncodedCommand>),
     /// Asks for the log index that must be applied before a linearizable read.
     ReadBarrier,
     KeepAlive(LeaseId),
@@ -37,6 +39,7 @@ pub enum LeaderCall {
 #[derive(Debug)]
 pub enum LeaderAnswer {
     Written(Committed),
+    WrittenAll(CommittedRun),
     /// The log index that must be applied before a linearizable read.
     ReadIndex(u64),
     /// Granted time of the lease in ms; 0 when the lease does not exist.
@@ -74,6 +77,7 @@ impl LeaderCall {
     pub fn is_repeatable(&self) -> bool {
         match self {
             Self::Write(command) => command.has_request_id,
+            Self::WriteAll(commands) => commands.iter().all(|command| command.has_request_id),
             Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => true,
             // A second removal would be refused as unknown, a second transfer would move leadership on.
             Self::ChangeMembers(change) => {
@@ -85,7 +89,7 @@ impl LeaderCall {
     /// Whether the call may have taken effect when it was sent but not answered.
     pub fn happened_if_unanswered(&self) -> Happened {
         match self {
-            Self::Write(_) | Self::ChangeMembers(_) => Happened::Unknown,
+            Self::Write(_) | Self::WriteAll(_) | Self::ChangeMembers(_) => Happened::Unknown,
             Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => Happened::No,
         }
     }
@@ -93,7 +97,7 @@ impl LeaderCall {
     /// For the error text of a deadline that passed.
     pub fn waiting_for(&self) -> &'static str {
         match self {
-            Self::Write(_) => "the write to reach a leader",
+            Self::Write(_) | Self::WriteAll(_) => "the write to reach a leader",
             Self::ReadBarrier => "a read barrier",
             Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) => "the leader to renew the lease",
             Self::TimeToLive(_) => "the leader's clock of the lease",

@@ -169,7 +169,11 @@ impl LeaderStream {
         if calls.unanswered.len() >= UNANSWERED_MAX {
             return Err(requests.overloaded());
         }
-        let bytes = if let Request::Command(envelope) = &request { envelope.len() } else { 0 };
+        let bytes = match &request {
+            Request::Command(envelope) => envelope.len(),
+            Request::Run(run) => run.commands.iter().map(bytes::Bytes::len).sum(),
+            _ => 0,
+        };
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
         let tag = calls.next_tag;

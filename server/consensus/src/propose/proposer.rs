@@ -5,6 +5,8 @@
 //! - `rounds.rs` says when a batch may start. It holds the commands that were queued until then. It waits for further
 //!   commands only while all of its commands allow that: see [`EncodedCommand::may_wait`].
 //! - Commands reach the log in the order of the queue.
+//! - A run is one item of the queue, and a single command is a run of one. The commands of a run are adjacent in one
+//!   batch, or all are refused. If only some were refused, a late copy of the run could apply them after the others.
 //! - Either the proposer or the caller claims a waiting command. The proposer then proposes it, and the caller gets the
 //!   outcome of the entry. A caller whose deadline has passed claims it to say for certain that it is not proposed.
 //! - A command above the state version in force is refused before it is queued, because a member might not know it.
@@ -37,8 +39,12 @@ use crate::errors::{failed, no_quorum, unconfirmed};
 use crate::leader_call::{EncodedCommand, Peers};
 use crate::propose::rounds::Rounds;
 use crate::types::{EncodedBatch, TypeConfig};
-use crate::{Committed, Leadership, flaws};
+use crate::{Committed, CommittedRun, Leadership, flaws};
 
+/// The commands of one run.
+pub const RUN_COMMANDS_MAX: usize = 512;
+
+/// A batch takes runs until it has this many commands.
 const BATCH_COMMANDS_MAX: usize = 512;
 /// A command waits at most this long for another one. It is enough for a contender in the same data centre to hear that it
 /// holds, and to release.
@@ -47,9 +53,9 @@ const UNHURRIED_MAX: Duration = Duration::from_millis(5);
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A batch weighs one more round for each this many bytes. So 8 MiB and one batch are in flight at most.
 const BYTES_PER_WEIGHT: usize = 256 << 10;
-/// Encoded bytes of one command.
+/// Encoded bytes of one command, or of one run.
 const COMMAND_BYTES_MAX: usize = 17 << 20;
-/// Commands that wait for the proposer.
+/// Commands or runs that wait for the proposer.
 const QUEUE_COMMANDS_MAX: usize = 8192;
 
 /// Hands commands to the proposer. Cheap to clone.
@@ -64,15 +70,19 @@ pub struct Proposer {
     context: ProposerContext,
 }
 
-/// Where the outcome of a command goes.
-pub(crate) type WriteAnswer = oneshot::Sender<Result<Committed, ConsensusError>>;
+/// Where the outcomes of a run go.
+pub(crate) struct WriteAnswer {
+    pub commands: usize,
+    pub caller: oneshot::Sender<Result<CommittedRun, ConsensusError>>,
+}
 
 type WriteResult = ClientWriteResult<TypeConfig>;
 
-/// A command in the queue.
+/// A run in the queue.
 pub(crate) struct Waiting {
-    envelope: Bytes,
-    /// Whether the command may make the store larger.
+    envelopes: Vec<Bytes>,
+    bytes: usize,
+    /// Whether any command may make the store larger.
     grows: bool,
     /// The only term in which the command may be proposed. `None`: any.
     term: Option<u64>,
@@ -109,7 +119,26 @@ impl ProposerHandle {
         term: Option<u64>,
         deadline: Instant,
     ) -> Result<Committed, ConsensusError> {
-        let needed = command.state_version;
+        let CommittedRun { mut outcomes, log_index, term, stages } =
+            self.enqueue_run(vec![command], term, deadline).await?;
+        let outcome = outcomes.pop().ok_or_else(|| failed("apply gave no outcome for a command"))?;
+        Ok(Committed { outcome, log_index, term, stages })
+    }
+
+    /// The same for a run of commands.
+    pub async fn enqueue_run(
+        &self,
+        commands: Vec<EncodedCommand>,
+        term: Option<u64>,
+        deadline: Instant,
+    ) -> Result<CommittedRun, ConsensusError> {
+        let count = commands.len();
+        if !(1..=RUN_COMMANDS_MAX).contains(&count) {
+            let reason =
+                format!("a run has {count} commands, but needs 1 to {RUN_COMMANDS_MAX}; this is a bug in Quorate");
+            return Err(ConsensusError::MemberFailed { reason, happened: Happened::No });
+        }
+        let needed = commands.iter().map(|command| command.state_version).fold(FIRST, u32::max);
         if needed > FIRST {
             // The version never falls, so it still allows the command when that is applied.
             let in_force = self.applied.borrow().state_version;
@@ -117,15 +146,17 @@ impl ProposerHandle {
                 return Err(ConsensusError::StateVersion { needed, in_force });
             }
         }
-        let bytes = command.envelope.len();
+        let bytes = commands.iter().map(|command| command.envelope.len()).sum();
         if bytes > COMMAND_BYTES_MAX {
             return Err(ConsensusError::TooLarge { bytes, bytes_max: COMMAND_BYTES_MAX });
         }
         let claimed = Arc::new(AtomicBool::new(false));
-        let (answer, answered) = oneshot::channel();
-        let EncodedCommand { envelope, grows, may_wait, .. } = command;
-        let until = may_wait.then(|| Instant::now() + UNHURRIED_MAX);
-        let waiting = Waiting { envelope, grows, term, until, claimed: claimed.clone(), answer };
+        let (caller, answered) = oneshot::channel();
+        let answer = WriteAnswer { commands: count, caller };
+        let grows = commands.iter().any(|command| command.grows);
+        let until = commands.iter().all(|command| command.may_wait).then(|| Instant::now() + UNHURRIED_MAX);
+        let envelopes = commands.into_iter().map(|command| command.envelope).collect();
+        let waiting = Waiting { envelopes, bytes, grows, term, until, claimed: claimed.clone(), answer };
         self.queue.try_send(waiting, bytes)?;
         let result = tokio::time::timeout_at(deadline, answered).await;
         if let Ok(Ok(result)) = result {
@@ -188,7 +219,7 @@ impl Proposer {
         let mut answers = Vec::with_capacity(batch.len());
         let mut leading = 0;
         for waiting in batch {
-            let is_given_up = waiting.answer.is_closed();
+            let is_given_up = waiting.answer.caller.is_closed();
             if is_given_up || waiting.claimed.swap(true, Ordering::AcqRel) {
                 continue;
             }
@@ -202,9 +233,9 @@ impl Proposer {
                 }
             };
             if let Some(refusal) = refusal {
-                let _ = waiting.answer.send(Err(refusal));
+                let _ = waiting.answer.caller.send(Err(refusal));
             } else {
-                envelopes.push(waiting.envelope);
+                envelopes.extend(waiting.envelopes);
                 answers.push(waiting.answer);
             }
         }
@@ -222,14 +253,16 @@ impl Proposer {
 
 /// Adds waiting commands until the batch is full.
 async fn fill_batch(first: Waiting, queue: &mut QueueReceiver<Waiting>) -> Vec<Waiting> {
-    let (mut until, mut bytes, mut batch) = (first.until, first.envelope.len(), vec![first]);
-    while batch.len() < BATCH_COMMANDS_MAX
+    let (mut until, mut bytes, mut commands) = (first.until, first.bytes, first.envelopes.len());
+    let mut batch = vec![first];
+    while commands < BATCH_COMMANDS_MAX
         && bytes < BATCH_BYTES_MAX
         && let Some(next) = queue.recv_until(until).await
     {
         // `None` is less than any time.
         until = until.min(next.until);
-        bytes += next.envelope.len();
+        bytes += next.bytes;
+        commands += next.envelopes.len();
         batch.push(next);
     }
     batch
@@ -239,11 +272,12 @@ async fn fill_batch(first: Waiting, queue: &mut QueueReceiver<Waiting>) -> Vec<W
 fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<WriteAnswer>) {
     let error = match result {
         Ok(Ok(_)) if answers.is_empty() => return,
-        Ok(Ok(done)) if done.data.len() == answers.len() => {
-            let log_index = done.log_id.index;
-            for (answer, outcome) in answers.into_iter().zip(done.data) {
+        Ok(Ok(done)) if done.data.len() == answers.iter().map(|answer| answer.commands).sum::<usize>() => {
+            let (log_index, mut all) = (done.log_id.index, done.data.into_iter());
+            for answer in answers {
+                let outcomes = all.by_ref().take(answer.commands).collect();
                 // The caller may be gone.
-                let _ = answer.send(Ok(Committed { outcome, log_index, term, stages }));
+                let _ = answer.caller.send(Ok(CommittedRun { outcomes, log_index, term, stages }));
             }
             return;
         }
@@ -264,7 +298,7 @@ fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, St
         Err(reason) => failed(reason),
     };
     for answer in answers {
-        let _ = answer.send(Err(error.clone()));
+        let _ = answer.caller.send(Err(error.clone()));
     }
 }
 

@@ -1,5 +1,9 @@
 //! Failures that cross the wire between members, and calls that this version cannot read.
 
+use quorate_proto::Revision;
+use quorate_state::command::{Command, Envelope, Principal};
+use quorate_state::outcome::{Done, Outcome};
+
 use super::*;
 
 fn failure_through_the_wire(error: ConsensusError) -> ConsensusError {
@@ -63,4 +67,26 @@ fn a_change_of_membership_needs_a_known_kind_and_a_member() {
     }
     assert!(!is_refused(ChangeKind::Transfer.into(), 0), "to any voter");
     assert!(is_refused(99, 1));
+}
+
+#[test]
+fn a_run_and_its_outcomes_keep_their_order() {
+    let command =
+        |version| Envelope { request: None, principal: Principal::Nobody, command: Command::SetStateVersion(version) };
+    let run = LeaderCall::WriteAll([2, 3].map(|version| EncodedCommand::new(&command(version))).into());
+    let Request::Run(mut sent) = encode_call(&run) else { panic!("no run") };
+    assert_eq!(encode_call(&decode_call(Some(Request::Run(sent.clone()))).unwrap()), Request::Run(sent.clone()));
+    assert!(!run.is_repeatable(), "its commands have no request ids");
+    sent.commands.push(vec![0xff].into());
+    assert_eq!(
+        decode_call(Some(Request::Run(sent))).unwrap_err().happened(),
+        Happened::No,
+        "one bad command refuses all"
+    );
+
+    let outcome = |version| Outcome { revision: Revision(1), replayed: false, result: Ok(Done::StateVersion(version)) };
+    let done =
+        CommittedRun { outcomes: vec![outcome(2), outcome(3)], log_index: 9, term: 2, stages: WriteStages::default() };
+    let answer = decode_answer(encode_answer(7, Ok(LeaderAnswer::WrittenAll(done.clone())))).unwrap();
+    assert_eq!(format!("{answer:?}"), format!("{:?}", LeaderAnswer::WrittenAll(done)));
 }
