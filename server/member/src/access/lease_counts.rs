@@ -72,7 +72,7 @@ impl LeaseCounts {
             match change {
                 LeaseChange::Ended { lease } => counted.end(*lease),
                 LeaseChange::Granted { lease, .. } => counted.granted(*lease),
-                LeaseChange::Checkpointed { .. } => {}
+                LeaseChange::Checkpointed { .. } | LeaseChange::Claimed { .. } => {}
             }
         }
     }

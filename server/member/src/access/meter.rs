@@ -141,6 +141,14 @@ impl ClientLink {
         self.user_name.get_or_init(|| user_name(self.certificate.as_ref()?)).as_deref()
     }
 
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    pub fn certificate_der(&self) -> Option<&[u8]> {
+        self.certificate.as_deref()
+    }
+
     pub fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Acquire)
     }
@@ -187,6 +195,17 @@ impl Meter {
     /// A request of the stream that this call has opened.
     pub fn request(&self) -> Arc<Self> {
         Self::new(&self.client, self.method.clone(), self.sender.clone(), self.who.clone())
+    }
+
+    /// A request with a method of its own, in the session that this call has opened. It is counted and measured. A
+    /// refused one leaves no trace.
+    pub(crate) fn admit(&self, method: &KnownMethod, bytes: usize) -> Result<Arc<Self>, LimitReached> {
+        let request = Self::new(&self.client, Some(method.clone()), self.sender.clone(), self.who.clone());
+        if !request.is_renewal() {
+            request.begin_request(bytes)?;
+        }
+        request.measure(method, None);
+        Ok(request)
     }
 
     /// Counts the buffer of this stream. The gRPC library keeps it as large as the largest message so far.
@@ -400,6 +419,14 @@ impl OpenWatches {
             Err(reached) => request.refused(&reached.to_string()),
         }
         counted
+    }
+
+    /// Counts a new watch whose request has a call of its own, for its rate and for the audit log.
+    pub fn add_unrecorded(&mut self) -> Result<(), LimitReached> {
+        let Some(call) = &self.call else { return Ok(()) };
+        call.sender.take(Resource::Watches, 0, 1)?;
+        self.count += 1;
+        Ok(())
     }
 
     /// A watch has ended.

@@ -47,6 +47,16 @@ impl Connection {
         &self.member
     }
 
+    /// The address of the client. `None`: the connection had ended before it was accepted.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.link.address()
+    }
+
+    /// The certificate of the client, in DER. It has been checked.
+    pub fn certificate(&self) -> Option<&[u8]> {
+        self.link.certificate_der()
+    }
+
     /// Begins a call. A `token` counts before the certificate of the connection. `traceparent` is the header of that name.
     pub async fn call(
         &self,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `method`, `connection` | begins: it is counted, and its sender is recognised |
 //! | `write`, `read`, `watches` | uses keys |
+//! | `run`, `nodes`, `position` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
 //! | `operator` | changes members, saves snapshots, and reloads settings |
 //!
@@ -15,10 +16,13 @@
 pub(crate) mod connection;
 mod login;
 pub(crate) mod method;
+pub(crate) mod nodes;
 pub(crate) mod operator;
+pub(crate) mod position;
 pub(crate) mod read;
 pub(crate) mod request_ids;
 pub(crate) mod rights;
+pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod watches;
 pub(crate) mod write;
@@ -103,6 +107,13 @@ impl Call {
             method.inspect(|method| meter.measure(method, None));
             meter.begin_request(bytes).inspect_err(|reached| meter.limited(reached))?;
         }
+        Ok(Self::new(&self.member, self.who.clone(), meter))
+    }
+
+    /// One request of a session, with its own `method` in the audit log and the metrics. A refusal is not recorded,
+    /// because the door makes its client wait: it finishes the earlier requests, and asks again after the retry time.
+    pub fn admit(&self, method: &KnownMethod, bytes: usize) -> Result<Self, LimitReached> {
+        let meter = self.meter.as_ref().map(|session| session.admit(method, bytes)).transpose()?;
         Ok(Self::new(&self.member, self.who.clone(), meter))
     }
 

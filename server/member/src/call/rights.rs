@@ -131,7 +131,7 @@ impl Call {
     }
 
     /// The time at which the credentials of a client end by themselves. Only API tokens expire while a stream is open.
-    pub(super) fn end_of_credentials(&self) -> Option<Instant> {
+    pub fn end_of_credentials(&self) -> Option<Instant> {
         let Principal::ApiToken(id) = &self.who else { return None };
         let store = self.member.consensus.store();
         let view = View::new(store.snapshot()).ok()?;
@@ -166,6 +166,13 @@ impl Call {
             self.read_checked(move |view, who| view.may_renew(who, lease), Weight::Light, |_, _| Ok(())).await?;
         }
         Ok(member.consensus.keep_alive(lease, self.deadline).await.map_err(|error| member.explain(error))?)
+    }
+
+    /// Renews a lease, and passes a read barrier in the same round. False: the lease has ended, or is about to end.
+    pub async fn renew_after_barrier(&self, lease: LeaseId) -> Result<bool, RequestError> {
+        let (passed, ttl_ms) = futures::join!(self.barrier(), self.renew(lease));
+        passed?;
+        Ok(ttl_ms? > 0)
     }
 
     /// The granted and the remaining time of a lease in ms. Both are 0 if there is no such lease.

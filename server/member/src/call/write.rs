@@ -10,9 +10,10 @@ use quorate_base::config::Limits;
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::{chance, due};
 use quorate_consensus::leader_call::EncodedCommand;
-use quorate_proto::LeaseId;
 use quorate_proto::v1::Header;
+use quorate_proto::{Key, LeaseId};
 use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
+use quorate_state::nodes::{STEPS_MAX, Step};
 use quorate_state::outcome::{AccessError, Done, Rejection};
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ use crate::Call;
 use crate::access::meter::PendingWrite;
 
 /// A write with an unknown outcome is retried after this pause.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of a write that the state machine accepted.
 #[derive(Debug)]
@@ -155,10 +156,11 @@ impl Call {
 }
 
 /// Applies the settings `value-bytes-max` and `txn-ops-max`. An API may count more strictly, in its own words.
-fn check_sizes(command: &Command, limits: &Limits) -> Result<(), RequestError> {
+pub(super) fn check_sizes(command: &Command, limits: &Limits) -> Result<(), RequestError> {
     match command {
         Command::Put(put) => check_value(put, limits),
         Command::Txn(txn) => check_txn(txn, limits),
+        Command::Nodes(nodes) => check_steps(&nodes.steps, limits),
         _ => Ok(()),
     }
 }
@@ -177,8 +179,20 @@ fn check_txn(txn: &Txn, limits: &Limits) -> Result<(), RequestError> {
     })
 }
 
+/// The state machine bounds the number of steps, because recursive deletes send far more than `txn-ops-max`.
+fn check_steps(steps: &[Step], limits: &Limits) -> Result<(), RequestError> {
+    if steps.len() > STEPS_MAX {
+        return Err(RequestError::TooLarge(format!("the command has more than {STEPS_MAX} steps; split it")));
+    }
+    steps.iter().try_for_each(|step| step.path().map_or(Ok(()), |path| check_bytes(path, step.data(), limits)))
+}
+
 fn check_value(put: &Put, limits: &Limits) -> Result<(), RequestError> {
-    let (key, bytes, bytes_max) = (&put.key, put.value.as_ref().map_or(0, Bytes::len), limits.value_bytes_max);
+    check_bytes(&put.key, put.value.as_ref(), limits)
+}
+
+fn check_bytes(key: &Key, value: Option<&Bytes>, limits: &Limits) -> Result<(), RequestError> {
+    let (bytes, bytes_max) = (value.map_or(0, Bytes::len), limits.value_bytes_max);
     if bytes > bytes_max {
         return Err(RequestError::TooLarge(format!(
             "the value of {key} has {bytes} bytes, at most {bytes_max} are allowed; split it, or raise value-bytes-max"
@@ -208,8 +222,8 @@ pub fn new_lease_id() -> LeaseId {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::Key;
     use quorate_state::command::Owner;
+    use quorate_state::nodes::Nodes;
 
     use super::*;
 
@@ -229,5 +243,12 @@ mod tests {
         assert!(refusal(Command::Put(put(limits.value_bytes_max + 1))).contains("1572865 bytes"));
         assert!(refusal(nested(vec![TxnOp::Put(put(limits.value_bytes_max + 1))])).contains("value-bytes-max"));
         assert!(refusal(nested(vec![TxnOp::Put(put(1)); limits.txn_ops_max + 1])).contains("operations"));
+
+        let set = |bytes| Step::Set { path: Key::new("/a").unwrap(), data: Some(vec![0; bytes].into()), version: None };
+        let root = Key::new("/").unwrap();
+        let nodes = |steps| Command::Nodes(Nodes { root: root.clone(), session: None, identities: Vec::new(), steps });
+        check_sizes(&nodes(vec![set(1); STEPS_MAX]), &limits).unwrap();
+        assert!(refusal(nodes(vec![set(1), set(limits.value_bytes_max + 1)])).contains("value-bytes-max"));
+        assert!(refusal(nodes(vec![set(1); STEPS_MAX + 1])).contains("steps"));
     }
 }

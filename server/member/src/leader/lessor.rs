@@ -243,6 +243,7 @@ fn change_clock(clocks: &mut Clocks, change: LeaseChange, now: Instant) {
         LeaseChange::Granted { lease, ttl_ms } => clocks.start(lease, ttl_ms, now),
         LeaseChange::Ended { lease } => clocks.end(lease),
         LeaseChange::Checkpointed { lease, remaining_ms } => clocks.checkpointed(lease, remaining_ms.is_some()),
+        LeaseChange::Claimed { .. } => {}
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use quorate_consensus::ApplySink;
 use quorate_proto::Revision;
 use quorate_state::accounts::AuthStatus;
+use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange};
 
 use super::Lessor;
@@ -37,6 +38,10 @@ impl ApplySink for Listeners {
         self.hub.accounts_changed(auth);
     }
 
+    fn nodes_applied(&self, applied: &Applied) {
+        self.hub.nodes().publish(applied);
+    }
+
     fn applied(&self, changes: Changes, leases: &[LeaseChange]) {
         if !leases.is_empty() {
             self.lessor.lease_changes(leases);
@@ -47,6 +52,7 @@ impl ApplySink for Listeners {
 
     fn installed(&self, revision: Revision, _compact_revision: Revision) {
         self.lease_counts.clear();
+        self.hub.nodes().installed();
         self.hub.replace(revision);
     }
 }

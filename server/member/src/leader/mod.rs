@@ -1,5 +1,5 @@
 //! Jobs that run only while this member leads: expiry of leases, checkpoints of their remaining time, compaction of
-//! history, and scrubs.
+//! history, removal of empty nodes, and scrubs.
 //!
 //! Invariants:
 //! - The jobs start when this member leads and has applied the first entry of its own term. They end before the jobs of
@@ -13,6 +13,7 @@ mod expiry;
 mod lessor;
 mod listeners;
 mod quorum;
+mod removal;
 mod scrub;
 
 use std::convert::Infallible;
@@ -22,8 +23,10 @@ use quorate_base::config::AutoCompaction;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks, Work};
 use quorate_consensus::{Consensus, Leadership, LeaseClock};
-use quorate_proto::{LeaseId, Revision};
+use quorate_proto::{Key, LeaseId, Revision};
+use quorate_state::nodes::DueNodes;
 use quorate_state::store::Store as _;
+use quorate_state::versions;
 use quorate_state::view::{LeaseRecord, ReadError, View};
 use tokio::runtime::Handle;
 
@@ -92,7 +95,21 @@ impl LeaderJobs {
             checkpoint::run(&self.lessor, quorum, term),
             compactor::run(quorum, term, self.retention, newest),
             scrub::run(quorum, term, || self.consensus.scrubs().asked()),
+            removal::run(quorum, term, |after| self.due_nodes(after, tasks)),
         );
+    }
+
+    async fn due_nodes(&self, after: Option<Key>, tasks: &Tasks) -> Option<DueNodes> {
+        if self.consensus.applied_now().state_version < versions::NODES {
+            return None;
+        }
+        let (store, now_ms) = (self.consensus.store(), tasks.wall_ms());
+        let read = move || View::new(store.snapshot())?.due_nodes(now_ms, after.as_ref(), removal::PAGE);
+        match tasks.blocking(Work::Read, read).await {
+            Ok(due) => due.inspect_err(|error| tracing::error!(%error, "empty nodes cannot be read")).ok(),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => None,
+        }
     }
 }
 

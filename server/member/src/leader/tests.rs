@@ -89,7 +89,7 @@ fn lease(id: i64) -> LeaseId {
 }
 
 fn stored(id: i64, ttl_ms: u64, remaining_ms: Option<u64>) -> StoredLease {
-    (lease(id), LeaseRecord { ttl_ms, remaining_ms, granted_revision: Revision::ZERO, own_key: false })
+    (lease(id), LeaseRecord { ttl_ms, remaining_ms, granted_revision: Revision::ZERO, own_key: false, claim: None })
 }
 
 /// A leader whose clocks have just started, with the expiry job.

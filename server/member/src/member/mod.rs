@@ -90,6 +90,17 @@ impl Member {
         self.hub.revision()
     }
 
+    /// The state version in force, as far as this member has applied its log.
+    pub fn state_version(&self) -> u32 {
+        self.consensus.applied_now().state_version
+    }
+
+    /// Makes this member collect the events for node watches, which costs time in apply. It holds for all changes
+    /// behind the next read barrier.
+    pub fn collect_node_events(&self) {
+        self.consensus.collect_node_events();
+    }
+
     /// Whether access control is enabled, as far as this member has applied its log.
     pub fn has_access_control(&self) -> bool {
         self.authenticator.is_enabled()

@@ -73,7 +73,7 @@ impl Member {
             quota_bytes: disk.quota_bytes(),
             disk_free_bytes: free_bytes_at(store.path()).unwrap_or(0),
             disk_reserve_bytes: disk.reserve_bytes(),
-            watches: self.hub.watches() as u64,
+            watches: (self.hub.watches() + self.hub.nodes().len()) as u64,
             slow_watches: self.hub.slow_watches() as u64,
             alarms: self.alarms(),
         }

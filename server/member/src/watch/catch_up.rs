@@ -119,7 +119,7 @@ pub fn read(
         let wanted = (0..).zip(&item.changes).filter(|(_, change)| watcher.interest().wants(change));
         let changes: Vec<u32> = wanted.map(|(at, _)| at).collect();
         if !changes.is_empty() {
-            items.push(MatchedRevision { item, changes, previous: Vec::new() });
+            items.push(MatchedRevision { item, changes, previous: Vec::new() }.seen_with(watcher.interest()));
         }
     }
     if previous_values {

@@ -22,6 +22,7 @@ use quorate_state::outcome::{Changes, RevisionChanges};
 
 use super::index::Index;
 use super::interest::Interest;
+use super::nodes::NodeIndex;
 use super::notice::MatchedRevision;
 use super::watcher::{Mailbox, Watcher, WindowPosition};
 use super::window::{Published, Window};
@@ -39,6 +40,7 @@ pub struct Hub {
     open_internal: AtomicUsize,
     contact_lost: latest::Sender<bool>,
     accounts: latest::Sender<AuthStatus>,
+    nodes: Arc<NodeIndex>,
 }
 
 struct HubState {
@@ -85,6 +87,7 @@ impl Hub {
             open_internal: AtomicUsize::new(0),
             contact_lost: latest::Sender::new(false),
             accounts: latest::Sender::new(auth),
+            nodes: Arc::default(),
         }
     }
 
@@ -122,6 +125,10 @@ impl Hub {
     /// The state of access control. Receivers hear of each change of users, roles and API tokens once the store has it.
     pub fn accounts(&self) -> latest::Receiver<AuthStatus> {
         self.accounts.subscribe()
+    }
+
+    pub(crate) fn nodes(&self) -> &Arc<NodeIndex> {
+        &self.nodes
     }
 
     /// Creates a watch. It gets changes after [`Hub::join`].
@@ -206,7 +213,7 @@ impl Hub {
         if more {
             watcher.wake(&mut queue);
         }
-        Taken::Some { items, more }
+        Taken::Some { items: items.into_iter().map(|item| item.seen_with(watcher.interest())).collect(), more }
     }
 
     pub fn publish(&self, changes: Changes) {

@@ -3,9 +3,11 @@
 //! Invariants:
 //! - Children are paths: other keys are not in the tree. A subtree has the keys that a delete of the subtree deletes:
 //!   every key that begins with its path and a `/`.
+//! - A watch without puts misses no end of a key. One command may delete a key and create it again, which is one put.
+//!   Such a watch gets this put as a delete, because the holder of a lock learns of its loss in this way.
 
 use bytes::Bytes;
-use quorate_proto::{Key, Path};
+use quorate_proto::{Key, Path, Revision};
 use quorate_state::command::Span;
 use quorate_state::outcome::{Change, ChangeKind};
 
@@ -62,7 +64,7 @@ impl Interest {
     /// Whether this kind of change is wanted, whatever its key is.
     pub fn wants_kind(&self, change: &Change) -> bool {
         match change.kind {
-            ChangeKind::Put { .. } => self.puts,
+            ChangeKind::Put { .. } => self.puts || (self.deletes && is_recreation(change)),
             ChangeKind::Delete { .. } => self.deletes,
         }
     }
@@ -70,6 +72,12 @@ impl Interest {
     pub fn wants(&self, change: &Change) -> bool {
         self.wants_kind(change) && self.scope.holds(&change.key)
     }
+}
+
+/// Whether a put has replaced a key by a new one of the same name.
+pub(super) fn is_recreation(change: &Change) -> bool {
+    let ChangeKind::Put { meta, .. } = &change.kind else { return false };
+    change.previous != Revision::ZERO && meta.create_revision == meta.mod_revision
 }
 
 fn below(key: &[u8], top: &[u8]) -> bool {

@@ -1,7 +1,8 @@
 //! Delivers changes to watches, as they happen or from any revision that is not compacted.
 //!
 //! The [`Hub`] keeps the recent revisions in a window, and an index of the live watches. A `WatchSession` has the watches
-//! of one stream. Each of them is either live, which means that the hub wakes it, or reads `History`.
+//! of one stream. Each of them is either live, which means that the hub wakes it, or reads `History`. Watches of
+//! nodes have an index of their own, in `nodes/`.
 //!
 //! Invariants:
 //! - A watch gets every matching change once, in the order of revisions, and never a part of a transaction.
@@ -17,6 +18,7 @@ mod encoded;
 mod hub;
 mod index;
 mod interest;
+pub(crate) mod nodes;
 mod notice;
 mod ranges;
 mod session;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use quorate_base::error::RequestError;
 use quorate_proto::Revision;
-use quorate_state::outcome::{AccessError, Change, KeyValue, Rejection};
+use quorate_state::outcome::{AccessError, Change, ChangeKind, KeyValue, Rejection, RevisionChanges};
 use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
-use super::interest::{Interest, Scope};
+use super::interest::{Interest, Scope, is_recreation};
 use super::window::Published;
 
 #[derive(Debug, Clone)]
@@ -51,6 +51,21 @@ pub struct MatchedRevision {
 impl MatchedRevision {
     pub fn matching(&self) -> impl Iterator<Item = &Change> {
         self.changes.iter().filter_map(|at| self.item.changes.get(*at as usize))
+    }
+
+    /// The same revision as a watch with this interest sees it: without puts, a key that was created again is deleted.
+    pub(super) fn seen_with(self, interest: &Interest) -> Self {
+        if interest.puts || !self.matching().any(is_recreation) {
+            return self;
+        }
+        let as_delete = |change: &Change| match change.kind {
+            ChangeKind::Put { .. } => Change { kind: ChangeKind::Delete { lease_ended: false }, ..change.clone() },
+            ChangeKind::Delete { .. } => change.clone(),
+        };
+        let changes: Vec<_> = self.matching().map(as_delete).collect();
+        let all = (0..).take(changes.len()).collect();
+        let item = Arc::new(Published::new(RevisionChanges { revision: self.item.revision, changes }));
+        Self { item, changes: all, previous: self.previous }
     }
 }
 

@@ -29,8 +29,12 @@ fn meta(revision: i64) -> Meta {
 }
 
 fn change(revision: i64, key: &str, value: &str, previous: i64) -> Change {
+    let create_revision = Revision(if previous > 0 { previous } else { revision });
     Change {
-        kind: ChangeKind::Put { meta: meta(revision), value: Bytes::from(value.to_owned()) },
+        kind: ChangeKind::Put {
+            meta: Meta { create_revision, ..meta(revision) },
+            value: Bytes::from(value.to_owned()),
+        },
         key: Key::new(key.to_owned()).unwrap(),
         previous: Revision(previous),
     }
@@ -644,4 +648,27 @@ async fn no_mark_is_before_the_first_revision_to_deliver() {
         other => panic!("{other:?}"),
     }
     quiet(&mut session);
+}
+
+/// The holder of a lock watches its contender without puts. A put with a new create revision ends its hold.
+#[tokio::test]
+async fn a_watch_without_puts_gets_a_key_that_was_created_again_as_a_delete() {
+    // With the small window, the watch reads history.
+    for window_bytes_max in [1 << 20, 1] {
+        let world = World::new(window_bytes_max, 100);
+        world.put("/a", 0);
+        world.put("/a", 11);
+        let mut again = puts(13, 2, "new");
+        again.changes[1].previous = Revision(12);
+        world.publish(again);
+        world.put("/a", 12);
+        let (mut session, mut deletes) = (world.session(), spec(all(), 11));
+        deletes.interest.puts = false;
+        session.create(1, deletes);
+        created(&mut session).await;
+        let WatchNotice::Events { items, .. } = next(&mut session).await else { panic!("no events") };
+        let seen: Vec<_> = items.iter().flat_map(|item| item.matching()).cloned().collect();
+        let (kind, key) = (ChangeKind::Delete { lease_ended: false }, Key::new("/k/1").unwrap());
+        assert_eq!((items[0].item.revision.get(), seen), (13, vec![Change { kind, key, previous: Revision(12) }]));
+    }
 }

@@ -1,12 +1,13 @@
 //! What the audit log says about a command: its kind, the names of its keys, and what else it changes.
 //!
 //! Invariants:
-//! - Nothing here reads a value or the hash of a password.
+//! - Nothing here reads a value, an access list, an identity, or the hash of a password or of a secret.
 
 use quorate_base::error::shorten::shortened;
 use quorate_proto::{Key, LeaseId};
 use quorate_state::accounts::AccountChange;
 use quorate_state::command::{Command, Span, Txn, TxnOp};
+use quorate_state::nodes::{LeaseClaim, Step, StepDone};
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
 
 /// The names of keys in a line. A transaction may have many more.
@@ -31,6 +32,8 @@ impl KeyNames {
             (Command::Delete(delete), _) => names.add(&delete.span),
             (Command::Txn(txn), Some(Done::Txn(done))) => names.add_txn(txn, Some(done)),
             (Command::Txn(txn), _) => names.add_txn(txn, None),
+            (Command::Nodes(nodes), Some(Done::Nodes(done))) => names.add_steps(&nodes.steps, done),
+            (Command::Nodes(nodes), _) => names.add_steps(&nodes.steps, &[]),
             (Command::CopyTree(copy), _) => {
                 names.add(&Span::Subtree(copy.to.clone()));
                 if copy.remove_source {
@@ -44,6 +47,11 @@ impl KeyNames {
 
     pub fn add(&mut self, span: &Span) {
         self.add_name(|| name(span));
+    }
+
+    /// Adds the path of a node.
+    pub fn add_path(&mut self, path: &[u8]) {
+        self.add_name(|| text(path));
     }
 
     /// Adds the keys that a transaction without writes reads, in both branches.
@@ -89,6 +97,16 @@ impl KeyNames {
         }
     }
 
+    fn add_steps(&mut self, steps: &[Step], done: &[StepDone]) {
+        for (i, step) in steps.iter().enumerate() {
+            match (step, done.get(i)) {
+                (Step::Check { .. }, _) => {}
+                (_, Some(StepDone::Created { path, .. })) => self.add_key(path),
+                _ => step.path().into_iter().for_each(|path| self.add_key(path)),
+            }
+        }
+    }
+
     pub fn shown(&self) -> &[String] {
         &self.shown
     }
@@ -126,8 +144,10 @@ pub fn kind(command: &Command) -> &'static str {
         Command::Txn(_) => "txn",
         Command::CopyTree(copy) if copy.remove_source => "move",
         Command::CopyTree(_) => "copy",
-        Command::LeaseGrant { .. } => "grant-lease",
-        Command::LeaseRevoke { .. } => "revoke-lease",
+        Command::Nodes(nodes) => kind_of_steps(&nodes.steps),
+        Command::LeaseGrant { .. } | Command::LeaseClaim(LeaseClaim::Grant { .. }) => "grant-lease",
+        Command::LeaseClaim(LeaseClaim::Resume { .. }) => "claim-lease",
+        Command::LeaseRevoke { .. } | Command::LeaseClaim(LeaseClaim::Revoke(_)) => "revoke-lease",
         Command::LeaseCheckpoint(_) => "checkpoint-leases",
         Command::Compact { .. } => "compact",
         Command::SetStateVersion(_) => "raise-state-version",
@@ -137,10 +157,24 @@ pub fn kind(command: &Command) -> &'static str {
     }
 }
 
+fn kind_of_steps(steps: &[Step]) -> &'static str {
+    match steps {
+        [Step::Create(_)] => "create-node",
+        [Step::Set { .. }] => "set-node",
+        [Step::Delete { .. }] => "delete-node",
+        [Step::SetAccess { .. }] => "set-access-list",
+        [Step::Import(_), ..] => "import-nodes",
+        _ => "nodes",
+    }
+}
+
 /// What a command changes besides keys.
 pub fn detail(command: &Command) -> Option<String> {
     Some(match command {
-        Command::LeaseGrant { lease, ttl_ms } => format!("lease {lease} for {ttl_ms} ms"),
+        Command::LeaseGrant { lease, ttl_ms } | Command::LeaseClaim(LeaseClaim::Grant { lease, ttl_ms, .. }) => {
+            format!("lease {lease} for {ttl_ms} ms")
+        }
+        Command::LeaseClaim(claim) => format!("lease {}", claim.lease()),
         Command::LeaseRevoke { leases, .. } => {
             format!("lease {}", leases.iter().map(LeaseId::to_string).collect::<Vec<_>>().join(", "))
         }

@@ -4,6 +4,9 @@ use quorate_base::error::ConsensusError;
 use quorate_proto::{ApiTokenId, Key, LeaseId, Path, Revision};
 use quorate_state::accounts::{Access, AccountChange, ApiToken, Right, SecretHash};
 use quorate_state::command::{CopyTree, Delete, LeaseEnd, Owner, Put, Span, Txn, TxnOp};
+use quorate_state::nodes::{
+    AccessEntry, AccessList, Claim, Create, Identity, LeaseClaim, LeaseSecret, NodeStat, Nodes, Step, StepDone,
+};
 use quorate_state::outcome::{AccessError, DeleteDone, PutDone, TxnDone, TxnResult};
 use serde_json::{Value, json};
 
@@ -163,4 +166,23 @@ fn a_file_gets_all_lines_before_the_member_stops() {
     let error = AuditLog::open(&AuditTarget::File(dir.path().join("none/audit.log"))).map(|_| ()).unwrap_err();
     assert!(error.to_string().contains("none/audit.log"), "{error}");
     assert!(AuditLog::open(&AuditTarget::Off).unwrap().is_none());
+}
+
+#[test]
+fn a_line_of_nodes_has_their_paths_but_no_data_and_no_identities() {
+    let (scheme, id) = ("digest".to_owned(), SECRET.to_owned());
+    let access = AccessList::new(vec![AccessEntry { permissions: 1, scheme: scheme.clone(), id: id.clone() }]);
+    let create = Create { sequential: true, access, ..Create::new(key("/q/n-"), Some(SECRET.into())) };
+    let steps = vec![Step::Check { path: key("/q"), version: None }, Step::Create(create)];
+    let command =
+        Command::Nodes(Nodes { root: key("/"), session: None, identities: vec![Identity { scheme, id }], steps });
+    let created = StepDone::Created { path: key("/q/n-0000000007"), stat: NodeStat::default() };
+    let line = told(&Event::write(&command, Ok((9, &Done::Nodes(vec![StepDone::Passed, created])))));
+    assert_eq!(line, json!({"write": "nodes", "keys": ["/q/n-0000000007"], "result": "ok", "revision": 9}));
+    assert_eq!(told(&Event::abandoned(&command))["keys"], json!(["/q/n-"]));
+
+    let from = Claim { lease: LeaseId::new(7).unwrap(), holder: 1 };
+    let resume = Command::LeaseClaim(LeaseClaim::Resume { from, secret: LeaseSecret([7; 32]) });
+    let line = told(&Event::abandoned(&resume));
+    assert_eq!((&line["write"], &line["detail"]), (&json!("claim-lease"), &json!(format!("lease {}", from.lease))));
 }

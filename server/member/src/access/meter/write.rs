@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use quorate_base::error::{Happened, LimitReached, RequestError};
 use quorate_proto::LeaseId;
 use quorate_state::command::{Command, Owner, Principal, Txn, TxnOp};
+use quorate_state::nodes::LeaseClaim;
 use quorate_state::outcome::{Done, PutDone, TxnDone, TxnResult};
 
 use super::Meter;
@@ -130,7 +131,7 @@ fn granted_by(command: &Command) -> Vec<LeaseId> {
     }
     let mut found = Vec::new();
     match command {
-        Command::LeaseGrant { lease, .. } => found.push(*lease),
+        Command::LeaseGrant { lease, .. } | Command::LeaseClaim(LeaseClaim::Grant { lease, .. }) => found.push(*lease),
         Command::Put(put) => found.extend(of_owner(put.owner)),
         Command::Txn(txn) => of_txn(txn, &mut found),
         _ => {}

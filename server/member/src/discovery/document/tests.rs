@@ -34,6 +34,19 @@ fn the_bytes_of_a_document_do_not_change() {
 }
 
 #[test]
+fn a_document_of_spring_cloud_is_a_healthy_instance() {
+    let document = read(concat!(
+        r#"{"name":"orders","id":"0b9f6a52-6c1e-4d0e-9a55-3f1c2b7d8e90","address":"10.0.0.5","port":8080,"sslPort":null,"#,
+        r#""payload":{"@class":"org.springframework.cloud.zookeeper.discovery.ZookeeperInstance","id":"orders","#,
+        r#""name":"orders","metadata":{"instance_status":"UP"}},"registrationTimeUTC":1798370000000,"#,
+        r#""serviceType":"DYNAMIC","uriSpec":{"parts":[{"value":"scheme","variable":true}]}}"#
+    ));
+    assert_eq!((document.address.as_str(), document.port, document.health()), ("10.0.0.5", 8080, Health::Passing));
+    assert!(document.unknown.contains_key("payload"), "a rewrite keeps the other fields");
+    assert!(bad(r#"{"address":"10.0.0.5","port":null,"sslPort":8443}"#).contains("port"));
+}
+
+#[test]
 fn a_document_of_another_program_needs_only_an_address_and_a_port() {
     let document = read(r#"{"address":"db.example","port":5432}"#);
     assert_eq!((document.weight, document.health(), document.zone.as_str()), (100, Health::Passing, ""));

@@ -33,6 +33,15 @@ const X: LockMode = LockMode::Exclusive;
 const S: LockMode = LockMode::Shared;
 
 #[test]
+fn a_holder_that_is_created_again_by_one_put_goes_to_the_end() {
+    let mut queue = queue(&[("a", 5, X), ("b", 7, X)]);
+    assert_eq!(granted(&mut queue), ["a"]);
+    queue.put(contender("a", 9, X));
+    assert_eq!(granted(&mut queue), ["b"]);
+    assert!(!queue.holds(&key("a")));
+}
+
+#[test]
 fn the_first_exclusive_contender_holds_and_then_the_next() {
     let mut queue = queue(&[("c", 9, X), ("a", 5, X), ("b", 7, X)]);
     assert_eq!(granted(&mut queue), ["a"]);

@@ -1,0 +1,247 @@
+//! Runs: writes of one client that must take effect in the order in which it sent them.
+//!
+//! The commands of a run go into one log entry. An attempt with an unknown outcome may still reach the log, also after a
+//! later attempt. So all attempts that may reach the log have the same commands and the same ids. The first one in the
+//! log decides all commands, and the others get the remembered answers.
+//!
+//! Invariants:
+//! - No command takes effect after a later one of its run.
+//! - A command leaves its run only while no attempt may have reached a log: for its size, a limit, a missing right, or
+//!   disk space.
+//! - All commands of an attempt have one sender. So apply refuses the credentials of all of them, or of none.
+//! - A long run is sent in parts. A part is sent only when the outcome of all earlier parts is known.
+//! - Once an attempt may have happened, no failure is answered as "did not happen".
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_base::error::{ConsensusError, Happened, RequestError};
+use quorate_base::runtime::due;
+use quorate_consensus::leader_call::EncodedCommand;
+use quorate_consensus::{CommittedRun, RUN_COMMANDS_MAX};
+use quorate_state::command::{Command, Envelope, Principal};
+use quorate_state::flaw::Flaw;
+use quorate_state::outcome::{AccessError, Outcome, Rejection};
+use tokio::time::{Instant, sleep_until};
+
+use super::write::{Attempt, RETRY_PAUSE, check_sizes};
+use crate::access::meter::PendingWrite;
+use crate::{Call, Position, Written};
+
+/// A part takes commands until it has this many encoded bytes, like a batch.
+const PART_BYTES_MAX: usize = 1 << 20;
+
+/// What became of one write of a run.
+#[derive(Debug)]
+pub struct RunResult {
+    /// A consensus error says whether the write may have happened. After all other errors, it has not.
+    pub result: Result<Written, RequestError>,
+    /// The state that the result reflects, also for a rejection. This member may still have to apply it. It never goes
+    /// back within a run.
+    pub at: Position,
+}
+
+/// Submits writes in order, and repeats them until their outcome is known, at most for `patience`. Returns one result for
+/// each. A write that is rejected, or refused for disk space, does not stop the later ones. After any other consensus
+/// error, all later writes fail too.
+pub async fn write_in_order(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult> {
+    if Flaw::RunUnordered.is_planted() {
+        let alone = writes.into_iter().map(|write| run(vec![write], patience));
+        return join_all(alone).await.into_iter().flatten().collect();
+    }
+    run(writes, patience).await
+}
+
+impl Call {
+    /// A run of one write: see [`write_in_order`].
+    pub async fn write_alone(&self, command: Command, patience: Duration) -> RunResult {
+        let result = run(vec![(self.clone(), command)], patience).await.pop();
+        result.unwrap_or_else(|| unreachable!("a run has one result for each write"))
+    }
+}
+
+async fn run(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult> {
+    let Some(member) = writes.first().map(|(call, _)| call.member.clone()) else { return Vec::new() };
+    let end = Instant::now() + patience;
+    let minted = member.request_ids.mint_run(writes.len(), member.seen_index());
+    let mut run = Run { results: Vec::with_capacity(writes.len()), end, failure: None };
+    let (mut part, mut bytes) = (Vec::<RunWrite>::new(), 0);
+    for (offset, (call, command)) in writes.into_iter().enumerate() {
+        let has_other_sender = part.last().is_some_and(|last| last.call.who != call.who);
+        if part.len() >= RUN_COMMANDS_MAX || bytes >= PART_BYTES_MAX || has_other_sender {
+            run.send(std::mem::take(&mut part)).await;
+            bytes = 0;
+        }
+        let envelope = Envelope { request: Some(minted.nth(offset)), principal: call.who.clone(), command };
+        let prepared = run.prepare(call.until(end), envelope, offset).await;
+        let write = prepared.map(|write| {
+            bytes += write.encoded.envelope.len();
+            part.push(write);
+        });
+        run.results.push(write.err().map(|error| RunResult { result: Err(error), at: member.position() }));
+    }
+    run.send(part).await;
+    let mut newest = Position::default();
+    let in_order = |mut result: RunResult| {
+        newest = newest.or_later(result.at);
+        result.at = newest;
+        result
+    };
+    run.results.into_iter().flatten().map(in_order).collect()
+}
+
+struct Run {
+    /// By the offset of the write. `None`: the write is in a part that has no outcome yet.
+    results: Vec<Option<RunResult>>,
+    end: Instant,
+    /// Why no more parts are sent. It did not happen.
+    failure: Option<ConsensusError>,
+}
+
+/// A write that has passed the checks of this member.
+struct RunWrite {
+    offset: usize,
+    call: Call,
+    envelope: Envelope,
+    encoded: EncodedCommand,
+    pending: PendingWrite,
+}
+
+impl Run {
+    /// Checks the size, the limits and the rights of a write.
+    async fn prepare(&mut self, call: Call, mut envelope: Envelope, offset: usize) -> Result<RunWrite, RequestError> {
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone().into());
+        }
+        check_sizes(&envelope.command, &call.member.limits)?;
+        let pending = PendingWrite::begin(call.meter(), &call.who, &envelope.command)?;
+        call.member.authenticator.rehearse(&call, &[], Some(&envelope.command));
+        // Boxed, so that the futures of writes without access control do not grow.
+        if call.member.has_access_control()
+            && let Err(error) = Box::pin(authorise(&call, &mut envelope)).await
+        {
+            if let RequestError::Consensus(failure) = &error {
+                self.failure = Some(failure.clone());
+            }
+            pending.end(Err(&error));
+            call.met(&error);
+            return Err(error);
+        }
+        Ok(RunWrite { offset, call, encoded: EncodedCommand::new(&envelope), envelope, pending })
+    }
+
+    /// Submits a part until its outcome is known, and notes the results.
+    async fn send(&mut self, mut part: Vec<RunWrite>) {
+        let mut unknown: Option<ConsensusError> = None;
+        // The writes were checked one by one, so the first one has the oldest principal.
+        if let Some(who) = part.first().map(|first| first.envelope.principal.clone()) {
+            set_sender(&mut part, &who);
+        }
+        while let Some(call) = part.first().map(|first| first.call.clone().until(self.end.min(due::default()))) {
+            let error = match self.attempt(&call, &mut part).await {
+                Ok(()) => continue,
+                Err(error) => error,
+            };
+            if error.happened() != Happened::No {
+                unknown = Some(error.clone());
+            }
+            if unknown.is_none() && matches!(error, ConsensusError::DiskSpace { .. }) {
+                let growing: Vec<_> = part.extract_if(.., |write| write.encoded.grows).collect();
+                if !growing.is_empty() {
+                    self.fail(growing, &error);
+                    continue;
+                }
+            }
+            if is_lasting(&error) || Instant::now() >= self.end || call.member.is_closing() {
+                let reason = format!("an earlier write of the client has failed ({error})");
+                self.failure = Some(ConsensusError::NoQuorum { reason, happened: Happened::No });
+                return self.fail(part, &unknown.unwrap_or(error));
+            }
+            sleep_until(self.end.min(Instant::now() + RETRY_PAUSE)).await;
+        }
+    }
+
+    /// Submits a part once. Afterwards the part is empty, or has the present principal of its user and must be repeated.
+    async fn attempt(&mut self, call: &Call, part: &mut Vec<RunWrite>) -> Result<(), ConsensusError> {
+        let CommittedRun { outcomes, log_index, term, .. } = submit(call, part).await?;
+        let is = |wanted: Rejection| outcomes.iter().any(|outcome| outcome.result.as_ref().err() == Some(&wanted));
+        if is(Rejection::RequestExpired) {
+            let reason = "the cluster no longer remembers whether the writes were applied".to_owned();
+            // No further attempt can find out.
+            self.end = Instant::now();
+            return Err(ConsensusError::NoQuorum { reason, happened: Happened::Unknown });
+        }
+        if is(AccessError::OldRevision.into()) {
+            // The roles of the user have changed. The writes stay rejected if it has got another password.
+            call.member.consensus.wait_index(log_index, call.deadline).await?;
+            if let Ok(renewed) = call.clone().with_current_rights().await
+                && set_sender(part, &renewed.who)
+            {
+                return Ok(());
+            }
+        }
+        for (write, Outcome { revision, replayed, result }) in part.drain(..).zip(outcomes) {
+            let header = call.member.header_in_term(revision, term);
+            let result = result.map(|done| Written { header, done, replayed, log_index });
+            self.finish(write, result.map_err(RequestError::from), Position { log_index, revision });
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, writes: Vec<RunWrite>, error: &ConsensusError) {
+        for write in writes {
+            write.call.member.tasks.metrics.writes_failed.inc();
+            let at = write.call.member.position();
+            self.finish(write, Err(error.clone().into()), at);
+        }
+    }
+
+    fn finish(&mut self, write: RunWrite, result: Result<Written, RequestError>, at: Position) {
+        let pending = write.pending.replayed(result.as_ref().is_ok_and(|written| written.replayed));
+        pending.end(result.as_ref().map(|written| (written.header.revision, &written.done)));
+        let result = result.inspect_err(|error| write.call.met(error));
+        self.results[write.offset] = Some(RunResult { result, at });
+    }
+}
+
+/// Refuses a write without the right before it takes room in the log. Gives it the present principal of its user.
+async fn authorise(call: &Call, envelope: &mut Envelope) -> Result<(), RequestError> {
+    call.refuse_stranger().await?;
+    if matches!(call.who, Principal::User { .. } | Principal::ApiToken(_)) {
+        call.refuse_without_right(envelope, Attempt::First).await?;
+        envelope.principal = call.clone().with_current_rights().await?.who;
+    }
+    Ok(())
+}
+
+/// Returns whether any write had another sender.
+fn set_sender(part: &mut [RunWrite], who: &Principal) -> bool {
+    let mut has_changed = false;
+    for write in part.iter_mut().filter(|write| write.envelope.principal != *who) {
+        write.envelope.principal = who.clone();
+        write.encoded = EncodedCommand::new(&write.envelope);
+        has_changed = true;
+    }
+    has_changed
+}
+
+/// Sends a part to the leader, and measures that for each of its calls.
+async fn submit(call: &Call, part: &[RunWrite]) -> Result<CommittedRun, ConsensusError> {
+    let member = &call.member;
+    let measure = |call| {
+        let step = Call::step(call, "waiting for the leader");
+        (step, member.tasks.metrics.pending_write(), call.timed(|metrics| &metrics.write_seconds))
+    };
+    let measured: Vec<_> = part.iter().map(|write| measure(&write.call)).collect();
+    let commands = part.iter().map(|write| write.encoded.clone()).collect();
+    let run = member.consensus.submit_run(commands, call.deadline).await.map_err(|error| member.explain(error))?;
+    for (step, ..) in measured {
+        step.written(run.stages);
+    }
+    Ok(run)
+}
+
+/// Whether another attempt would fail in the same way.
+fn is_lasting(error: &ConsensusError) -> bool {
+    matches!(error, ConsensusError::TooLarge { .. } | ConsensusError::StateVersion { .. })
+}
