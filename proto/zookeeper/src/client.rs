@@ -254,3 +254,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(Incoming::Reply(reply))
     }
 }
+
+#[cfg(test)]
+mod tests;

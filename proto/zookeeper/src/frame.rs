@@ -4,7 +4,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The largest body of a request. It is the default of `ZooKeeper`'s `jute.maxbuffer`.
+/// The largest body of a request. It is the default of ZooKeeper's `jute.maxbuffer`.
 pub const REQUEST_BYTES_MAX: usize = 1_048_575;
 
 /// A frame's length is negative or above the maximum. The stream cannot be read any further.

@@ -29,7 +29,7 @@ impl ConnectRequest {
         Self { last_zxid_seen: 0, timeout_ms, session_id: 0, password: NO_PASSWORD, read_only: Some(false) }
     }
 
-    /// Reads the body of a frame. The protocol version is ignored, as `ZooKeeper` ignores it.
+    /// Reads the body of a frame. The protocol version is ignored, as ZooKeeper ignores it.
     pub fn decode(frame: Bytes) -> Result<Self, Malformed> {
         let mut input = Reader(frame);
         input.i32()?;

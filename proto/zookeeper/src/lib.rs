@@ -1,4 +1,4 @@
-//! The frames of `ZooKeeper`'s protocol in both directions, and a small pipelined client.
+//! The frames of ZooKeeper's protocol in both directions, and a small pipelined client.
 //!
 //! [`split_frame`] takes a frame's body from a stream's bytes. Each `decode` reads such a body, and each `encode`
 //! appends a whole frame with its length. No input makes a decoder panic, or allocate more than a fixed multiple of the
@@ -21,3 +21,8 @@ pub use handshake::{ConnectAnswer, ConnectRequest, PASSWORD_BYTES};
 pub use node::{Acl, Stat};
 pub use reply::{Event, Identity, ItemResult, Reply, Response};
 pub use request::{BadRequest, Create, CreateOp, ReadItem, Request, Watches, WriteItem};
+
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+mod tests;
