@@ -304,6 +304,8 @@ impl v1::kv_server::Kv for Script {
         copy, CopyRequest => CopyResponse;
         r#move, MoveRequest => MoveResponse;
         compact, CompactRequest => CompactResponse;
+        import_nodes, ImportNodesRequest => ImportNodesResponse;
+        list_nodes, ListNodesRequest => ListNodesResponse;
     }
 }
 

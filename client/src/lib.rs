@@ -76,6 +76,7 @@ mod endpoints;
 mod error;
 mod fence;
 mod fenced_write;
+mod import;
 mod kv;
 mod lease;
 mod lock;

@@ -137,6 +137,8 @@ calls! {
     kv.copy, CopyRequest => CopyResponse, Id, write;
     kv.r#move, MoveRequest => MoveResponse, Id, write;
     kv.compact, CompactRequest => CompactResponse, Id, write;
+    kv.import_nodes, ImportNodesRequest => ImportNodesResponse, Id, write;
+    kv.list_nodes, ListNodesRequest => ListNodesResponse, Read;
     lease.grant, GrantRequest => GrantResponse, Id, write;
     lease.revoke, RevokeRequest => RevokeResponse, Id, write;
     lease.time_to_live, TimeToLiveRequest => TimeToLiveResponse, Read;

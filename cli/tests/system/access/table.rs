@@ -73,6 +73,12 @@ const KV: &[Rpc] = &[
     rpc("Copy", Write, "from: '/orders/a' to: '/orders/copy-{n}'"),
     rpc("Move", Write, "from: '/orders/a' to: '/orders/moved-{n}'"),
     rpc("Compact", Cluster, "revision: {revision}"),
+    rpc(
+        "ImportNodes",
+        Root,
+        "root: '/orders' nodes { path: '/orders/node-{n}' access { permissions: 31 scheme: 'world' id: 'anyone' } }",
+    ),
+    rpc("ListNodes", Root, "root: '/orders'"),
 ];
 
 const LEASE: &[Rpc] = &[

@@ -2542,6 +2542,432 @@ func (x *CompactResponse) GetLogIndex() uint64 {
 	return 0
 }
 
+// A key with the metadata that the ZooKeeper port shows.
+type Node struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A path, or "/".
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Missing for null, which other APIs see as an empty value.
+	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof" json:"data,omitempty"`
+	// The ACL. It has at least one entry.
+	Access []*AccessEntry `protobuf:"bytes,3,rep,name=access,proto3" json:"access,omitempty"`
+	// The number of changes of the data. It is the key's version minus 1, cut to 32 bits.
+	Version int32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	// The number of changes of the ACL.
+	AccessVersion  int32 `protobuf:"varint,5,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
+	CreatedUnixMs  int64 `protobuf:"varint,6,opt,name=created_unix_ms,json=createdUnixMs,proto3" json:"created_unix_ms,omitempty"`
+	ModifiedUnixMs int64 `protobuf:"varint,7,opt,name=modified_unix_ms,json=modifiedUnixMs,proto3" json:"modified_unix_ms,omitempty"`
+	// The number of all children that the node has ever had, which is its next sequence number. ListNodes cuts it to 31 bits.
+	ChildrenCreated uint32 `protobuf:"varint,8,opt,name=children_created,json=childrenCreated,proto3" json:"children_created,omitempty"`
+	// The lease of the key, or 0. It must be 0 in an import.
+	LeaseId       int64 `protobuf:"varint,9,opt,name=lease_id,json=leaseId,proto3" json:"lease_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Node) Reset() {
+	*x = Node{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Node) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Node) ProtoMessage() {}
+
+func (x *Node) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Node.ProtoReflect.Descriptor instead.
+func (*Node) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Node) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Node) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Node) GetAccess() []*AccessEntry {
+	if x != nil {
+		return x.Access
+	}
+	return nil
+}
+
+func (x *Node) GetVersion() int32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Node) GetAccessVersion() int32 {
+	if x != nil {
+		return x.AccessVersion
+	}
+	return 0
+}
+
+func (x *Node) GetCreatedUnixMs() int64 {
+	if x != nil {
+		return x.CreatedUnixMs
+	}
+	return 0
+}
+
+func (x *Node) GetModifiedUnixMs() int64 {
+	if x != nil {
+		return x.ModifiedUnixMs
+	}
+	return 0
+}
+
+func (x *Node) GetChildrenCreated() uint32 {
+	if x != nil {
+		return x.ChildrenCreated
+	}
+	return 0
+}
+
+func (x *Node) GetLeaseId() int64 {
+	if x != nil {
+		return x.LeaseId
+	}
+	return 0
+}
+
+// One entry of a node's ACL.
+type AccessEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sum of READ 1, WRITE 2, CREATE 4, DELETE 8 and ADMIN 16.
+	Permissions int32 `protobuf:"varint,1,opt,name=permissions,proto3" json:"permissions,omitempty"`
+	// Such as "world" or "digest".
+	Scheme        string `protobuf:"bytes,2,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AccessEntry) Reset() {
+	*x = AccessEntry{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AccessEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AccessEntry) ProtoMessage() {}
+
+func (x *AccessEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AccessEntry.ProtoReflect.Descriptor instead.
+func (*AccessEntry) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *AccessEntry) GetPermissions() int32 {
+	if x != nil {
+		return x.Permissions
+	}
+	return 0
+}
+
+func (x *AccessEntry) GetScheme() string {
+	if x != nil {
+		return x.Scheme
+	}
+	return ""
+}
+
+func (x *AccessEntry) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type ImportNodesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    *WriteId               `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// A path, or "/". All nodes are at or below it. It need not exist.
+	Root string `protobuf:"bytes,2,opt,name=root,proto3" json:"root,omitempty"`
+	// 1 to 10 000 nodes. The parent of each must be the root, exist already, or come earlier in this list.
+	Nodes         []*Node `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportNodesRequest) Reset() {
+	*x = ImportNodesRequest{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportNodesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportNodesRequest) ProtoMessage() {}
+
+func (x *ImportNodesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportNodesRequest.ProtoReflect.Descriptor instead.
+func (*ImportNodesRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ImportNodesRequest) GetId() *WriteId {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *ImportNodesRequest) GetRoot() string {
+	if x != nil {
+		return x.Root
+	}
+	return ""
+}
+
+func (x *ImportNodesRequest) GetNodes() []*Node {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+type ImportNodesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	LogIndex      uint64                 `protobuf:"varint,2,opt,name=log_index,json=logIndex,proto3" json:"log_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportNodesResponse) Reset() {
+	*x = ImportNodesResponse{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportNodesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportNodesResponse) ProtoMessage() {}
+
+func (x *ImportNodesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportNodesResponse.ProtoReflect.Descriptor instead.
+func (*ImportNodesResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *ImportNodesResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ImportNodesResponse) GetLogIndex() uint64 {
+	if x != nil {
+		return x.LogIndex
+	}
+	return 0
+}
+
+type ListNodesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A path, or "/". The response has this key, and the paths below it.
+	Root string `protobuf:"bytes,1,opt,name=root,proto3" json:"root,omitempty"`
+	// `next_cursor` of the previous page. Empty for the first page. Each page shows the newest revision.
+	Cursor        []byte `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListNodesRequest) Reset() {
+	*x = ListNodesRequest{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListNodesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListNodesRequest) ProtoMessage() {}
+
+func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
+func (*ListNodesRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *ListNodesRequest) GetRoot() string {
+	if x != nil {
+		return x.Root
+	}
+	return ""
+}
+
+func (x *ListNodesRequest) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+type ListNodesResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// About 1 000 nodes, or 3 MiB. A page may be empty although more follow.
+	Nodes []*Node `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// Empty on the last page.
+	NextCursor []byte `protobuf:"bytes,3,opt,name=next_cursor,json=nextCursor,proto3" json:"next_cursor,omitempty"`
+	// The member's settings of these names, which bound an ImportNodesRequest.
+	ValueBytesMax   int64 `protobuf:"varint,4,opt,name=value_bytes_max,json=valueBytesMax,proto3" json:"value_bytes_max,omitempty"`
+	RequestBytesMax int64 `protobuf:"varint,5,opt,name=request_bytes_max,json=requestBytesMax,proto3" json:"request_bytes_max,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ListNodesResponse) Reset() {
+	*x = ListNodesResponse{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListNodesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListNodesResponse) ProtoMessage() {}
+
+func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
+func (*ListNodesResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ListNodesResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ListNodesResponse) GetNodes() []*Node {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ListNodesResponse) GetNextCursor() []byte {
+	if x != nil {
+		return x.NextCursor
+	}
+	return nil
+}
+
+func (x *ListNodesResponse) GetValueBytesMax() int64 {
+	if x != nil {
+		return x.ValueBytesMax
+	}
+	return 0
+}
+
+func (x *ListNodesResponse) GetRequestBytesMax() int64 {
+	if x != nil {
+		return x.RequestBytesMax
+	}
+	return 0
+}
+
 // A child may be a key, a directory, or both.
 type ListResponse_Child struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2557,7 +2983,7 @@ type ListResponse_Child struct {
 
 func (x *ListResponse_Child) Reset() {
 	*x = ListResponse_Child{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[28]
+	mi := &file_quorate_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2995,7 @@ func (x *ListResponse_Child) String() string {
 func (*ListResponse_Child) ProtoMessage() {}
 
 func (x *ListResponse_Child) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[28]
+	mi := &file_quorate_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +3052,7 @@ type HistoryResponse_Version struct {
 
 func (x *HistoryResponse_Version) Reset() {
 	*x = HistoryResponse_Version{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	mi := &file_quorate_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2638,7 +3064,7 @@ func (x *HistoryResponse_Version) String() string {
 func (*HistoryResponse_Version) ProtoMessage() {}
 
 func (x *HistoryResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[29]
+	mi := &file_quorate_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +3312,39 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"Z\n" +
 	"\x0fCompactResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\x9f\x05\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex\"\xc6\x02\n" +
+	"\x04Node\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x17\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x88\x01\x01\x12/\n" +
+	"\x06access\x18\x03 \x03(\v2\x17.quorate.v1.AccessEntryR\x06access\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x05R\aversion\x12%\n" +
+	"\x0eaccess_version\x18\x05 \x01(\x05R\raccessVersion\x12&\n" +
+	"\x0fcreated_unix_ms\x18\x06 \x01(\x03R\rcreatedUnixMs\x12(\n" +
+	"\x10modified_unix_ms\x18\a \x01(\x03R\x0emodifiedUnixMs\x12)\n" +
+	"\x10children_created\x18\b \x01(\rR\x0fchildrenCreated\x12\x19\n" +
+	"\blease_id\x18\t \x01(\x03R\aleaseIdB\a\n" +
+	"\x05_data\"W\n" +
+	"\vAccessEntry\x12 \n" +
+	"\vpermissions\x18\x01 \x01(\x05R\vpermissions\x12\x16\n" +
+	"\x06scheme\x18\x02 \x01(\tR\x06scheme\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\"u\n" +
+	"\x12ImportNodesRequest\x12#\n" +
+	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12\x12\n" +
+	"\x04root\x18\x02 \x01(\tR\x04root\x12&\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x10.quorate.v1.NodeR\x05nodes\"^\n" +
+	"\x13ImportNodesResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex\">\n" +
+	"\x10ListNodesRequest\x12\x12\n" +
+	"\x04root\x18\x01 \x01(\tR\x04root\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\fR\x06cursor\"\xdc\x01\n" +
+	"\x11ListNodesResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12&\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x10.quorate.v1.NodeR\x05nodes\x12\x1f\n" +
+	"\vnext_cursor\x18\x03 \x01(\fR\n" +
+	"nextCursor\x12&\n" +
+	"\x0fvalue_bytes_max\x18\x04 \x01(\x03R\rvalueBytesMax\x12*\n" +
+	"\x11request_bytes_max\x18\x05 \x01(\x03R\x0frequestBytesMax2\xb9\x06\n" +
 	"\x02Kv\x126\n" +
 	"\x03Get\x12\x16.quorate.v1.GetRequest\x1a\x17.quorate.v1.GetResponse\x126\n" +
 	"\x03Put\x12\x16.quorate.v1.PutRequest\x1a\x17.quorate.v1.PutResponse\x12?\n" +
@@ -2898,7 +3356,9 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x04Copy\x12\x17.quorate.v1.CopyRequest\x1a\x18.quorate.v1.CopyResponse\x129\n" +
 	"\x04Move\x12\x17.quorate.v1.MoveRequest\x1a\x18.quorate.v1.MoveResponse\x12B\n" +
 	"\aHistory\x12\x1a.quorate.v1.HistoryRequest\x1a\x1b.quorate.v1.HistoryResponse\x12B\n" +
-	"\aCompact\x12\x1a.quorate.v1.CompactRequest\x1a\x1b.quorate.v1.CompactResponseB:\n" +
+	"\aCompact\x12\x1a.quorate.v1.CompactRequest\x1a\x1b.quorate.v1.CompactResponse\x12N\n" +
+	"\vImportNodes\x12\x1e.quorate.v1.ImportNodesRequest\x1a\x1f.quorate.v1.ImportNodesResponse\x12H\n" +
+	"\tListNodes\x12\x1c.quorate.v1.ListNodesRequest\x1a\x1d.quorate.v1.ListNodesResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
 
@@ -2915,7 +3375,7 @@ func file_quorate_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_quorate_v1_kv_proto_goTypes = []any{
 	(DeleteRequest_Scope)(0),        // 0: quorate.v1.DeleteRequest.Scope
 	(RangeRequest_Order)(0),         // 1: quorate.v1.RangeRequest.Order
@@ -2948,96 +3408,112 @@ var file_quorate_v1_kv_proto_goTypes = []any{
 	(*MoveResponse)(nil),            // 28: quorate.v1.MoveResponse
 	(*CompactRequest)(nil),          // 29: quorate.v1.CompactRequest
 	(*CompactResponse)(nil),         // 30: quorate.v1.CompactResponse
-	(*ListResponse_Child)(nil),      // 31: quorate.v1.ListResponse.Child
-	(*HistoryResponse_Version)(nil), // 32: quorate.v1.HistoryResponse.Version
-	(*ReadOptions)(nil),             // 33: quorate.v1.ReadOptions
-	(*Header)(nil),                  // 34: quorate.v1.Header
-	(*KeyValue)(nil),                // 35: quorate.v1.KeyValue
-	(*WriteId)(nil),                 // 36: quorate.v1.WriteId
+	(*Node)(nil),                    // 31: quorate.v1.Node
+	(*AccessEntry)(nil),             // 32: quorate.v1.AccessEntry
+	(*ImportNodesRequest)(nil),      // 33: quorate.v1.ImportNodesRequest
+	(*ImportNodesResponse)(nil),     // 34: quorate.v1.ImportNodesResponse
+	(*ListNodesRequest)(nil),        // 35: quorate.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),       // 36: quorate.v1.ListNodesResponse
+	(*ListResponse_Child)(nil),      // 37: quorate.v1.ListResponse.Child
+	(*HistoryResponse_Version)(nil), // 38: quorate.v1.HistoryResponse.Version
+	(*ReadOptions)(nil),             // 39: quorate.v1.ReadOptions
+	(*Header)(nil),                  // 40: quorate.v1.Header
+	(*KeyValue)(nil),                // 41: quorate.v1.KeyValue
+	(*WriteId)(nil),                 // 42: quorate.v1.WriteId
 }
 var file_quorate_v1_kv_proto_depIdxs = []int32{
-	33, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
-	34, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
-	35, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
-	36, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
+	39, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
+	40, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
+	41, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
+	42, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
 	5,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
 	6,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
-	34, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
-	35, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
-	36, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
+	40, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
+	41, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
+	42, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
 	0,  // 9: quorate.v1.DeleteRequest.scope:type_name -> quorate.v1.DeleteRequest.Scope
 	5,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
 	6,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
-	34, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
-	35, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
+	40, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
+	41, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
 	1,  // 14: quorate.v1.RangeRequest.order:type_name -> quorate.v1.RangeRequest.Order
-	33, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
-	34, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
-	35, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
-	33, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
-	34, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
-	31, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
-	33, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
-	34, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
-	32, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
-	33, // 24: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
-	34, // 25: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
-	35, // 26: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
+	39, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
+	40, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
+	41, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
+	39, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
+	40, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
+	37, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
+	39, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
+	40, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
+	38, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
+	39, // 24: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
+	40, // 25: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
+	41, // 26: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
 	19, // 27: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
 	2,  // 28: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
-	36, // 29: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
+	42, // 29: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
 	20, // 30: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
 	22, // 31: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
 	22, // 32: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
-	33, // 33: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
+	39, // 33: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
 	6,  // 34: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
 	3,  // 35: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
 	11, // 36: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
 	7,  // 37: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
 	9,  // 38: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
 	21, // 39: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
-	34, // 40: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
+	40, // 40: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
 	24, // 41: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
 	4,  // 42: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
 	12, // 43: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
 	8,  // 44: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
 	10, // 45: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
 	23, // 46: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
-	36, // 47: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
-	34, // 48: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
-	36, // 49: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
-	34, // 50: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
-	36, // 51: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
-	34, // 52: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
-	35, // 53: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
-	35, // 54: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
-	3,  // 55: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
-	7,  // 56: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
-	9,  // 57: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
-	11, // 58: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
-	13, // 59: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
-	17, // 60: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
-	21, // 61: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
-	25, // 62: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
-	27, // 63: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
-	15, // 64: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
-	29, // 65: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
-	4,  // 66: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
-	8,  // 67: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
-	10, // 68: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
-	12, // 69: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
-	14, // 70: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
-	18, // 71: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
-	23, // 72: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
-	26, // 73: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
-	28, // 74: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
-	16, // 75: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
-	30, // 76: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
-	66, // [66:77] is the sub-list for method output_type
-	55, // [55:66] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	42, // 47: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
+	40, // 48: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
+	42, // 49: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
+	40, // 50: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
+	42, // 51: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
+	40, // 52: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
+	32, // 53: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
+	42, // 54: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
+	31, // 55: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
+	40, // 56: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
+	40, // 57: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
+	31, // 58: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
+	41, // 59: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
+	41, // 60: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
+	3,  // 61: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
+	7,  // 62: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
+	9,  // 63: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
+	11, // 64: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
+	13, // 65: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
+	17, // 66: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
+	21, // 67: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
+	25, // 68: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
+	27, // 69: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
+	15, // 70: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
+	29, // 71: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
+	33, // 72: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
+	35, // 73: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
+	4,  // 74: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
+	8,  // 75: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
+	10, // 76: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
+	12, // 77: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
+	14, // 78: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
+	18, // 79: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
+	23, // 80: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
+	26, // 81: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
+	28, // 82: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
+	16, // 83: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
+	30, // 84: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
+	34, // 85: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
+	36, // 86: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
+	74, // [74:87] is the sub-list for method output_type
+	61, // [61:74] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_kv_proto_init() }
@@ -3082,13 +3558,14 @@ func file_quorate_v1_kv_proto_init() {
 		(*TxnOpResponse_Txn)(nil),
 	}
 	file_quorate_v1_kv_proto_msgTypes[28].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_kv_proto_rawDesc), len(file_quorate_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   30,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

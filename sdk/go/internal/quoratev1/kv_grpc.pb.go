@@ -23,17 +23,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Kv_Get_FullMethodName     = "/quorate.v1.Kv/Get"
-	Kv_Put_FullMethodName     = "/quorate.v1.Kv/Put"
-	Kv_Delete_FullMethodName  = "/quorate.v1.Kv/Delete"
-	Kv_Range_FullMethodName   = "/quorate.v1.Kv/Range"
-	Kv_List_FullMethodName    = "/quorate.v1.Kv/List"
-	Kv_Stat_FullMethodName    = "/quorate.v1.Kv/Stat"
-	Kv_Txn_FullMethodName     = "/quorate.v1.Kv/Txn"
-	Kv_Copy_FullMethodName    = "/quorate.v1.Kv/Copy"
-	Kv_Move_FullMethodName    = "/quorate.v1.Kv/Move"
-	Kv_History_FullMethodName = "/quorate.v1.Kv/History"
-	Kv_Compact_FullMethodName = "/quorate.v1.Kv/Compact"
+	Kv_Get_FullMethodName         = "/quorate.v1.Kv/Get"
+	Kv_Put_FullMethodName         = "/quorate.v1.Kv/Put"
+	Kv_Delete_FullMethodName      = "/quorate.v1.Kv/Delete"
+	Kv_Range_FullMethodName       = "/quorate.v1.Kv/Range"
+	Kv_List_FullMethodName        = "/quorate.v1.Kv/List"
+	Kv_Stat_FullMethodName        = "/quorate.v1.Kv/Stat"
+	Kv_Txn_FullMethodName         = "/quorate.v1.Kv/Txn"
+	Kv_Copy_FullMethodName        = "/quorate.v1.Kv/Copy"
+	Kv_Move_FullMethodName        = "/quorate.v1.Kv/Move"
+	Kv_History_FullMethodName     = "/quorate.v1.Kv/History"
+	Kv_Compact_FullMethodName     = "/quorate.v1.Kv/Compact"
+	Kv_ImportNodes_FullMethodName = "/quorate.v1.Kv/ImportNodes"
+	Kv_ListNodes_FullMethodName   = "/quorate.v1.Kv/ListNodes"
 )
 
 // KvClient is the client API for Kv service.
@@ -60,6 +62,10 @@ type KvClient interface {
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
 	// Removes history before a revision.
 	Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error)
+	// Creates or replaces nodes of the ZooKeeper port with all their metadata, in one revision. It needs the role `root`.
+	ImportNodes(ctx context.Context, in *ImportNodesRequest, opts ...grpc.CallOption) (*ImportNodesResponse, error)
+	// Returns the paths that are keys as such nodes, in byte order. It needs the role `root`.
+	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
 }
 
 type kvClient struct {
@@ -180,6 +186,26 @@ func (c *kvClient) Compact(ctx context.Context, in *CompactRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *kvClient) ImportNodes(ctx context.Context, in *ImportNodesRequest, opts ...grpc.CallOption) (*ImportNodesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ImportNodesResponse)
+	err := c.cc.Invoke(ctx, Kv_ImportNodes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvClient) ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListNodesResponse)
+	err := c.cc.Invoke(ctx, Kv_ListNodes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // KvServer is the server API for Kv service.
 // All implementations must embed UnimplementedKvServer
 // for forward compatibility.
@@ -204,6 +230,10 @@ type KvServer interface {
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
 	// Removes history before a revision.
 	Compact(context.Context, *CompactRequest) (*CompactResponse, error)
+	// Creates or replaces nodes of the ZooKeeper port with all their metadata, in one revision. It needs the role `root`.
+	ImportNodes(context.Context, *ImportNodesRequest) (*ImportNodesResponse, error)
+	// Returns the paths that are keys as such nodes, in byte order. It needs the role `root`.
+	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
 	mustEmbedUnimplementedKvServer()
 }
 
@@ -246,6 +276,12 @@ func (UnimplementedKvServer) History(context.Context, *HistoryRequest) (*History
 }
 func (UnimplementedKvServer) Compact(context.Context, *CompactRequest) (*CompactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Compact not implemented")
+}
+func (UnimplementedKvServer) ImportNodes(context.Context, *ImportNodesRequest) (*ImportNodesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ImportNodes not implemented")
+}
+func (UnimplementedKvServer) ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListNodes not implemented")
 }
 func (UnimplementedKvServer) mustEmbedUnimplementedKvServer() {}
 func (UnimplementedKvServer) testEmbeddedByValue()            {}
@@ -466,6 +502,42 @@ func _Kv_Compact_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Kv_ImportNodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ImportNodesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).ImportNodes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Kv_ImportNodes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).ImportNodes(ctx, req.(*ImportNodesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Kv_ListNodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListNodesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).ListNodes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Kv_ListNodes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).ListNodes(ctx, req.(*ListNodesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Kv_ServiceDesc is the grpc.ServiceDesc for Kv service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -516,6 +588,14 @@ var Kv_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Compact",
 			Handler:    _Kv_Compact_Handler,
+		},
+		{
+			MethodName: "ImportNodes",
+			Handler:    _Kv_ImportNodes_Handler,
+		},
+		{
+			MethodName: "ListNodes",
+			Handler:    _Kv_ListNodes_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -8,6 +8,16 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class AccessEntry(_message.Message):
+    __slots__ = ["id", "permissions", "scheme"]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    SCHEME_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    permissions: int
+    scheme: str
+    def __init__(self, permissions: _Optional[int] = ..., scheme: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
+
 class CompactRequest(_message.Message):
     __slots__ = ["id", "revision"]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -195,6 +205,46 @@ class HistoryResponse(_message.Message):
     versions: _containers.RepeatedCompositeFieldContainer[HistoryResponse.Version]
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., versions: _Optional[_Iterable[_Union[HistoryResponse.Version, _Mapping]]] = ..., more: bool = ..., compact_revision: _Optional[int] = ...) -> None: ...
 
+class ImportNodesRequest(_message.Message):
+    __slots__ = ["id", "nodes", "root"]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    ROOT_FIELD_NUMBER: _ClassVar[int]
+    id: _common_pb2.WriteId
+    nodes: _containers.RepeatedCompositeFieldContainer[Node]
+    root: str
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., root: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ...) -> None: ...
+
+class ImportNodesResponse(_message.Message):
+    __slots__ = ["header", "log_index"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    log_index: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
+
+class ListNodesRequest(_message.Message):
+    __slots__ = ["cursor", "root"]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    ROOT_FIELD_NUMBER: _ClassVar[int]
+    cursor: bytes
+    root: str
+    def __init__(self, root: _Optional[str] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+
+class ListNodesResponse(_message.Message):
+    __slots__ = ["header", "next_cursor", "nodes", "request_bytes_max", "value_bytes_max"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    NEXT_CURSOR_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    next_cursor: bytes
+    nodes: _containers.RepeatedCompositeFieldContainer[Node]
+    request_bytes_max: int
+    value_bytes_max: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., next_cursor: _Optional[bytes] = ..., value_bytes_max: _Optional[int] = ..., request_bytes_max: _Optional[int] = ...) -> None: ...
+
 class ListRequest(_message.Message):
     __slots__ = ["after", "cursor", "page_size", "path", "read", "revision", "with_values"]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -254,6 +304,28 @@ class MoveResponse(_message.Message):
     log_index: int
     moved: int
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., moved: _Optional[int] = ..., log_index: _Optional[int] = ...) -> None: ...
+
+class Node(_message.Message):
+    __slots__ = ["access", "access_version", "children_created", "created_unix_ms", "data", "lease_id", "modified_unix_ms", "path", "version"]
+    ACCESS_FIELD_NUMBER: _ClassVar[int]
+    ACCESS_VERSION_FIELD_NUMBER: _ClassVar[int]
+    CHILDREN_CREATED_FIELD_NUMBER: _ClassVar[int]
+    CREATED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    MODIFIED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    access: _containers.RepeatedCompositeFieldContainer[AccessEntry]
+    access_version: int
+    children_created: int
+    created_unix_ms: int
+    data: bytes
+    lease_id: int
+    modified_unix_ms: int
+    path: str
+    version: int
+    def __init__(self, path: _Optional[str] = ..., data: _Optional[bytes] = ..., access: _Optional[_Iterable[_Union[AccessEntry, _Mapping]]] = ..., version: _Optional[int] = ..., access_version: _Optional[int] = ..., created_unix_ms: _Optional[int] = ..., modified_unix_ms: _Optional[int] = ..., children_created: _Optional[int] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
     __slots__ = ["expect", "fence", "id", "keep_lease", "key", "lease_id", "must_have_parent", "return_previous", "sequential", "ttl_ms", "value"]

@@ -10,7 +10,7 @@ use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Command, LeaseEnd, Put, RequestId};
 use quorate_state::outcome::Meta;
 
-use super::{contenders, election, lease, lock, watch};
+use super::{contenders, election, lease, lock, nodes, watch};
 use crate::answers::errors::Refusal;
 use crate::requests::cursor::Cursor;
 use crate::requests::limits::PAGE_MAX;
@@ -23,7 +23,7 @@ fn requests_of_the_native_api() {
     let target = |input: &[u8]| {
         let Some((which, message)) = input.split_first() else { return false };
         let passed = match which {
-            0..=4 => write(&store, *which, message),
+            0..=4 | 17 => write(&store, *which, message),
             5..=7 => read(&store, *which, message),
             8..=12 => contend(&store, &limits, *which, message),
             _ => discover(*which, message),
@@ -58,6 +58,9 @@ fn write(store: &SmallStore, which: u8, message: &[u8]) -> Option<()> {
             Ok((id(request.id.as_ref())?, copied))
         })?,
         3 => passed(message, |request: v1::GrantRequest| Ok((id(request.id.as_ref())?, lease::granting(&request)?)))?,
+        17 => passed(message, |request: v1::ImportNodesRequest| {
+            Ok((id(request.id.as_ref())?, nodes::importing(request)?))
+        })?,
         _ => passed(message, |request: v1::RevokeRequest| {
             let leases = vec![validate::lease(request.lease_id)?];
             Ok((id(request.id.as_ref())?, Command::LeaseRevoke { leases, cause: LeaseEnd::Asked }))

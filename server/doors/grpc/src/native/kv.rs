@@ -14,7 +14,7 @@ use quorate_state::command::{Command, RequestId, TxnOp};
 use quorate_state::outcome::Done;
 use tonic::Request;
 
-use super::{reads, unary};
+use super::{nodes, reads, unary};
 use crate::Reply;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
@@ -144,5 +144,13 @@ impl Kv for KvService {
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Reply<v1::CompactResponse> {
         unary(request, compact).await
+    }
+
+    async fn import_nodes(&self, request: Request<v1::ImportNodesRequest>) -> Reply<v1::ImportNodesResponse> {
+        unary(request, nodes::import).await
+    }
+
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
+        unary(request, nodes::list).await
     }
 }

@@ -18,6 +18,7 @@ mod health;
 mod kv;
 mod lease;
 mod lock;
+mod nodes;
 mod reads;
 mod register_stream;
 mod watch;

@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/kv.proto.
  */
 export const file_quorate_v1_kv: GenFile = /*@__PURE__*/
-  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKbAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAcgASgJIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2In8KDkhpc3RvcnlSZXF1ZXN0EgsKA2tleRgBIAEoDBIXCg9iZWZvcmVfcmV2aXNpb24YAiABKAMSDQoFbGltaXQYAyABKA0SEQoJa2V5c19vbmx5GAQgASgIEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIucBCg9IaXN0b3J5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISNQoIdmVyc2lvbnMYAiADKAsyIy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZS5WZXJzaW9uEgwKBG1vcmUYAyABKAgSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxpRCgdWZXJzaW9uEiAKAmt2GAEgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIPCgdkZWxldGVkGAIgASgIEhMKC3ZhbHVlX2J5dGVzGAMgASgEIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEMp8FCgJLdhI2CgNHZXQSFi5xdW9yYXRlLnYxLkdldFJlcXVlc3QaFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlEjYKA1B1dBIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdBoXLnF1b3JhdGUudjEuUHV0UmVzcG9uc2USPwoGRGVsZXRlEhkucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0GhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZRI8CgVSYW5nZRIYLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0GhkucXVvcmF0ZS52MS5SYW5nZVJlc3BvbnNlEjkKBExpc3QSFy5xdW9yYXRlLnYxLkxpc3RSZXF1ZXN0GhgucXVvcmF0ZS52MS5MaXN0UmVzcG9uc2USOQoEU3RhdBIXLnF1b3JhdGUudjEuU3RhdFJlcXVlc3QaGC5xdW9yYXRlLnYxLlN0YXRSZXNwb25zZRI2CgNUeG4SFi5xdW9yYXRlLnYxLlR4blJlcXVlc3QaFy5xdW9yYXRlLnYxLlR4blJlc3BvbnNlEjkKBENvcHkSFy5xdW9yYXRlLnYxLkNvcHlSZXF1ZXN0GhgucXVvcmF0ZS52MS5Db3B5UmVzcG9uc2USOQoETW92ZRIXLnF1b3JhdGUudjEuTW92ZVJlcXVlc3QaGC5xdW9yYXRlLnYxLk1vdmVSZXNwb25zZRJCCgdIaXN0b3J5EhoucXVvcmF0ZS52MS5IaXN0b3J5UmVxdWVzdBobLnF1b3JhdGUudjEuSGlzdG9yeVJlc3BvbnNlEkIKB0NvbXBhY3QSGi5xdW9yYXRlLnYxLkNvbXBhY3RSZXF1ZXN0GhsucXVvcmF0ZS52MS5Db21wYWN0UmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common]);
+  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKbAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAcgASgJIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2In8KDkhpc3RvcnlSZXF1ZXN0EgsKA2tleRgBIAEoDBIXCg9iZWZvcmVfcmV2aXNpb24YAiABKAMSDQoFbGltaXQYAyABKA0SEQoJa2V5c19vbmx5GAQgASgIEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIucBCg9IaXN0b3J5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISNQoIdmVyc2lvbnMYAiADKAsyIy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZS5WZXJzaW9uEgwKBG1vcmUYAyABKAgSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxpRCgdWZXJzaW9uEiAKAmt2GAEgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIPCgdkZWxldGVkGAIgASgIEhMKC3ZhbHVlX2J5dGVzGAMgASgEIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEIuEBCgROb2RlEgwKBHBhdGgYASABKAkSEQoEZGF0YRgCIAEoDEgAiAEBEicKBmFjY2VzcxgDIAMoCzIXLnF1b3JhdGUudjEuQWNjZXNzRW50cnkSDwoHdmVyc2lvbhgEIAEoBRIWCg5hY2Nlc3NfdmVyc2lvbhgFIAEoBRIXCg9jcmVhdGVkX3VuaXhfbXMYBiABKAMSGAoQbW9kaWZpZWRfdW5peF9tcxgHIAEoAxIYChBjaGlsZHJlbl9jcmVhdGVkGAggASgNEhAKCGxlYXNlX2lkGAkgASgDQgcKBV9kYXRhIj4KC0FjY2Vzc0VudHJ5EhMKC3Blcm1pc3Npb25zGAEgASgFEg4KBnNjaGVtZRgCIAEoCRIKCgJpZBgDIAEoCSJkChJJbXBvcnROb2Rlc1JlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcm9vdBgCIAEoCRIfCgVub2RlcxgDIAMoCzIQLnF1b3JhdGUudjEuTm9kZSJMChNJbXBvcnROb2Rlc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBCIwChBMaXN0Tm9kZXNSZXF1ZXN0EgwKBHJvb3QYASABKAkSDgoGY3Vyc29yGAIgASgMIqEBChFMaXN0Tm9kZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVub2RlcxgCIAMoCzIQLnF1b3JhdGUudjEuTm9kZRITCgtuZXh0X2N1cnNvchgDIAEoDBIXCg92YWx1ZV9ieXRlc19tYXgYBCABKAMSGQoRcmVxdWVzdF9ieXRlc19tYXgYBSABKAMyuQYKAkt2EjYKA0dldBIWLnF1b3JhdGUudjEuR2V0UmVxdWVzdBoXLnF1b3JhdGUudjEuR2V0UmVzcG9uc2USNgoDUHV0EhYucXVvcmF0ZS52MS5QdXRSZXF1ZXN0GhcucXVvcmF0ZS52MS5QdXRSZXNwb25zZRI/CgZEZWxldGUSGS5xdW9yYXRlLnYxLkRlbGV0ZVJlcXVlc3QaGi5xdW9yYXRlLnYxLkRlbGV0ZVJlc3BvbnNlEjwKBVJhbmdlEhgucXVvcmF0ZS52MS5SYW5nZVJlcXVlc3QaGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2USOQoETGlzdBIXLnF1b3JhdGUudjEuTGlzdFJlcXVlc3QaGC5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZRI5CgRTdGF0EhcucXVvcmF0ZS52MS5TdGF0UmVxdWVzdBoYLnF1b3JhdGUudjEuU3RhdFJlc3BvbnNlEjYKA1R4bhIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdBoXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2USOQoEQ29weRIXLnF1b3JhdGUudjEuQ29weVJlcXVlc3QaGC5xdW9yYXRlLnYxLkNvcHlSZXNwb25zZRI5CgRNb3ZlEhcucXVvcmF0ZS52MS5Nb3ZlUmVxdWVzdBoYLnF1b3JhdGUudjEuTW92ZVJlc3BvbnNlEkIKB0hpc3RvcnkSGi5xdW9yYXRlLnYxLkhpc3RvcnlSZXF1ZXN0GhsucXVvcmF0ZS52MS5IaXN0b3J5UmVzcG9uc2USQgoHQ29tcGFjdBIaLnF1b3JhdGUudjEuQ29tcGFjdFJlcXVlc3QaGy5xdW9yYXRlLnYxLkNvbXBhY3RSZXNwb25zZRJOCgtJbXBvcnROb2RlcxIeLnF1b3JhdGUudjEuSW1wb3J0Tm9kZXNSZXF1ZXN0Gh8ucXVvcmF0ZS52MS5JbXBvcnROb2Rlc1Jlc3BvbnNlEkgKCUxpc3ROb2RlcxIcLnF1b3JhdGUudjEuTGlzdE5vZGVzUmVxdWVzdBodLnF1b3JhdGUudjEuTGlzdE5vZGVzUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.GetRequest
@@ -1353,6 +1353,234 @@ export const CompactResponseSchema: GenMessage<CompactResponse> = /*@__PURE__*/
   messageDesc(file_quorate_v1_kv, 27);
 
 /**
+ * A key with the metadata that the ZooKeeper port shows.
+ *
+ * @generated from message quorate.v1.Node
+ */
+export type Node = Message<"quorate.v1.Node"> & {
+  /**
+   * A path, or "/".
+   *
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * Missing for null, which other APIs see as an empty value.
+   *
+   * @generated from field: optional bytes data = 2;
+   */
+  data?: Uint8Array | undefined;
+
+  /**
+   * The ACL. It has at least one entry.
+   *
+   * @generated from field: repeated quorate.v1.AccessEntry access = 3;
+   */
+  access: AccessEntry[];
+
+  /**
+   * The number of changes of the data. It is the key's version minus 1, cut to 32 bits.
+   *
+   * @generated from field: int32 version = 4;
+   */
+  version: number;
+
+  /**
+   * The number of changes of the ACL.
+   *
+   * @generated from field: int32 access_version = 5;
+   */
+  accessVersion: number;
+
+  /**
+   * @generated from field: int64 created_unix_ms = 6;
+   */
+  createdUnixMs: bigint;
+
+  /**
+   * @generated from field: int64 modified_unix_ms = 7;
+   */
+  modifiedUnixMs: bigint;
+
+  /**
+   * The number of all children that the node has ever had, which is its next sequence number. ListNodes cuts it to 31 bits.
+   *
+   * @generated from field: uint32 children_created = 8;
+   */
+  childrenCreated: number;
+
+  /**
+   * The lease of the key, or 0. It must be 0 in an import.
+   *
+   * @generated from field: int64 lease_id = 9;
+   */
+  leaseId: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.Node.
+ * Use `create(NodeSchema)` to create a new message.
+ */
+export const NodeSchema: GenMessage<Node> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 28);
+
+/**
+ * One entry of a node's ACL.
+ *
+ * @generated from message quorate.v1.AccessEntry
+ */
+export type AccessEntry = Message<"quorate.v1.AccessEntry"> & {
+  /**
+   * The sum of READ 1, WRITE 2, CREATE 4, DELETE 8 and ADMIN 16.
+   *
+   * @generated from field: int32 permissions = 1;
+   */
+  permissions: number;
+
+  /**
+   * Such as "world" or "digest".
+   *
+   * @generated from field: string scheme = 2;
+   */
+  scheme: string;
+
+  /**
+   * @generated from field: string id = 3;
+   */
+  id: string;
+};
+
+/**
+ * Describes the message quorate.v1.AccessEntry.
+ * Use `create(AccessEntrySchema)` to create a new message.
+ */
+export const AccessEntrySchema: GenMessage<AccessEntry> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 29);
+
+/**
+ * @generated from message quorate.v1.ImportNodesRequest
+ */
+export type ImportNodesRequest = Message<"quorate.v1.ImportNodesRequest"> & {
+  /**
+   * @generated from field: quorate.v1.WriteId id = 1;
+   */
+  id?: WriteId | undefined;
+
+  /**
+   * A path, or "/". All nodes are at or below it. It need not exist.
+   *
+   * @generated from field: string root = 2;
+   */
+  root: string;
+
+  /**
+   * 1 to 10 000 nodes. The parent of each must be the root, exist already, or come earlier in this list.
+   *
+   * @generated from field: repeated quorate.v1.Node nodes = 3;
+   */
+  nodes: Node[];
+};
+
+/**
+ * Describes the message quorate.v1.ImportNodesRequest.
+ * Use `create(ImportNodesRequestSchema)` to create a new message.
+ */
+export const ImportNodesRequestSchema: GenMessage<ImportNodesRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 30);
+
+/**
+ * @generated from message quorate.v1.ImportNodesResponse
+ */
+export type ImportNodesResponse = Message<"quorate.v1.ImportNodesResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * @generated from field: uint64 log_index = 2;
+   */
+  logIndex: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.ImportNodesResponse.
+ * Use `create(ImportNodesResponseSchema)` to create a new message.
+ */
+export const ImportNodesResponseSchema: GenMessage<ImportNodesResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 31);
+
+/**
+ * @generated from message quorate.v1.ListNodesRequest
+ */
+export type ListNodesRequest = Message<"quorate.v1.ListNodesRequest"> & {
+  /**
+   * A path, or "/". The response has this key, and the paths below it.
+   *
+   * @generated from field: string root = 1;
+   */
+  root: string;
+
+  /**
+   * `next_cursor` of the previous page. Empty for the first page. Each page shows the newest revision.
+   *
+   * @generated from field: bytes cursor = 2;
+   */
+  cursor: Uint8Array;
+};
+
+/**
+ * Describes the message quorate.v1.ListNodesRequest.
+ * Use `create(ListNodesRequestSchema)` to create a new message.
+ */
+export const ListNodesRequestSchema: GenMessage<ListNodesRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 32);
+
+/**
+ * @generated from message quorate.v1.ListNodesResponse
+ */
+export type ListNodesResponse = Message<"quorate.v1.ListNodesResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * About 1 000 nodes, or 3 MiB. A page may be empty although more follow.
+   *
+   * @generated from field: repeated quorate.v1.Node nodes = 2;
+   */
+  nodes: Node[];
+
+  /**
+   * Empty on the last page.
+   *
+   * @generated from field: bytes next_cursor = 3;
+   */
+  nextCursor: Uint8Array;
+
+  /**
+   * The member's settings of these names, which bound an ImportNodesRequest.
+   *
+   * @generated from field: int64 value_bytes_max = 4;
+   */
+  valueBytesMax: bigint;
+
+  /**
+   * @generated from field: int64 request_bytes_max = 5;
+   */
+  requestBytesMax: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.ListNodesResponse.
+ * Use `create(ListNodesResponseSchema)` to create a new message.
+ */
+export const ListNodesResponseSchema: GenMessage<ListNodesResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 33);
+
+/**
  * @generated from service quorate.v1.Kv
  */
 export const Kv: GenService<{
@@ -1461,6 +1689,26 @@ export const Kv: GenService<{
     methodKind: "unary";
     input: typeof CompactRequestSchema;
     output: typeof CompactResponseSchema;
+  },
+  /**
+   * Creates or replaces nodes of the ZooKeeper port with all their metadata, in one revision. It needs the role `root`.
+   *
+   * @generated from rpc quorate.v1.Kv.ImportNodes
+   */
+  importNodes: {
+    methodKind: "unary";
+    input: typeof ImportNodesRequestSchema;
+    output: typeof ImportNodesResponseSchema;
+  },
+  /**
+   * Returns the paths that are keys as such nodes, in byte order. It needs the role `root`.
+   *
+   * @generated from rpc quorate.v1.Kv.ListNodes
+   */
+  listNodes: {
+    methodKind: "unary";
+    input: typeof ListNodesRequestSchema;
+    output: typeof ListNodesResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_quorate_v1_kv, 0);

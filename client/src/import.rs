@@ -1,0 +1,45 @@
+//! What `quorate import` needs beyond the public calls. These items are hidden, and may change in any release.
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_proto::v1;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::call::CallOptions;
+use crate::client::Client;
+use crate::error::Result;
+use crate::tls::{Tls, TlsClient, explain};
+
+impl Client {
+    /// Calls `Kv.ImportNodes`, with a write id and retries.
+    #[doc(hidden)]
+    pub async fn import_nodes(&self, root: &str, nodes: Vec<v1::Node>) -> Result<()> {
+        let request = v1::ImportNodesRequest { id: None, root: root.to_owned(), nodes };
+        self.run(request, CallOptions::default()).await.map(drop)
+    }
+
+    /// Calls `Kv.ListNodes`, with retries.
+    #[doc(hidden)]
+    pub async fn list_nodes(&self, request: v1::ListNodesRequest) -> Result<v1::ListNodesResponse> {
+        self.run(request, CallOptions::default()).await
+    }
+}
+
+impl Tls {
+    /// Makes the TLS handshake with a server that speaks another protocol than HTTP/2.
+    #[doc(hidden)]
+    pub async fn secure(
+        &self,
+        host: &str,
+        stream: TcpStream,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+        let client = TlsClient::new(self.clone()).map_err(io::Error::other)?;
+        let mut config = Arc::unwrap_or_clone(client.config());
+        config.alpn_protocols.clear();
+        let name = client.server_name(host).map_err(io::Error::other)?;
+        TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(explain)
+    }
+}
