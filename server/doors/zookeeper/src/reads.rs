@@ -1,0 +1,173 @@
+//! Reads of nodes from this member's store.
+//!
+//! Invariants:
+//! - All answers of one request, and the checks of its roles and ACLs, come from one view.
+//! - A node is read only if the caller's roles allow it. The built-in nodes need only a login.
+//! - The data and the names of one reply have at most [`REPLY_BYTES_MAX`] bytes.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::error::RequestError;
+use quorate_member::{Call, Position, StoreView, Weight};
+use quorate_proto::{Key, LeaseId};
+use quorate_state::nodes::{Identity, Node, permission};
+use quorate_state::outcome::Rejection;
+use quorate_state::view::ReadError;
+use quorate_zookeeper_wire::{ErrorCode, Response};
+
+use crate::acl;
+use crate::paths::{BUILT_IN_NAME, BuiltIn, Root, Target, count, stat};
+
+/// A small `multiRead` could otherwise ask for the same large node thousands of times. Java's client takes 1 MiB by default.
+const REPLY_BYTES_MAX: usize = 32 << 20;
+
+/// Who reads: the door's root, and the identities that ACLs are compared with.
+pub(crate) struct Reader {
+    pub root: Arc<Root>,
+    pub identities: Vec<Identity>,
+}
+
+/// What a request wants to know of one node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Query {
+    /// The `Stat`, whatever the ACL says. Watches need only the caller's roles.
+    Watch,
+    Exists,
+    Data,
+    Acl,
+    Children {
+        with_stat: bool,
+    },
+    Descendants,
+}
+
+/// The answer to a query, or the refusal by the caller's roles.
+pub(crate) type Found = Result<Result<Response, ErrorCode>, Rejection>;
+
+/// The reads of one request in one view.
+struct Lookup<'a, 'v> {
+    reader: &'a Reader,
+    view: &'a StoreView<'v>,
+    passes_acls: bool,
+    bytes_left: Cell<usize>,
+}
+
+impl Reader {
+    /// Answers each query. A query without a target names a path that no node can have.
+    pub async fn read(
+        self: &Arc<Self>,
+        call: &Call,
+        queries: Vec<(Option<Target>, Query)>,
+    ) -> Result<(Vec<Found>, Position), RequestError> {
+        let is_light = queries.len() == 1 && !matches!(queries[0].1, Query::Children { .. } | Query::Descendants);
+        let stored = queries.iter().filter_map(|(target, _)| target.as_ref().filter(|it| it.built_in.is_none()));
+        let (keys, reader) = (stored.map(|target| target.key.to_bytes()).collect(), Arc::clone(self));
+        let weight = if is_light { Weight::Light } else { Weight::Heavy };
+        let read = call.read_nodes(keys, weight, move |view, who, verdicts| {
+            let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
+            let (lookup, mut verdicts) = (Lookup { reader: &reader, view, passes_acls, bytes_left }, verdicts.iter());
+            let found = queries.iter().map(|(target, query)| {
+                let Some(target) = target else { return Ok(Ok(Err(ErrorCode::NoNode))) };
+                match target.built_in.is_none().then(|| verdicts.next()).flatten() {
+                    Some(Err(refused)) => Ok(Err(refused.clone())),
+                    _ => lookup.answer(target, *query).map(Ok),
+                }
+            });
+            found.collect()
+        });
+        read.await
+    }
+
+    /// The paths of a session's ephemeral nodes that begin with a text.
+    pub async fn ephemerals(
+        self: &Arc<Self>,
+        call: &Call,
+        lease: LeaseId,
+        prefix: String,
+    ) -> Result<(Found, Position), RequestError> {
+        let root = Arc::clone(&self.root);
+        let read = call.read_nodes(Vec::new(), Weight::Heavy, move |view, who, _| {
+            if let Err(refused) = view.may_see_lease(who, lease)? {
+                return Ok(Err(refused));
+            }
+            let keys = view.lease_keys(lease, None, usize::MAX)?;
+            let paths = keys.iter().filter_map(|key| root.path_of(key.as_bytes()));
+            let wanted = paths.filter(|path| prefix.trim().is_empty() || path.starts_with(&prefix));
+            Ok(Ok(Ok(Response::Ephemerals(wanted.map(str::to_owned).collect()))))
+        });
+        read.await
+    }
+}
+
+impl Lookup<'_, '_> {
+    fn answer(&self, target: &Target, query: Query) -> Result<Result<Response, ErrorCode>, ReadError> {
+        let is_root = target.key == *self.reader.root.key();
+        let node = match target.built_in {
+            Some(built_in) => Some(built_in.node()),
+            None => self.view.node(&target.key)?.or_else(|| is_root.then(Node::default)),
+        };
+        let Some(node) = node else { return Ok(Err(ErrorCode::NoNode)) };
+        let needed = if query == Query::Acl { permission::READ | permission::ADMIN } else { permission::READ };
+        if query != Query::Watch && !self.allows(&node, needed) {
+            return Ok(Err(ErrorCode::NoAuth));
+        }
+        let stat = stat(&node.stat, is_root);
+        let response = match query {
+            Query::Watch | Query::Exists => Some(Response::Stat(stat)),
+            Query::Data => {
+                let bytes = node.data.as_ref().map_or(0, Bytes::len);
+                self.spend(bytes).then_some(Response::Data { data: node.data, stat })
+            }
+            Query::Acl => Some(Response::Acl {
+                acl: acl::shown(node.access.entries(), self.allows(&node, permission::ADMIN)),
+                stat,
+            }),
+            Query::Children { with_stat } => self
+                .children(target, &node, is_root)?
+                .map(|names| if with_stat { Response::Children2 { names, stat } } else { Response::Children(names) }),
+            Query::Descendants => Some(Response::Count(count(self.descendants(target, is_root)?))),
+        };
+        Ok(response.ok_or(ErrorCode::BadArguments))
+    }
+
+    fn allows(&self, node: &Node, permissions: i32) -> bool {
+        self.passes_acls || node.access.allows(permissions, &self.reader.identities)
+    }
+
+    /// Whether the reply has room for more bytes. Once it has not, it takes nothing more.
+    fn spend(&self, bytes: usize) -> bool {
+        let left = self.bytes_left.get().checked_sub(bytes);
+        self.bytes_left.set(left.unwrap_or(0));
+        left.is_some()
+    }
+
+    /// `None`: the reply has no room for the names.
+    fn children(&self, target: &Target, node: &Node, is_root: bool) -> Result<Option<Vec<String>>, ReadError> {
+        if let Some(built_in) = target.built_in {
+            return Ok(Some(built_in.children().iter().map(|name| (*name).to_owned()).collect()));
+        }
+        let Some(mut names) = (if node.stat.children == 0 { Some(Vec::new()) } else { self.names(&target.key)? })
+        else {
+            return Ok(None);
+        };
+        if is_root && !names.iter().any(|name| name == BUILT_IN_NAME) {
+            names.push(BUILT_IN_NAME.to_owned());
+        }
+        Ok(Some(names))
+    }
+
+    fn names(&self, key: &Key) -> Result<Option<Vec<String>>, ReadError> {
+        let names = self.view.node_children(key, self.bytes_left.get())?;
+        self.spend(names.as_ref().map_or(usize::MAX, |names| names.iter().map(|name| name.len() + 4).sum()));
+        Ok(names.map(|names| names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()))
+    }
+
+    fn descendants(&self, target: &Target, is_root: bool) -> Result<u64, ReadError> {
+        Ok(match target.built_in {
+            Some(built_in) => built_in.children().len() as u64,
+            None => self.view.node_descendants(&target.key)? + if is_root { BuiltIn::COUNT } else { 0 },
+        })
+    }
+}

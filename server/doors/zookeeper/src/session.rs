@@ -1,0 +1,146 @@
+//! A session is a claimed lease. Its id is the lease's id, and its password is the lease's secret.
+//!
+//! Invariants:
+//! - Only a read behind a barrier says that a session has expired. A member without a quorum closes the connection.
+//! - A resume raises the lease's holder before its first request. So no write of an older connection takes effect later.
+//! - Each request has a renewal that began at most [`RENEWAL_AGE_MAX`] before it, and the lease lasts that much longer than
+//!   the timeout. So a session never ends early, and a local read is never older than this.
+//! - Only a request renews the lease, and only `closeSession` revokes it.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::runtime::chance;
+use quorate_member::{Call, Freshness, RunResult, Weight, anyone, new_lease_id};
+use quorate_proto::LeaseId;
+use quorate_state::command::Command;
+use quorate_state::nodes::{Claim, LeaseClaim, LeaseSecret};
+use quorate_state::outcome::Done;
+use quorate_state::versions;
+use quorate_zookeeper_wire::{ConnectAnswer, ConnectRequest, PASSWORD_BYTES};
+use ring::digest::{SHA256, digest};
+use tokio::time::Instant;
+
+use crate::hangup::Hangup;
+use crate::watches::SessionWatches;
+
+/// The timeout that a client asks for is clamped to these.
+pub(crate) const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_mins(10);
+/// A busy session costs one renewal in this time.
+const RENEWAL_AGE_MAX: Duration = Duration::from_secs(1);
+
+pub(crate) struct Session {
+    claim: Claim,
+    timeout: Duration,
+    password: Bytes,
+    /// The grant or the resume, until it is sent. With access control, it waits for the login.
+    unsent: Option<LeaseClaim>,
+    /// When the last renewal began.
+    renewed_at: Option<Instant>,
+}
+
+impl Session {
+    /// The session that a handshake asks for. Nothing is written yet. `None`: it has expired, or the password is wrong.
+    pub async fn find(call: &Call, request: &ConnectRequest) -> Result<Option<Self>, Hangup> {
+        if *call.member().contact_lost().borrow() {
+            return Err(Hangup::Because("this member has no leader"));
+        }
+        let asked = Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0));
+        let timeout = asked.clamp(*TIMEOUTS.start(), *TIMEOUTS.end());
+        let lease = LeaseId::new(request.session_id);
+        let call = call.clone().until(Instant::now() + patience(timeout));
+        let read = call.read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, move |view, _| {
+            Ok((view.state_version(), lease.map(|lease| view.lease(lease)).transpose()?.flatten()))
+        });
+        let (state_version, record) = read.await?;
+        if state_version < versions::NODES {
+            return Err(Hangup::Because("not all members have been upgraded to state version 5"));
+        }
+        let Some(lease) = lease else { return Ok(Some(Self::new(timeout))) };
+        let (password, secret) = (Bytes::copy_from_slice(&request.password), secret_of(&request.password));
+        Ok(record.and_then(|record| {
+            let holder = record.claim.filter(|claim| claim.secret == secret)?.holder;
+            let timeout = Duration::from_millis(record.ttl_ms).saturating_sub(RENEWAL_AGE_MAX);
+            let unsent = Some(LeaseClaim::Resume { from: Claim { lease, holder }, secret });
+            Some(Self { claim: Claim { lease, holder: holder + 1 }, timeout, password, unsent, renewed_at: None })
+        }))
+    }
+
+    fn new(timeout: Duration) -> Self {
+        let (lease, password) = (new_lease_id(), Bytes::copy_from_slice(&chance::secret()[..PASSWORD_BYTES]));
+        let ttl_ms = u64::try_from((timeout + RENEWAL_AGE_MAX).as_millis()).unwrap_or(u64::MAX);
+        let unsent = Some(LeaseClaim::Grant { lease, ttl_ms, secret: secret_of(&password) });
+        Self { claim: Claim { lease, holder: Claim::FIRST_HOLDER }, timeout, password, unsent, renewed_at: None }
+    }
+
+    pub fn answer(&self, request: &ConnectRequest) -> ConnectAnswer {
+        let timeout_ms = i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX);
+        ConnectAnswer::accepted(request, timeout_ms, self.claim.lease.get(), self.password.clone())
+    }
+
+    pub fn claim(&self) -> Claim {
+        self.claim
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    pub fn patience(&self) -> Duration {
+        patience(self.timeout)
+    }
+
+    /// Whether this connection holds the lease.
+    pub fn is_taken(&self) -> bool {
+        self.unsent.is_none()
+    }
+
+    /// Whether the lease is still to be granted.
+    pub fn is_new(&self) -> bool {
+        matches!(self.unsent, Some(LeaseClaim::Grant { .. }))
+    }
+
+    /// Grants the lease, or takes it from its last connection.
+    pub async fn take(&mut self, call: &Call, watches: &mut SessionWatches<'_>) -> Result<(), Hangup> {
+        let Some(unsent) = self.unsent else { return Ok(()) };
+        watches.follow(self.claim);
+        let began = Instant::now();
+        let RunResult { result, at } = call.write_alone(Command::LeaseClaim(unsent), self.patience()).await;
+        match result?.done {
+            Done::LeaseClaim { holder } => self.claim.holder = holder,
+            _ => self.renewed_at = Some(began),
+        }
+        self.unsent = None;
+        watches.published(at).await?;
+        self.renew(call).await
+    }
+
+    pub fn needs_renewal(&self) -> bool {
+        self.renewed_at.is_none_or(|at| at.elapsed() >= RENEWAL_AGE_MAX)
+    }
+
+    /// Renews the lease, unless the last renewal is recent enough.
+    pub async fn renew(&mut self, call: &Call) -> Result<(), Hangup> {
+        if !self.needs_renewal() {
+            return Ok(());
+        }
+        let began = Instant::now();
+        if !call.clone().until(began + self.patience()).renew_after_barrier(self.claim.lease).await? {
+            return Err(Hangup::Because("the session is ending"));
+        }
+        self.renewed_at = Some(began);
+        Ok(())
+    }
+}
+
+/// How long a request waits for a quorum. Its client then has two thirds of the timeout to resume at another member.
+fn patience(timeout: Duration) -> Duration {
+    timeout / 3
+}
+
+fn secret_of(password: &[u8]) -> LeaseSecret {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, password).as_ref());
+    LeaseSecret(hash)
+}
