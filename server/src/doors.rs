@@ -4,11 +4,13 @@ use std::io;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use futures::future::join_all;
 use include_dir::{Dir, include_dir};
 use quorate_base::config::Config;
 use quorate_base::runtime::tasks::Task;
 use quorate_door_dns::Sockets;
 use quorate_door_grpc::GrpcDoor;
+use quorate_door_zookeeper::{SaslUsers, Settings, ZooKeeperDoor};
 use quorate_member::{MemberOwner, Port, PortThreads};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -25,21 +27,39 @@ pub(crate) struct BoundDoors {
     pub clients: TcpListener,
     metrics: Option<TcpListener>,
     dns: Option<Sockets>,
+    zookeeper: Option<(TcpListener, Settings)>,
 }
 
 pub(crate) struct Doors {
     pub clients: Port,
     metrics: Option<Port>,
     pub dns: Option<Port>,
+    pub zookeeper: Option<Port>,
+}
+
+/// Reads `zookeeper-sasl-file`. Without this setting, there are no users.
+pub(crate) fn sasl_users(config: &Config) -> Result<SaslUsers, StartError> {
+    let users = config.zookeeper_sasl_file.as_deref().map(SaslUsers::read).transpose();
+    Ok(users.map_err(|error| StartError::Failed(error.to_string()))?.unwrap_or_default())
 }
 
 impl BoundDoors {
-    pub fn bind(config: &Config, listen: impl Fn(&str) -> Result<TcpListener, StartError>) -> Result<Self, StartError> {
+    pub fn bind(
+        config: &Config,
+        sasl_users: SaslUsers,
+        listen: impl Fn(&str) -> Result<TcpListener, StartError>,
+    ) -> Result<Self, StartError> {
+        let zookeeper = |address: &str| -> Result<_, StartError> {
+            let listener = listen(address)?;
+            let port = listener.local_addr()?.port();
+            Ok((listener, Settings { root: config.zookeeper_root.clone(), sasl_users, port }))
+        };
         let dns = |address: &str| Sockets::bind(address).map_err(|error| StartError::listen(address, error));
         Ok(Self {
             clients: listen(&config.listen)?,
             dns: config.dns_listen.as_deref().map(dns).transpose()?,
-            metrics: config.metrics_listen.as_deref().map(listen).transpose()?,
+            metrics: config.metrics_listen.as_deref().map(&listen).transpose()?,
+            zookeeper: config.zookeeper_listen.as_deref().map(zookeeper).transpose()?,
         })
     }
 }
@@ -63,8 +83,15 @@ impl Doors {
         if let Some(metrics) = &metrics {
             tracing::info!(address = %metrics.address(), "serving probes and metrics");
         }
+        let open_zookeeper = |(listener, settings)| ZooKeeperDoor::open(member, listener, settings, threads.clone());
+        let zookeeper = bound.zookeeper.map(open_zookeeper).transpose()?;
+        if let Some(zookeeper) = &zookeeper {
+            let root = config.zookeeper_root.as_ref().map_or_else(|| "/".to_owned(), ToString::to_string);
+            tracing::info!(address = %zookeeper.address(), %root, "serving clients of ZooKeeper");
+        }
         let console = config.console.then_some(&CONSOLE);
-        Ok(Self { clients: GrpcDoor::open(member, bound.clients, &config.http, console, threads)?, metrics, dns })
+        let clients = GrpcDoor::open(member, bound.clients, &config.http, console, threads)?;
+        Ok(Self { clients, metrics, dns, zookeeper })
     }
 
     /// Answers the requests in flight. DNS goes on until the member has stopped.
@@ -72,6 +99,7 @@ impl Doors {
         if let Some(metrics) = &self.metrics {
             metrics.close(Instant::now() + DRAIN_TIMEOUT);
         }
-        self.clients.drain(DRAIN_TIMEOUT).await;
+        let ports = [&self.clients].into_iter().chain(&self.zookeeper);
+        join_all(ports.map(|port| port.drain(DRAIN_TIMEOUT))).await;
     }
 }

@@ -28,6 +28,7 @@ use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::store::state_dir::with_advice;
 use quorate_consensus::{Consensus, ConsensusStartError};
+use quorate_door_zookeeper::SaslUsers;
 use quorate_member::access::Meters;
 use quorate_member::access::sessions::SessionKey;
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
@@ -38,7 +39,7 @@ use quorate_state::versions::STATE_VERSION;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::doors::{BoundDoors, Doors};
+use crate::doors::{BoundDoors, Doors, sasl_users};
 
 /// A part that has failed reports its reason within this time.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,11 +87,12 @@ impl Server {
     /// `None`: the member has set its restored data aside, and must be opened again.
     async fn open_once(config: Config) -> Result<Option<Self>, StartError> {
         let mut tls = MemberTls::open(&config)?;
+        let sasl_users = sasl_users(&config)?;
         let tasks = Tasks::default();
         let meters = Meters::open(&config, Arc::clone(&tasks.metrics))?;
         check_new_member(&config)?;
         let data_dir = Arc::new(DataDir::open(&config.data_dir, &config.name)?);
-        let ports = Ports::bind(&config)?;
+        let ports = Ports::bind(&config, sasl_users)?;
         let peer_address = ports.peers.local_addr()?;
         tls.check_ports(ports.doors.clients.local_addr()?, peer_address);
 
@@ -146,9 +148,11 @@ impl Server {
         }))
     }
 
-    /// Makes those checks of [`Server::start`] that change nothing: of the certificates, and of a new member's addresses.
+    /// Makes those checks of [`Server::start`] that change nothing: of the certificates, of the users for SASL, and of a
+    /// new member's addresses.
     pub fn check(config: &Config) -> Result<(), StartError> {
         MemberTls::open(config)?;
+        sasl_users(config)?;
         check_new_member(config)
     }
 
@@ -170,6 +174,11 @@ impl Server {
     /// The address at which this member answers DNS queries, if `dns-listen` is set.
     pub fn dns_address(&self) -> Option<SocketAddr> {
         self.doors.dns.as_ref().map(Port::address)
+    }
+
+    /// The address at which this member serves clients of ZooKeeper, if `zookeeper-listen` is set.
+    pub fn zookeeper_address(&self) -> Option<SocketAddr> {
+        self.doors.zookeeper.as_ref().map(Port::address)
     }
 
     /// Consensus, for programs that embed a member and want to look inside.
@@ -268,11 +277,11 @@ struct Ports {
 }
 
 impl Ports {
-    fn bind(config: &Config) -> Result<Self, StartError> {
+    fn bind(config: &Config, sasl_users: SaslUsers) -> Result<Self, StartError> {
         let listen = |address: &str| {
             TcpListener::bind(&resolve(address)?[..]).map_err(|error| StartError::listen(address, error))
         };
-        Ok(Self { doors: BoundDoors::bind(config, listen)?, peers: listen(&config.peer_listen)? })
+        Ok(Self { doors: BoundDoors::bind(config, sasl_users, listen)?, peers: listen(&config.peer_listen)? })
     }
 }
 
