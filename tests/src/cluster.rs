@@ -18,6 +18,9 @@ use crate::process::{Process, binary};
 use crate::turn;
 use crate::wait::{PATIENCE, until};
 
+/// The ZooKeeper port serves once this state version is in force.
+const ZOOKEEPER_STATE_VERSION: u32 = 5;
+
 /// The addresses and the directory of a member, which may run or not.
 pub struct Place {
     pub name: String,
@@ -25,6 +28,8 @@ pub struct Place {
     pub peer: String,
     /// Where the member listens for members, if not at `peer`.
     pub peer_listen: Option<String>,
+    /// Where the member listens for ZooKeeper's clients, if at all.
+    pub zookeeper: Option<String>,
     pub data: PathBuf,
     /// The program of the member.
     pub program: PathBuf,
@@ -51,6 +56,15 @@ impl Cluster {
     pub async fn start_with(size: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::prepare(size, extra);
         cluster.run_all().await;
+        cluster
+    }
+
+    /// The same with a ZooKeeper port on each member. Waits until all these ports serve.
+    pub async fn start_with_zookeeper(size: usize, extra: &[&str]) -> Self {
+        let mut cluster = Self::prepare(size, extra);
+        cluster.places.iter_mut().for_each(Place::open_zookeeper_port);
+        cluster.run_all().await;
+        cluster.wait_for_zookeeper().await;
         cluster
     }
 
@@ -105,6 +119,27 @@ impl Cluster {
             if version >= 3 { Ok(()) } else { Err(version.to_string()) }
         })
         .await;
+    }
+
+    /// Waits until the ZooKeeper ports of all running members serve, which takes a moment after the cluster's start.
+    pub async fn wait_for_zookeeper(&self) {
+        for i in self.running() {
+            until("the state version of the ZooKeeper port", || async {
+                let version = self.status(i).await?.state_version;
+                if version >= ZOOKEEPER_STATE_VERSION { Ok(()) } else { Err(version.to_string()) }
+            })
+            .await;
+        }
+    }
+
+    /// `host:port` of the ZooKeeper port of member `i`.
+    pub fn zookeeper(&self, i: usize) -> &str {
+        self.places[i].zookeeper.as_deref().expect("the member has a ZooKeeper port")
+    }
+
+    /// The connect string for ZooKeeper's clients, with all members that have such a port.
+    pub fn connect_string(&self) -> String {
+        self.places.iter().filter_map(|place| place.zookeeper.as_deref()).collect::<Vec<_>>().join(",")
     }
 
     /// The directory of this cluster.
@@ -275,7 +310,13 @@ impl Place {
         let name = format!("n{}", i + 1);
         let data = dir.path().join(&name);
         let (client, peer) = (at(address, 2379), at(address, 2380));
-        Self { client, peer, peer_listen: None, name, data, program: binary(), namespace: None }
+        Self { client, peer, peer_listen: None, zookeeper: None, name, data, program: binary(), namespace: None }
+    }
+
+    /// Gives the member a ZooKeeper port on its client address, from its next start on.
+    pub fn open_zookeeper_port(&mut self) {
+        let (host, _) = self.client.rsplit_once(':').expect("an address with a port");
+        self.zookeeper = Some(format!("{host}:2181"));
     }
 
     /// The flags of this member that never change.
@@ -285,6 +326,9 @@ impl Place {
         match &self.peer_listen {
             Some(listen) => flags.extend(["--peer-listen", listen, "--peer-advertise", &self.peer]),
             None => flags.extend(["--peer-listen", &self.peer]),
+        }
+        if let Some(zookeeper) = &self.zookeeper {
+            flags.extend(["--zookeeper-listen", zookeeper]);
         }
         flags.into_iter().map(str::to_owned).collect()
     }

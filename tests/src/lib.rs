@@ -28,3 +28,4 @@ pub mod turn;
 pub mod wait;
 pub mod watchdog;
 pub mod web;
+pub mod zookeeper;

@@ -32,3 +32,4 @@ mod signals;
 mod single_member;
 mod slow_watchers;
 mod ways_back;
+mod zookeeper;

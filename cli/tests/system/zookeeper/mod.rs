@@ -1,0 +1,3 @@
+//! The ZooKeeper port, compared with ZooKeeper itself and used by ZooKeeper's clients.
+
+mod clients;
