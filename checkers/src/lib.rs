@@ -15,6 +15,7 @@
 //! | `rights.rs` | calls that succeed after their right was revoked, or fail while it is granted |
 //! | `directories.rs` | directories that do not match the keys |
 //! | `fencing.rs` | fenced writes that arrive late or get lost; only the tests of locks use it |
+//! | `zookeeper.rs` | replies, events and writes of sessions out of order, and early expiry; only the simulation uses it |
 //!
 //! Invariants:
 //! - A checker has no network, clock or task. The same history always gives the same [`Verdict`].
@@ -53,6 +54,7 @@ mod revisions;
 mod rights;
 mod search;
 mod watches;
+pub mod zookeeper;
 
 #[cfg(test)]
 mod generate;

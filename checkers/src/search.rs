@@ -28,7 +28,7 @@ const OPERATIONS_MAX: usize = 1_000;
 pub(crate) struct Searched {
     /// Groups of keys with a valid order.
     pub explained: usize,
-    /// Groups that were too large, took too long, hold lock keys, or have operations that need revisions.
+    /// Groups that were too large, took too long, hold lock keys or unrecorded keys, or need revisions.
     pub skipped: usize,
 }
 
@@ -39,6 +39,7 @@ pub(crate) fn check(history: &History) -> Result<Searched, Violation> {
     for group in groups(history) {
         let is_searched = group.operations.len() <= OPERATIONS_MAX
             && group.keys.is_disjoint(&contenders)
+            && !group.keys.iter().any(|key| history.is_unrecorded(key))
             && group.operations.iter().all(|operation| needs_no_revision(&operation.input));
         match is_searched.then(|| Search::new(&group).run()) {
             Some(Found::Explained) => searched.explained += 1,
