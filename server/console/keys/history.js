@@ -16,6 +16,12 @@ import { diffView } from "./diff.js";
 const PAGE_SIZE = 10;
 const LOSES_LEASE = "This version had a lease. The restored key has none, so it stays until you delete it.";
 
+/**
+ * The first version of an imported node may have any number.
+ * @param {KeyValue} kv
+ */
+const isFirst = (kv) => kv.create_revision === kv.mod_revision;
+
 export class HistoryPanel {
   element = h("div");
   /** @type {{ versions: Version[], more: boolean, compact_revision: number }} */
@@ -60,7 +66,7 @@ export class HistoryPanel {
     /** @type {import('../lib/widgets.js').Column<Version>[]} */
     const columns = [
       { title: "Revision", cell: ({ kv }) => kv.mod_revision },
-      { title: "Change", cell: ({ kv, deleted }) => (deleted ? "Deleted" : kv.version === 1 ? "Created" : "Changed") },
+      { title: "Change", cell: ({ kv, deleted }) => (deleted ? "Deleted" : isFirst(kv) ? "Created" : "Changed") },
       { title: "When", class: "nowrap", cell: ({ kv }) => timeAgo(kv.modified_unix_ms) },
       { title: "Size", class: "num wide-only", cell: (version) => (version.deleted ? "–" : size(version.value_bytes)) },
       { title: "Actions", class: "num", hideTitle: true, cell: (version) => this.#action(version) },
@@ -72,7 +78,7 @@ export class HistoryPanel {
         table({ label: "History", columns, rows: versions, key: ({ kv }) => kv.mod_revision }),
         this.#pager.controls({ shown: versions.length, next: more ? oldest?.kv.mod_revision : null }),
         !more &&
-          oldest?.kv.version !== 1 &&
+          !(oldest && isFirst(oldest.kv)) &&
           compacted > 0 &&
           h("p", { class: "pager muted" }, `Older versions were compacted at revision ${compacted}.`),
       ),
