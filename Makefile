@@ -23,7 +23,7 @@ help:
 	@echo "make test-console  lint the web console, and drive it in Chromium; a part of test-slow"
 	@echo "make screenshots  renew the pictures of the console in docs/pictures"
 	@echo "make bench-console  compare the first page of a large directory with that of a small one"
-	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd"
+	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd and with ZooKeeper"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
@@ -36,7 +36,7 @@ help:
 	@echo "make release build the optimised binary, $(RELEASE)"
 	@echo "make release-tuned  the same with less CPU for each request; it takes twice as long, and needs llvm-profdata"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
-	@echo "make bench   compare with etcd on this machine (QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
+	@echo "make bench   compare with etcd and ZooKeeper (AGAINST=zookeeper, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
 
 setup:
@@ -126,7 +126,7 @@ foreign:
 
 SEEDS ?= 1000
 differential: build foreign
-	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does
+	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does
 
 SECONDS ?= 60
 fuzz: setup
@@ -175,6 +175,7 @@ release-tuned: setup
 package: release
 	scripts/package $(RELEASE) $(CARGO_TARGET_DIR)/package
 
+bench: export AGAINST := $(AGAINST)
 bench: export QUICK := $(QUICK)
 bench: export WORKS := $(WORKS)
 bench: export SECURED := $(SECURED)

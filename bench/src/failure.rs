@@ -1,12 +1,12 @@
 //! The errors that end a run.
 //!
 //! Invariants:
-//! - A work with an error has no figures, and ends the run.
+//! - A work that returns an error has no figures, and ends the run.
 
 use std::fmt::Display;
 
 /// What failed, or an unexpected answer or state that makes the measurement invalid.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);
 

@@ -1,7 +1,7 @@
 //! The measured figures, their units, and their statistics.
 //!
 //! Invariants:
-//! - The table shows the median of all rounds. `results.json` has every round.
+//! - The table shows the median of all rounds, but the sum of their errors. The JSON file has every round.
 //! - A percentile is a latency that was measured, not an interpolated value.
 
 use std::collections::BTreeMap;
@@ -30,12 +30,18 @@ pub enum Metric {
     P99Kept,
     /// Longest time without an acknowledged write, in ms.
     Pause,
+    /// Time from the kill of the leader to the next acknowledged write, in ms.
+    NextWrite,
     /// Time from the start of a process to its first linearizable answer, in ms.
     RestartTime,
     /// Resident memory of one member, in MB.
     MemberMemory,
     /// Resident memory of all three members, in MB. For the work with many leases, only the growth.
     Memory,
+    /// Reachable objects in the JVMs of all three members, in MB.
+    LiveHeap,
+    /// Failed operations.
+    Errors,
     Elections,
     /// Share of the leases that had ended at the end of the window.
     Ended,
@@ -52,9 +58,12 @@ impl Metric {
             Self::RateKept => "rate, × before",
             Self::P99Kept => "p99, × before",
             Self::Pause => "longest pause, ms",
+            Self::NextWrite => "to the next write, ms",
             Self::RestartTime => "to the first answer, ms",
             Self::MemberMemory => "resident, one member, MB",
             Self::Memory => "resident, three members, MB",
+            Self::LiveHeap => "live heap, three members, MB",
+            Self::Errors => "errors, all rounds",
             Self::Elections => "during load",
             Self::Ended => "share ended in the window",
         }
@@ -74,10 +83,18 @@ impl Row {
         self.values.get(&subject).and_then(|values| median(values))
     }
 
-    /// A subject's median as a multiple of etcd's.
+    /// The value for the table. A median would hide the errors of a single round.
+    pub fn summary(&self, subject: Subject) -> Option<f64> {
+        match self.metric {
+            Metric::Errors => self.values.get(&subject).map(|values| values.iter().sum()),
+            _ => self.median(subject),
+        }
+    }
+
+    /// A subject's value as a multiple of the peer's.
     pub fn ratio(&self, subject: Subject) -> Option<f64> {
-        let peer = self.median(Subject::Peer)?;
-        let own = self.median(subject)?;
+        let peer = self.summary(Subject::Peer)?;
+        let own = self.summary(subject)?;
         (peer > 0.0).then(|| own / peer)
     }
 }
@@ -113,6 +130,15 @@ impl Figures {
         }
         let cpu = window.cpu.as_secs_f64() * 1e6 / float(window.operations);
         self.add(work, Metric::Cpu, subject, cpu);
+    }
+
+    /// Adds the number of errors in a window, and prints one of them.
+    pub fn add_errors(&mut self, work: &str, subject: Subject, window: &Window) {
+        let count = window.errors.len();
+        if let Some(error) = window.errors.first() {
+            eprintln!("bench: {work}: {count} errors of {subject:?}, such as: {error}");
+        }
+        self.add(work, Metric::Errors, subject, float(count as u64));
     }
 
     /// Adds two windows under their names, and compares the rate and the p99 of the second with those of the first.
@@ -205,7 +231,7 @@ mod tests {
     fn a_window_becomes_four_figures() {
         let latencies = (1..=100).map(Duration::from_millis).rev().collect();
         let (elapsed, cpu) = (Duration::from_secs(2), Duration::from_millis(10));
-        let mut window = Window { operations: 100, elapsed, cpu, latencies };
+        let mut window = Window { operations: 100, elapsed, cpu, latencies, errors: Vec::new() };
         let mut figures = Figures::default();
         figures.add_window("put-1", Subject::Peer, &mut window);
         let median = |metric| figures.row("put-1", metric).unwrap().median(Subject::Peer).unwrap();
@@ -213,6 +239,15 @@ mod tests {
         for (seen, expected) in seen.iter().zip([50.0, 50.0, 99.0, 100.0]) {
             assert!((seen - expected).abs() < 1e-9, "{seen} is not {expected}");
         }
+    }
+
+    #[test]
+    fn the_errors_of_a_single_round_are_shown() {
+        let mut figures = Figures::default();
+        for errors in [0.0, 7.0, 0.0] {
+            figures.add("x", Metric::Errors, Subject::Peer, errors);
+        }
+        assert_eq!(figures.rows()[0].summary(Subject::Peer), Some(7.0));
     }
 
     #[test]
@@ -224,6 +259,6 @@ mod tests {
         }
         let row = figures.row("x", Metric::Rate).unwrap();
         assert_eq!(row.ratio(Subject::QuorateNative), Some(2.0));
-        assert_eq!(row.ratio(Subject::QuorateEtcdWire), None);
+        assert_eq!(row.ratio(Subject::QuorateSameClient), None);
     }
 }

@@ -17,7 +17,7 @@ use crate::plan::{FILL_CALLERS, FILL_TXN_KEYS, HISTORY_CALLERS, KEYS};
 use crate::wire::Connection;
 
 /// A round number for the random values that no measured round uses.
-const FILL_ROUND: usize = 1 << 20;
+pub const FILL_ROUND: usize = 1 << 20;
 
 /// Writes the keys with these numbers.
 pub async fn fill(connections: &[Connection], keys: Range<u64>) -> Result<()> {

@@ -10,9 +10,22 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::plan::{SEED, VALUE_BYTES};
 
-/// Key number `n` of the keys that exist from the start. Each directory has 1000 of them.
+/// Keys in each directory.
+pub const DIRECTORY_KEYS: u64 = 1_000;
+
+/// Key number `n` of the keys that exist from the start.
 pub fn key(n: u64) -> Bytes {
-    Bytes::from(format!("/bench/keys/{:05}/{n:08}", n / 1_000))
+    Bytes::from(path(n))
+}
+
+/// The same key as the path of a node.
+pub fn path(n: u64) -> String {
+    format!("/bench/keys/{:05}/{n:08}", n / DIRECTORY_KEYS)
+}
+
+/// The parent of that node.
+pub fn directory(n: u64) -> String {
+    format!("/bench/keys/{:05}", n / DIRECTORY_KEYS)
 }
 
 /// A key that every store has.

@@ -4,7 +4,7 @@
 //! - An operation counts if it ends within the window.
 //! - The CPU time of the members is read at the beginning and at the end of the window.
 //! - Each caller has one operation in flight, and uses all connections in turn. So every member gets an equal share.
-//! - The first failure of a caller ends the run.
+//! - A caller that returns an error ends the run. A caller that goes on after an error must count it with [`Caller::failed`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
-use crate::failure::{Result, call, wrong};
+use crate::failure::{Failure, Result, call, wrong};
 use crate::keys::random;
 use crate::plan::PATIENCE;
 use crate::stage::Pool;
@@ -24,22 +24,23 @@ use crate::wire::Connection;
 
 /// One caller of a work. The work is an async function: it prepares, begins an operation with each
 /// [`next_turn`](Self::next_turn), and returns the caller.
-pub struct Caller {
+pub struct Caller<C = Connection> {
     pub round: usize,
     pub number: usize,
-    pool: Pool,
+    pool: Pool<C>,
     turn: usize,
     phase: Arc<AtomicU8>,
     /// Dropped when the first operation begins.
     preparing: Option<mpsc::Sender<()>>,
-    /// When the current operation began.
-    begun: Instant,
+    /// When the current operation began. `None`: there is none, or it has failed.
+    begun: Option<Instant>,
     latencies: Vec<Duration>,
+    errors: Vec<Failure>,
 }
 
-impl Caller {
-    /// The connection for preparations.
-    pub fn connection(&self) -> &Connection {
+impl<C> Caller<C> {
+    /// The caller's own connection, for preparations and for protocols with sessions.
+    pub fn connection(&self) -> &C {
         &self.pool.connections[self.number % self.pool.connections.len()]
     }
 
@@ -48,18 +49,23 @@ impl Caller {
         random(self.round, self.number)
     }
 
+    /// Counts the current operation as an error instead of an operation, also outside the window.
+    pub fn failed(&mut self, failure: Failure) {
+        self.errors.push(failure);
+        self.begun = None;
+    }
+
     /// Ends the current operation, and returns the connection for the next one. `None`: the window is over.
-    pub fn next_turn(&mut self) -> Option<&Connection> {
-        // The window begins after all callers are prepared, so the first turn never counts as the end of an operation.
+    pub fn next_turn(&mut self) -> Option<&C> {
         let phase = self.phase.load(Ordering::Acquire);
         self.preparing = None;
         match phase {
             WARM_UP => {}
-            MEASURED => self.latencies.push(self.begun.elapsed()),
+            MEASURED => self.latencies.extend(self.begun.map(|begun| begun.elapsed())),
             _ => return None,
         }
         self.turn += 1;
-        self.begun = Instant::now();
+        self.begun = Some(Instant::now());
         Some(&self.pool.connections[self.turn % self.pool.connections.len()])
     }
 }
@@ -72,6 +78,8 @@ pub struct Window {
     pub cpu: Duration,
     /// The latency of each operation. For watches, of each write until it has reached all watchers.
     pub latencies: Vec<Duration>,
+    /// Failed operations, including those of the warm-up.
+    pub errors: Vec<Failure>,
 }
 
 const WARM_UP: u8 = 0;
@@ -79,12 +87,12 @@ const MEASURED: u8 = 1;
 const OVER: u8 = 2;
 
 /// Runs `count` callers of a work for the warm-up and the measured time.
-pub async fn run<F: Future<Output = Result<Caller>> + Send + 'static>(
-    pool: &Pool,
+pub async fn run<C: Clone + Send + Sync + 'static, F: Future<Output = Result<Caller<C>>> + Send + 'static>(
+    pool: &Pool<C>,
     cluster: &Cluster,
     round: usize,
     count: usize,
-    work: impl Fn(Caller) -> F,
+    work: impl Fn(Caller<C>) -> F,
     warm_up: Duration,
     measured: Duration,
 ) -> Result<Window> {
@@ -99,8 +107,9 @@ pub async fn run<F: Future<Output = Result<Caller>> + Send + 'static>(
             turn: number,
             phase: Arc::clone(&phase),
             preparing: Some(preparing.clone()),
-            begun: Instant::now(),
+            begun: None,
             latencies: Vec::new(),
+            errors: Vec::new(),
         }));
     }
     drop(preparing);
@@ -117,14 +126,17 @@ pub async fn run<F: Future<Output = Result<Caller>> + Send + 'static>(
     let mut window = Window { elapsed, cpu, ..Window::default() };
     let ended = async {
         while let Some(ended) = running.join_next().await {
-            window.latencies.extend(ended.map_err(call("running a caller"))??.latencies);
+            let caller = ended.map_err(call("running a caller"))??;
+            window.latencies.extend(caller.latencies);
+            window.errors.extend(caller.errors);
         }
         Ok(())
     };
     with_timeout(ended).await?;
     window.operations = window.latencies.len() as u64;
     if window.operations == 0 {
-        return wrong("no operation ended within the window");
+        let cause = window.errors.first().map(|error| format!(": {error}")).unwrap_or_default();
+        return wrong(format!("no operation ended within the window{cause}"));
     }
     Ok(window)
 }

@@ -1,13 +1,16 @@
-//! Compares Quorate with etcd on this machine: three members of each, the same load, and a table of ratios.
+//! Compares Quorate with etcd and ZooKeeper on this machine: three members of each, the same load, and a table of ratios.
 //!
-//! A run starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
+//! A comparison starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
 //! callers in a closed loop, and reads the CPU time and memory of the members from /proc. A measured workload is called a
-//! work: `works/` has their code, `plan.rs` all numbers that define them, and `targets.rs` the targets.
+//! work. `works/` has those for etcd and `zookeeper/` those for ZooKeeper. `plan.rs` has all numbers that define them, and
+//! `targets.rs` the targets.
 //!
 //! Invariants:
 //! - An error ends the run. Its table names the error, and has the figures of all works that were complete before.
+//!   Only a failed operation of a ZooKeeper session is counted instead, because these clients reconnect and go on.
 
 mod cluster;
+mod comparison;
 mod failure;
 mod figures;
 mod fill;
@@ -19,6 +22,7 @@ mod stage;
 mod targets;
 mod wire;
 mod works;
+mod zookeeper;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -27,6 +31,7 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::Paths;
+use crate::comparison::Comparison;
 use crate::failure::{Result, io, wrong};
 use crate::figures::Figures;
 use crate::report::Report;
@@ -39,7 +44,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Threads of the load generator, which shares two cores with the members.
 const THREADS: usize = 2;
 
-/// Compares Quorate with etcd on this machine
+/// Compares Quorate with etcd and ZooKeeper on this machine
 #[derive(Debug, Parser)]
 struct Args {
     /// The quorate binary
@@ -48,19 +53,25 @@ struct Args {
     /// The etcd binary
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     peer: PathBuf,
+    /// Directory with the jars of ZooKeeper's server, as scripts/foreign-clients installs them
+    #[arg(long, value_name = "DIR", default_value = "target/foreign-clients/zookeeper/lib")]
+    zookeeper_jars: PathBuf,
+    /// Compare with these systems, one after the other, separated by commas
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper")]
+    against: Vec<Comparison>,
     /// Run only these works, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     works: Vec<String>,
-    /// Measure only these systems and clients, separated by commas; without etcd there are no ratios
+    /// Measure only these systems and clients, separated by commas; without the peer there are no ratios
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     subjects: Vec<Subject>,
     /// Compare Quorate with TLS and users with Quorate without them, both on etcd's wire, instead of with etcd
-    #[arg(long, conflicts_with = "subjects")]
+    #[arg(long, conflicts_with_all = ["subjects", "against"])]
     secured: bool,
     /// Use short windows and small stores, as a test of the bench; the figures mean little
     #[arg(long)]
     quick: bool,
-    /// Directory for results.md and results.json
+    /// Directory for the results, as Markdown and JSON
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Directory for the data of the members, on a disk
@@ -80,20 +91,25 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<()> {
     let plan = if args.quick { plan::QUICK } else { plan::FULL };
-    let subjects = if args.secured { vec![Subject::Peer, Subject::QuorateEtcdWire] } else { args.subjects };
-    let selection = Selection::new(&args.works, subjects)?;
-    let paths = Paths { peer: Some(args.peer).filter(|_| !args.secured), quorate: args.quorate, data: args.data };
+    let subjects = if args.secured { vec![Subject::Peer, Subject::QuorateSameClient] } else { args.subjects };
+    let comparisons = if args.secured { vec![Comparison::Secured] } else { args.against };
+    let selection = Selection::new(&comparisons, &args.works, subjects)?;
+    let peer = Some(args.peer).filter(|_| !args.secured);
+    let paths = Paths { peer, quorate: args.quorate, zookeeper_jars: args.zookeeper_jars, data: args.data };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
-    let mut figures = Figures::default();
-    let works = works::run(&paths, &plan, &selection, &mut figures);
-    let result = runtime.map_err(io("cannot start"))?.block_on(unless_stopped(works));
-    if !figures.rows().is_empty() {
-        let report = Report::new(&paths, plan, figures, result.as_ref().err())?;
-        println!("{}", report.table());
-        report.write(&args.out)?;
-        println!("Written to {}.", args.out.display());
+    let runtime = runtime.map_err(io("cannot start"))?;
+    for comparison in comparisons {
+        let mut figures = Figures::default();
+        let result = runtime.block_on(unless_stopped(comparison.run(&paths, &plan, &selection, &mut figures)));
+        if !figures.rows().is_empty() {
+            let report = Report::new(comparison, &paths, plan, figures, result.as_ref().err())?;
+            println!("{}", report.table());
+            report.write(&args.out)?;
+            println!("Written to {}.", args.out.display());
+        }
+        result?;
     }
-    result
+    Ok(())
 }
 
 /// Ends at SIGINT and SIGTERM, so that the members are killed and their data is removed.

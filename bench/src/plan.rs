@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The numbers are the same for both systems and all clients.
-//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases and keys than `FULL`. Nothing else differs.
+//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases, keys and nodes than `FULL`. Nothing else differs.
 
 use std::time::Duration;
 
@@ -67,6 +67,12 @@ pub const SETTLING_PATIENCE: Duration = Duration::from_mins(5);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// By default, etcd refuses writes when its store has 2 GiB. All its other settings keep their defaults.
 pub const PEER_QUOTA_BYTES: u64 = 8 << 30;
+/// The largest heap of a ZooKeeper member, as `zkServer.sh` sets it by default. A million nodes fit.
+pub const ZOOKEEPER_HEAP_MIB: u64 = 1_000;
+/// The timeout of each ZooKeeper session. No session ends while it waits for the round of the other system.
+pub const SESSION_TIMEOUT_MS: i32 = 30_000;
+/// Sessions that connect at the same time. ZooKeeper's listen queue has room for 50.
+pub const SESSIONS_OPENING: usize = 48;
 
 /// The numbers that differ between a full and a quick run.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
@@ -96,6 +102,11 @@ pub struct Plan {
     /// Keys in the store of the restart work.
     pub restart_keys: u64,
     pub restarts: usize,
+    /// Before its first measurement, ZooKeeper runs writes and reads this many times, so that the JVM compiles them.
+    /// Quorate runs them once.
+    pub jvm_passes: usize,
+    /// Nodes in the tree when the memory of ZooKeeper and Quorate is compared.
+    pub nodes: u64,
 }
 
 /// `make bench`.
@@ -113,6 +124,8 @@ pub const FULL: Plan = Plan {
     kills: 5,
     restart_keys: 2_000_000,
     restarts: 3,
+    jvm_passes: 5,
+    nodes: 1_000_000,
 };
 
 /// `make bench QUICK=1`.
@@ -130,4 +143,6 @@ pub const QUICK: Plan = Plan {
     kills: 1,
     restart_keys: 50_000,
     restarts: 1,
+    jvm_passes: 1,
+    nodes: 20_000,
 };

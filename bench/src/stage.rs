@@ -22,19 +22,20 @@ use crate::wire::Connection;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
-    /// etcd, with the client of its API. In a run with `--secured`, it is Quorate without TLS and users.
+    /// The other system, with the client of its API. In a run with `--secured`, it is Quorate without TLS and users.
     Peer,
-    /// Quorate's etcd API, with the same client.
-    QuorateEtcdWire,
+    /// Quorate, with the same client.
+    #[value(alias = "quorate-etcd-wire")]
+    QuorateSameClient,
     /// Quorate with its own client library.
     QuorateNative,
 }
 
 /// The connections of one client to one cluster, in the order of the members: 0, 1, 2, 0, 1, 2.
 #[derive(Clone)]
-pub struct Pool {
+pub struct Pool<C = Connection> {
     pub subject: Subject,
-    pub connections: Arc<[Connection]>,
+    pub connections: Arc<[C]>,
 }
 
 pub struct Stage {
@@ -69,7 +70,7 @@ impl Stage {
                 fill::fill(&connections, 0..KEYS).await?;
             }
         }
-        for subject in [Subject::Peer, Subject::QuorateEtcdWire, Subject::QuorateNative] {
+        for subject in [Subject::Peer, Subject::QuorateSameClient, Subject::QuorateNative] {
             let pool = stage.pool(subject).await?;
             stage.pools.push(pool);
         }

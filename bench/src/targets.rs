@@ -1,33 +1,36 @@
-//! Quorate's targets on two cores. One rule covers most works: Quorate is ahead of etcd.
+//! Quorate's targets on two cores. One rule covers most works: Quorate is ahead of the peer.
 //!
 //! Invariants:
-//! - The client of etcd's API decides, because both systems have it. Quorate's own client decides where only it ran.
+//! - The client of the peer's API decides, because both systems have it. Quorate's own client decides where only it ran.
 
+use crate::comparison::Comparison;
 use crate::figures::{Metric, Row};
 use crate::stage::Subject;
 use crate::works::{DISTANT_GET, DISTANT_PUT};
 
-/// A bound for the ratio of Quorate's median to etcd's.
+/// A bound for the ratio of Quorate's median to the peer's.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Target {
-    /// Ahead of etcd, where more is better.
+    /// Ahead of the peer, where more is better.
     Above,
-    /// Ahead of etcd, where less is better.
+    /// Ahead of the peer, where less is better.
     Below,
     AtLeast(f64),
     AtMost(f64),
 }
 
-/// The target of a row. `secured`: of a run that compares Quorate with TLS and users with Quorate without them.
-pub fn of(row: &Row, secured: bool) -> Option<Target> {
-    match (row.work.as_str(), row.metric, secured) {
+pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
+    use Comparison::{Etcd, Secured, ZooKeeper};
+    match (row.work.as_str(), row.metric, comparison) {
         // Both systems need one round trip for a write, so Quorate cannot be ahead.
-        (DISTANT_PUT, Metric::Rate, false) => Some(Target::AtLeast(0.95)),
-        (DISTANT_GET, Metric::Rate, false) => Some(Target::AtLeast(1.4)),
-        (_, Metric::Rate, false) => Some(Target::Above),
-        (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, false) => Some(Target::Below),
-        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, true) => Some(Target::AtLeast(0.8)),
-        ("get-64" | "get-512", Metric::Cpu, true) => Some(Target::AtMost(1.4)),
+        (DISTANT_PUT, Metric::Rate, Etcd) => Some(Target::AtLeast(0.95)),
+        (DISTANT_GET, Metric::Rate, Etcd) => Some(Target::AtLeast(1.4)),
+        (_, Metric::Rate, Etcd) => Some(Target::Above),
+        (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, Etcd) => Some(Target::Below),
+        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, Secured) => Some(Target::AtLeast(0.8)),
+        ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
+        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, ZooKeeper) => Some(Target::AtLeast(1.5)),
+        (_, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
         _ => None,
     }
 }
@@ -35,7 +38,7 @@ pub fn of(row: &Row, secured: bool) -> Option<Target> {
 impl Target {
     /// `None` if a figure was not measured.
     pub fn is_met(self, row: &Row) -> Option<bool> {
-        let ratio = row.ratio(Subject::QuorateEtcdWire).or_else(|| row.ratio(Subject::QuorateNative))?;
+        let ratio = row.ratio(Subject::QuorateSameClient).or_else(|| row.ratio(Subject::QuorateNative))?;
         Some(match self {
             Self::Above => ratio > 1.0,
             Self::Below => ratio < 1.0,
@@ -65,10 +68,10 @@ mod tests {
         figures.add(work, metric, Subject::Peer, 100.0);
         figures.add(work, metric, Subject::QuorateNative, own_client);
         if let Some(value) = same_wire {
-            figures.add(work, metric, Subject::QuorateEtcdWire, value);
+            figures.add(work, metric, Subject::QuorateSameClient, value);
         }
         let row = &figures.rows()[0];
-        of(row, false)?.is_met(row)
+        of(row, Comparison::Etcd)?.is_met(row)
     }
 
     #[test]

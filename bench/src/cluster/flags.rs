@@ -3,11 +3,13 @@
 //! Invariants:
 //! - All other settings keep their defaults, including fsync.
 
-use super::{Member, System, secure};
+use std::path::Path;
+
+use super::{Member, System, secure, zookeeper};
 use crate::plan::PEER_QUOTA_BYTES;
 
 /// The arguments of member `i`.
-pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
+pub fn of(system: System, zookeeper_jars: &Path, members: &[Member], i: usize) -> Vec<String> {
     let member = &members[i];
     let (client, peer, data) = (member.client_address(), member.peer_address(), member.data.display());
     let listen = member.peer_listen_address();
@@ -26,7 +28,8 @@ pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
             "--initial-cluster-state=new".to_owned(),
             format!("--quota-backend-bytes={PEER_QUOTA_BYTES}"),
         ]),
-        System::Quorate | System::Secured => {
+        System::ZooKeeper => return zookeeper::arguments(zookeeper_jars, member),
+        System::Quorate | System::Secured | System::QuorateForZooKeeper => {
             arguments.insert(0, "serve".to_owned());
             arguments.extend([
                 format!("--listen={client}"),
@@ -38,6 +41,9 @@ pub fn of(system: System, members: &[Member], i: usize) -> Vec<String> {
     }
     if system == System::Secured {
         arguments.push(secure::argument(member));
+    }
+    if system == System::QuorateForZooKeeper {
+        arguments.push(format!("--zookeeper-listen={}", member.zookeeper_address()));
     }
     arguments
 }

@@ -1,4 +1,4 @@
-//! A cluster of three local processes, of either system.
+//! A cluster of three local processes, of any system.
 //!
 //! Invariants:
 //! - Each member has its own loopback address and its own directory, and keeps both when it restarts.
@@ -8,6 +8,7 @@ mod flags;
 pub mod proc;
 mod process;
 mod secure;
+pub mod zookeeper;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
@@ -32,6 +33,9 @@ pub enum System {
     Quorate,
     /// Quorate with TLS and users.
     Secured,
+    ZooKeeper,
+    /// Quorate with a port for ZooKeeper's clients.
+    QuorateForZooKeeper,
 }
 
 #[derive(Debug, Clone)]
@@ -40,6 +44,8 @@ pub struct Paths {
     pub peer: Option<PathBuf>,
     /// The `quorate` binary.
     pub quorate: PathBuf,
+    /// The directory with the jars of ZooKeeper's server.
+    pub zookeeper_jars: PathBuf,
     /// The directory for the data of all clusters.
     pub data: PathBuf,
 }
@@ -56,6 +62,7 @@ pub struct Member {
 pub struct Cluster {
     system: System,
     program: PathBuf,
+    zookeeper_jars: PathBuf,
     members: Vec<Member>,
     /// How clients connect. `None`: with plain text.
     pub tls: Option<Tls>,
@@ -65,6 +72,10 @@ pub struct Cluster {
 impl Member {
     pub fn client_address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, 2379)
+    }
+
+    pub fn zookeeper_address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address, 2181)
     }
 
     fn peer_address(&self) -> SocketAddrV4 {
@@ -118,10 +129,17 @@ impl Cluster {
                 member.move_away(round_trip).await?;
             }
         }
-        let program = paths.peer.as_ref().filter(|_| system == System::Peer).unwrap_or(&paths.quorate).clone();
+        let program = match (system, &paths.peer) {
+            (System::Peer, Some(etcd)) => etcd.clone(),
+            (System::ZooKeeper, _) => zookeeper::JAVA.into(),
+            _ => paths.quorate.clone(),
+        };
+        if system == System::ZooKeeper {
+            (0..MEMBERS).try_for_each(|i| zookeeper::configure(&members, i))?;
+        }
         let is_secured = system == System::Secured;
         let tls = is_secured.then(|| secure::make_certificates(&program, dir.path(), &members)).transpose()?;
-        let mut cluster = Self { system, program, members, tls, dir };
+        let mut cluster = Self { system, program, zookeeper_jars: paths.zookeeper_jars.clone(), members, tls, dir };
         for i in 0..MEMBERS {
             cluster.run(i)?;
         }
@@ -139,7 +157,7 @@ impl Cluster {
 
     /// Starts or restarts member `i`.
     pub fn run(&mut self, i: usize) -> Result<()> {
-        let arguments = flags::of(self.system, &self.members, i);
+        let arguments = flags::of(self.system, &self.zookeeper_jars, &self.members, i);
         let output = self.dir.path().join(format!("{}.log", self.members[i].name));
         self.members[i].process = Some(Process::start(&self.program, &arguments, &output)?);
         Ok(())
@@ -174,6 +192,12 @@ impl Cluster {
         self.members[i].process.as_ref().map_or(Ok(0), |process| proc::resident_bytes(process.id()))
     }
 
+    /// The live heap of all members, if they run in a JVM. This forces a full garbage collection.
+    pub fn live_heap_bytes(&self) -> Result<Option<u64>> {
+        let sum = || self.running().map(|process| zookeeper::live_heap_bytes(process.id())).sum();
+        (self.system == System::ZooKeeper).then(sum).transpose()
+    }
+
     /// Waits until all running members know the same running leader, and returns its index.
     pub async fn wait_for_leader(&mut self) -> Result<usize> {
         let deadline = Instant::now() + PATIENCE;
@@ -197,6 +221,11 @@ impl Cluster {
         let mut found = None;
         let mut leaders = Vec::new();
         for (i, member) in self.members.iter().enumerate().filter(|(_, member)| member.process.is_some()) {
+            if self.system == System::ZooKeeper {
+                // A member has a role only while it leads, or follows the leader.
+                found = zookeeper::role(member.zookeeper_address()).await?.is_leader.then_some(i).or(found);
+                continue;
+            }
             let status = wire::status(member.client_address(), self.tls.as_ref()).await?;
             if status.leader != 0 && status.leader == status.member {
                 found = Some(i);
@@ -206,11 +235,14 @@ impl Cluster {
         Ok(found.filter(|_| leaders.iter().all(|leader| *leader == leaders[0])))
     }
 
-    /// The highest Raft term among the members.
+    /// The highest Raft term, or ZooKeeper's epoch, among the members.
     pub async fn term(&self) -> Result<u64> {
         let mut term = 0;
         for member in &self.members {
-            term = term.max(wire::status(member.client_address(), self.tls.as_ref()).await?.term);
+            term = term.max(match self.system {
+                System::ZooKeeper => zookeeper::role(member.zookeeper_address()).await?.epoch,
+                _ => wire::status(member.client_address(), self.tls.as_ref()).await?.term,
+            });
         }
         Ok(term)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The process is killed when its handle is dropped.
-//! - The process gets no `ETCD_*` or `QUORATE_*` variables, so that only its arguments configure it.
+//! - The process gets no `ETCD_*`, `QUORATE_*` or Java options from the environment, so that only its arguments configure it.
 
 use std::fs::File;
 use std::path::Path;
@@ -11,6 +11,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::failure::{Result, io, wrong};
+
+const JAVA_OPTIONS: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
 
 pub struct Process(Child);
 
@@ -22,7 +24,7 @@ impl Process {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
-            if text.starts_with("ETCD_") || text.starts_with("QUORATE_") {
+            if text.starts_with("ETCD_") || text.starts_with("QUORATE_") || JAVA_OPTIONS.contains(&&*text) {
                 command.env_remove(&name);
             }
         }

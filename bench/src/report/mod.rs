@@ -1,4 +1,4 @@
-//! The results of a run: a table, and a JSON document with every round.
+//! The results of a comparison: a table, and a JSON document with every round.
 //!
 //! Invariants:
 //! - Both show the same figures, which are rounded only for display.
@@ -10,7 +10,8 @@ use std::process::Command;
 
 use serde::Serialize;
 
-use crate::cluster::{Paths, proc};
+use crate::cluster::{Paths, proc, zookeeper};
+use crate::comparison::Comparison;
 use crate::failure::{Failure, Result, io};
 use crate::figures::Figures;
 use crate::plan::{self, Plan};
@@ -20,11 +21,11 @@ pub struct Report {
     machine: String,
     peer: String,
     quorate: String,
-    /// Quorate with TLS and users was compared with Quorate without them.
-    secured: bool,
+    comparison: Comparison,
     seed: u64,
     members: usize,
-    connections_per_member: usize,
+    /// `None`: each caller has its own connection.
+    connections_per_member: Option<usize>,
     value_bytes: usize,
     keys: u64,
     plan: Plan,
@@ -34,15 +35,26 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn new(paths: &Paths, plan: Plan, figures: Figures, failure: Option<&Failure>) -> Result<Self> {
+    pub fn new(
+        comparison: Comparison,
+        paths: &Paths,
+        plan: Plan,
+        figures: Figures,
+        failure: Option<&Failure>,
+    ) -> Result<Self> {
+        let peer = match (comparison, &paths.peer) {
+            (Comparison::ZooKeeper, _) => zookeeper::version(&paths.zookeeper_jars)?,
+            (_, Some(etcd)) => version(etcd)?,
+            (_, None) => "itself without TLS and users".to_owned(),
+        };
         Ok(Self {
             machine: proc::machine(),
-            peer: paths.peer.as_deref().map_or_else(|| Ok("itself without TLS and users".to_owned()), version)?,
+            peer,
             quorate: version(&paths.quorate)?,
-            secured: paths.peer.is_none(),
+            comparison,
             seed: plan::SEED,
             members: plan::MEMBERS,
-            connections_per_member: plan::CONNECTIONS_PER_MEMBER,
+            connections_per_member: (comparison != Comparison::ZooKeeper).then_some(plan::CONNECTIONS_PER_MEMBER),
             value_bytes: plan::VALUE_BYTES,
             keys: plan::KEYS,
             plan,
@@ -53,17 +65,17 @@ impl Report {
 
     pub fn table(&self) -> String {
         let Self { peer, quorate, machine, .. } = self;
-        let table = table::of(&self.figures, self.secured);
+        let table = table::of(&self.figures, self.comparison);
         let ended = self.failure.as_ref().map(|failure| format!("\n**This run ended early: {failure}.**\n"));
         format!("{quorate} against {peer}; {machine}.\n\n{table}{}", ended.unwrap_or_default())
     }
 
-    /// Writes `results.md` and `results.json` into a directory.
+    /// Writes the table and the JSON document into a directory.
     pub fn write(&self, dir: &Path) -> Result<()> {
         let json = serde_json::to_string_pretty(self).map_err(|error| Failure(error.to_string()))?;
         std::fs::create_dir_all(dir).map_err(io(format!("cannot create {}", dir.display())))?;
-        for (name, text) in [("results.md", self.table()), ("results.json", json + "\n")] {
-            let path = dir.join(name);
+        for (extension, text) in [("md", self.table()), ("json", json + "\n")] {
+            let path = dir.join(self.comparison.file_stem()).with_extension(extension);
             std::fs::write(&path, text).map_err(io(format!("cannot write {}", path.display())))?;
         }
         Ok(())

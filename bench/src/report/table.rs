@@ -1,51 +1,54 @@
-//! The table: one row for each figure, with the values of etcd and Quorate, and the target.
+//! The table: one row for each figure, with the values of the peer and Quorate, and the target.
 //!
 //! Invariants:
 //! - The columns of the Markdown are also aligned as plain text.
 
+use crate::comparison::Comparison;
 use crate::figures::Figures;
 use crate::stage::Subject;
 use crate::targets::{self, Target};
 
-const HEAD: [&str; 9] = ["work", "figure", "etcd", "Quorate, etcd wire", "×", "Quorate, own client", "×", "target", ""];
-/// The same for a run that compares Quorate with itself.
-const SECURED_HEAD: [&str; 9] = ["work", "figure", "plain", "TLS and users", "×", "own client", "×", "target", ""];
 /// The first columns are text, and the others are numbers.
 const TEXT_COLUMNS: usize = 2;
 
 /// The table, and a line with the number of targets met.
-pub fn of(figures: &Figures, secured: bool) -> String {
-    let mut lines = vec![if secured { SECURED_HEAD } else { HEAD }.map(str::to_owned)];
+pub fn of(figures: &Figures, comparison: Comparison) -> String {
+    let mut lines = vec![head(comparison)];
     let (mut met, mut missed) = (0, 0);
     let mut work = "";
     for row in figures.rows() {
-        let target = targets::of(row, secured);
+        let target = targets::of(row, comparison);
         let verdict = target.map(|target| target.is_met(row));
         met += usize::from(verdict == Some(Some(true)));
         missed += usize::from(verdict == Some(Some(false)));
         let name = if row.work == work { String::new() } else { row.work.clone() };
-        let value = |subject| row.median(subject).map_or("–".to_owned(), shown);
-        let ratio = |subject| row.ratio(subject).map_or("–".to_owned(), |ratio| format!("{ratio:.2}"));
-        lines.push([
-            name,
-            row.metric.label().to_owned(),
-            value(Subject::Peer),
-            value(Subject::QuorateEtcdWire),
-            ratio(Subject::QuorateEtcdWire),
-            value(Subject::QuorateNative),
-            ratio(Subject::QuorateNative),
-            target.map(Target::shown).unwrap_or_default(),
-            match verdict {
-                Some(Some(true)) => "met",
-                Some(Some(false)) => "missed",
-                Some(None) => "not measured",
-                None => "",
+        let mut line = vec![name, row.metric.label().to_owned()];
+        for &(subject, _) in comparison.columns() {
+            line.push(row.summary(subject).map_or("–".to_owned(), shown));
+            if subject != Subject::Peer {
+                line.push(row.ratio(subject).map_or("–".to_owned(), |ratio| format!("{ratio:.2}")));
             }
-            .to_owned(),
-        ]);
+        }
+        let verdict = match verdict {
+            Some(Some(true)) => "met",
+            Some(Some(false)) => "missed",
+            Some(None) => "not measured",
+            None => "",
+        };
+        line.extend([target.map(Target::shown).unwrap_or_default(), verdict.to_owned()]);
+        lines.push(line);
         work = &row.work;
     }
     format!("{}\nTargets: {met} met, {missed} missed.\n", aligned(&lines))
+}
+
+fn head(comparison: Comparison) -> Vec<String> {
+    let mut head = vec!["work", "figure"];
+    for &(subject, heading) in comparison.columns() {
+        head.push(heading);
+        head.extend((subject != Subject::Peer).then_some("×"));
+    }
+    head.into_iter().chain(["target", ""]).map(str::to_owned).collect()
 }
 
 /// Formats a value with three significant digits. Large values have all digits before the point, in groups of three.
@@ -65,9 +68,9 @@ fn shown(value: f64) -> String {
     }
 }
 
-fn aligned(lines: &[[String; HEAD.len()]]) -> String {
+fn aligned(lines: &[Vec<String>]) -> String {
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0).max(3);
-    let widths: Vec<usize> = (0..HEAD.len()).map(width).collect();
+    let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
     let mut text = String::new();
     for (number, line) in lines.iter().enumerate() {
         for (column, cell) in line.iter().enumerate() {
@@ -103,28 +106,31 @@ mod tests {
         let mut figures = Figures::default();
         for (subject, rate, cpu) in [
             (Subject::Peer, 8_000.0, 200.0),
-            (Subject::QuorateEtcdWire, 20_000.0, 100.0),
+            (Subject::QuorateSameClient, 20_000.0, 100.0),
             (Subject::QuorateNative, 40_000.0, 50.0),
         ] {
             figures.add("put-64", Metric::Rate, subject, rate);
             figures.add("put-64", Metric::Cpu, subject, cpu);
         }
-        let table = of(&figures, false);
+        let table = of(&figures, Comparison::Etcd);
         let lines: Vec<String> = table.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[2], "| put-64 | a second | 8 000 | 20 000 | 2.50 | 40 000 | 5.00 | > 1× | met |");
         assert_eq!(lines[3], "| | server CPU, µs each | 200 | 100 | 0.50 | 50.0 | 0.25 | | |");
         assert_eq!(lines.last().unwrap(), "Targets: 1 met, 0 missed.");
         let widths: Vec<_> = table.lines().take(4).map(|line| line.chars().count()).collect();
         assert!(widths.iter().all(|width| *width == widths[0]), "columns line up: {table}");
-        let table = of(&figures, true);
+        let table = of(&figures, Comparison::Secured);
         assert!(table.contains("TLS and users") && table.contains("≥ 0.8×"), "{table}");
+        let table = of(&figures, Comparison::ZooKeeper).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(table.starts_with("| work | figure | ZooKeeper | Quorate | × | target | |"), "{table}");
+        assert!(table.contains("| put-64 | a second | 8 000 | 20 000 | 2.50 | ≥ 1.5× | met |"), "{table}");
     }
 
     #[test]
     fn a_target_without_figures_is_neither_met_nor_missed() {
         let mut figures = Figures::default();
         figures.add("put-512", Metric::Rate, Subject::Peer, 1.0);
-        let table = of(&figures, false);
+        let table = of(&figures, Comparison::Etcd);
         assert!(table.contains("not measured") && table.contains("0 met, 0 missed"), "{table}");
     }
 }

@@ -59,7 +59,7 @@ pub fn native(address: SocketAddrV4, tls: Option<&Tls>) -> Result<Client> {
 impl Connection {
     pub async fn open(subject: Subject, address: SocketAddrV4, tls: Option<&Tls>) -> Result<Self> {
         Ok(match subject {
-            Subject::Peer | Subject::QuorateEtcdWire => Self::Etcd(etcd::channel(address, tls).await?),
+            Subject::Peer | Subject::QuorateSameClient => Self::Etcd(etcd::channel(address, tls).await?),
             Subject::QuorateNative => Self::Native(native(address, tls)?),
         })
     }

@@ -1,4 +1,4 @@
-//! All works with their names, and the order in which they run.
+//! The works of the comparison with etcd: their names, and the order in which they run.
 //!
 //! Invariants:
 //! - The rounds of a work alternate between etcd and Quorate, so that a disturbance of the machine affects both.
@@ -20,6 +20,7 @@ mod watch;
 use futures::future::{BoxFuture, FutureExt as _};
 
 use crate::cluster::Paths;
+use crate::comparison::Comparison;
 use crate::failure::{Result, wrong};
 use crate::figures::{Figures, Metric, float, mb};
 use crate::fill;
@@ -36,7 +37,7 @@ pub const DISTANT_GET: &str = "get-distant-8";
 /// A row of the table, but not a work.
 pub const ELECTIONS: &str = "elections";
 use compaction::NAME as COMPACTION;
-use failover::NAME as FAILOVER;
+pub use failover::NAME as FAILOVER;
 use range::LIST_PAGES;
 use restart::NAME as RESTART;
 use sessions::{EXPIRY, KEEP_ALIVES};
@@ -102,9 +103,14 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// An empty list means all works, or all subjects.
-    pub fn new(named: &[String], subjects: Vec<Subject>) -> Result<Self> {
-        let known = names();
+    /// An empty list means all works, or all subjects. Each named work must belong to one of the comparisons.
+    pub fn new(comparisons: &[Comparison], named: &[String], subjects: Vec<Subject>) -> Result<Self> {
+        let mut known = Vec::new();
+        for name in comparisons.iter().flat_map(|comparison| comparison.works()) {
+            if !known.contains(&name) {
+                known.push(name);
+            }
+        }
         if let Some(unknown) = named.iter().find(|name| !known.contains(&name.as_str())) {
             return wrong(format!("there is no work {unknown:?}; there are {}", known.join(", ")));
         }
@@ -112,15 +118,17 @@ impl Selection {
         Ok(Self { works: if named.is_empty() { all() } else { named.to_vec() }, subjects })
     }
 
-    fn has(&self, name: &str) -> bool {
+    pub fn has(&self, name: &str) -> bool {
         self.works.iter().any(|one| one == name)
+    }
+
+    pub fn measures(&self, subject: Subject) -> bool {
+        self.subjects.is_empty() || self.subjects.contains(&subject)
     }
 
     /// Removes the pools of all other subjects.
     fn apply(&self, mut stage: Stage) -> Stage {
-        if !self.subjects.is_empty() {
-            stage.pools.retain(|pool| self.subjects.contains(&pool.subject));
-        }
+        stage.pools.retain(|pool| self.measures(pool.subject));
         stage
     }
 }
@@ -128,7 +136,7 @@ impl Selection {
 /// Runs the selected works. If one fails, `figures` still has those of all earlier works.
 pub async fn run(paths: &Paths, plan: &Plan, selection: &Selection, figures: &mut Figures) -> Result<()> {
     let own_stage = [DISTANT_PUT, DISTANT_GET, KEEP_ALIVES, EXPIRY, FAILOVER, RESTART];
-    if selection.works.iter().any(|name| !own_stage.contains(&name.as_str())) {
+    if names().iter().any(|name| selection.has(name) && !own_stage.contains(name)) {
         let stage = selection.apply(Stage::usual(paths, plan.run_in).await?);
         on_one_stage(&stage, plan, selection, figures).await?;
     }
@@ -251,8 +259,8 @@ async fn rounds(
 }
 
 /// The order of the subjects, which is reversed in odd rounds.
-fn order(pools: &[Pool], round: usize) -> Vec<&Pool> {
-    let forwards = pools.iter();
+pub fn order<T>(subjects: &[T], round: usize) -> Vec<&T> {
+    let forwards = subjects.iter();
     if round.is_multiple_of(2) { forwards.collect() } else { forwards.rev().collect() }
 }
 
@@ -260,12 +268,22 @@ fn order(pools: &[Pool], round: usize) -> Vec<&Pool> {
 mod tests {
     use super::*;
 
+    fn select(comparisons: &[Comparison], names: &[&str]) -> Result<Selection> {
+        Selection::new(comparisons, &names.iter().map(ToString::to_string).collect::<Vec<_>>(), Vec::new())
+    }
+
+    #[test]
+    fn a_work_must_belong_to_a_comparison_that_runs() {
+        assert!(select(&[Comparison::Etcd, Comparison::ZooKeeper], &["lock-1", "get-1"]).is_ok());
+        assert!(select(&[Comparison::ZooKeeper], &["lock-1"]).is_err());
+    }
+
     #[test]
     fn works_are_selected_by_name() {
-        let some = Selection::new(&["put-64".to_owned(), "restart".to_owned()], Vec::new()).unwrap();
+        let some = select(&[Comparison::Etcd], &["put-64", "restart"]).unwrap();
         assert!(some.has("put-64") && some.has(RESTART) && !some.has("get-64"));
-        assert!(Selection::new(&[], Vec::new()).unwrap().has(MEMORY));
-        let refused = Selection::new(&["put-65".to_owned()], Vec::new()).err().unwrap().to_string();
+        assert!(select(&[Comparison::Etcd], &[]).unwrap().has(MEMORY));
+        let refused = select(&[Comparison::Etcd], &["put-65"]).err().unwrap().to_string();
         assert!(refused.contains("put-65") && refused.contains("put-64"), "{refused}");
     }
 }
