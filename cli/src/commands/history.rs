@@ -69,7 +69,7 @@ async fn history(args: HistoryArgs, client: &Client, output: Output) -> Result<(
     }
     if !older.is_empty() {
         note("older versions exist; a higher --limit shows them");
-    } else if oldest.kv.as_ref().is_none_or(|kv| kv.version > 1) {
+    } else if oldest.kv.as_ref().is_none_or(|kv| kv.create_revision != kv.mod_revision) {
         note(&format!("older versions are gone: the history is compacted up to revision {compacted}"));
     }
     Ok(())
@@ -102,7 +102,8 @@ fn explained(error: Error) -> Failure {
 fn change(version: &KeyVersion) -> &'static str {
     match &version.kv {
         None => "deleted",
-        Some(kv) if kv.version == 1 => "created",
+        // A node of the ZooKeeper port may begin with a higher version than 1.
+        Some(kv) if kv.create_revision == kv.mod_revision => "created",
         Some(_) => "changed",
     }
 }

@@ -1,5 +1,5 @@
 //! `quorate import etcd`: copies keys, leases, users and roles from a running etcd. Both sides are asked through etcd's
-//! API. `quorate import file` is in [`file`].
+//! API. `quorate import file` is in [`file`], and `quorate import zookeeper` in [`zookeeper`].
 //!
 //! Invariants:
 //! - etcd is only read, and all its keys at one revision.
@@ -13,6 +13,7 @@ mod file;
 mod keys;
 mod leases;
 mod side;
+mod zookeeper;
 
 use std::path::PathBuf;
 
@@ -32,7 +33,8 @@ Examples:
   quorate import file config.yaml --to /config
   quorate import etcd --from 10.0.0.5:2379
   quorate import etcd --from 10.0.0.5:2379 --overwrite
-  quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password";
+  quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password
+  quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181";
 
 const ETCD_EXAMPLES: &str = "\
 Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \
@@ -51,6 +53,9 @@ pub enum ImportCommand {
     /// Read keys from JSON, YAML, TOML, .env, .properties or a folder of files
     #[command(after_help = file::EXAMPLES)]
     File(file::FileArgs),
+    /// Copy the nodes of a running ZooKeeper with their ACLs and counters, and check the copy
+    #[command(name = "zookeeper", after_help = zookeeper::EXAMPLES)]
+    ZooKeeper(zookeeper::ZooKeeperArgs),
 }
 
 #[derive(Debug, Args)]
@@ -82,6 +87,7 @@ pub async fn run(verb: ImportCommand, connection: &Connection, output: Output) -
     match verb {
         ImportCommand::Etcd(args) => from_etcd(args, connection, output).await,
         ImportCommand::File(args) => file::run(args, &connection.client()?, output).await,
+        ImportCommand::ZooKeeper(args) => zookeeper::run(args, connection, output).await,
     }
 }
 

@@ -1,0 +1,118 @@
+//! The connect string of an ensemble, such as `zk1:2181,zk2,[fd00::3]:2181/kafka`.
+//!
+//! Invariants:
+//! - As in ZooKeeper's clients, the chroot is everything from the first `/`.
+
+use std::fmt;
+use std::net::Ipv6Addr;
+
+use super::walk::RESERVED;
+use crate::input;
+
+const DEFAULT_PORT: u16 = 2181;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConnectString {
+    /// At least one.
+    pub servers: Vec<Server>,
+    /// A path, or `/`.
+    pub chroot: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Server {
+    /// An IPv6 address has no brackets here.
+    pub host: String,
+    pub port: u16,
+}
+
+impl ConnectString {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let text = ["zk://", "zookeeper://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
+        if text.contains("://") {
+            return Err("write HOST:PORT without a scheme; --from-ca turns on TLS".to_owned());
+        }
+        let (servers, chroot) = text.split_at(text.find('/').unwrap_or(text.len()));
+        let chroot = match chroot.trim_end_matches('/') {
+            "" => "/".to_owned(),
+            chroot => input::directory(chroot)?,
+        };
+        if chroot.strip_prefix(RESERVED).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+            return Err(format!("{RESERVED} belongs to the server and cannot be imported; name another chroot"));
+        }
+        let servers = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
+        let servers = servers.map(Server::parse).collect::<Result<Vec<_>, _>>()?;
+        if servers.is_empty() {
+            return Err("name at least one server, as in zk1:2181,zk2:2181".to_owned());
+        }
+        Ok(Self { servers, chroot })
+    }
+}
+
+impl Server {
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.contains('@') {
+            return Err("give the login with --from-user and --from-password-file".to_owned());
+        }
+        let has_no_port = text.ends_with(']') || text.parse::<Ipv6Addr>().is_ok();
+        let (host, port) = match text.rsplit_once(':').filter(|_| !has_no_port) {
+            Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
+            None => (text, Some(DEFAULT_PORT)),
+        };
+        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
+        let is_host = host.parse::<Ipv6Addr>().is_ok() || (!host.is_empty() && host.chars().all(is_name));
+        match port {
+            Some(port) if is_host => Ok(Self { host: host.to_owned(), port }),
+            _ => Err(format!("{text:?} is not HOST or HOST:PORT; name client ports, and separate them by commas")),
+        }
+    }
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> String {
+        let ConnectString { servers, chroot } = ConnectString::parse(text).unwrap();
+        format!("{} {chroot}", servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn connect_strings_are_read_as_people_write_them() {
+        assert_eq!(parsed("zk1"), "zk1:2181 /");
+        assert_eq!(parsed(" zk1:2182, zk-2.example,10.0.0.3:1,/ "), "zk1:2182 zk-2.example:2181 10.0.0.3:1 /");
+        assert_eq!(parsed("zk://a,b:7/kafka/prod/"), "a:2181 b:7 /kafka/prod");
+        assert_eq!(parsed("[::1]:7,[fd00::2],fd00::3/zookeepers"), "[::1]:7 [fd00::2]:2181 [fd00::3]:2181 /zookeepers");
+        assert_eq!(parsed("a/x,b/x"), "a:2181 /x,b/x");
+    }
+
+    #[test]
+    fn a_wrong_connect_string_is_refused_with_the_remedy() {
+        let cases = [
+            ("", "at least one server"),
+            ("/kafka", "at least one server"),
+            ("a:0", "HOST:PORT"),
+            ("a:65536", "HOST:PORT"),
+            (":2181", "HOST:PORT"),
+            ("a:2181 b:2181", "commas"),
+            ("a:2888:3888", "client ports"),
+            ("https://a", "--from-ca"),
+            ("zk://ann:secret@a", "--from-user"),
+            ("a/x//y", "empty segment"),
+            ("a/zookeeper/quota", "another chroot"),
+        ];
+        for (text, remedy) in cases {
+            let refusal = ConnectString::parse(text).unwrap_err();
+            assert!(refusal.contains(remedy), "{text}: {refusal}");
+        }
+    }
+}

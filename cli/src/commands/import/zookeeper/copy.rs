@@ -1,0 +1,223 @@
+//! Makes the nodes of this cluster equal to those of the [`Tree`]. It writes only the differences, and reads all back.
+//!
+//! Invariants:
+//! - Keys are deleted first, because a node's next sequence number cannot be lower than the number of its children.
+//! - Keys that are no paths, such as `/a//b`, are no nodes, and stay as they are.
+//! - The data in memory is bounded: one page of this cluster, one batch, and the replies that are in flight.
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use quorate::Client;
+use quorate_proto::v1;
+use quorate_zookeeper_wire::{Acl, Request, Response, Stat};
+
+use super::source::{Source, unexpected_reply};
+use super::tree::{Fingerprint, Tree, changes_of, check_unmasked, children_created, hash, shown};
+use super::walk::{REQUESTS_MAX, is_ephemeral};
+use crate::failure::Failure;
+use crate::progress::Progress;
+
+/// The size of one write. It keeps the entries of the log short, so that other clients hardly wait.
+const BATCH_NODES_MAX: usize = 1_000;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// A node and each entry of its ACL count this much besides their texts. This also bounds the entries of a batch.
+const OVERHEAD_BYTES: usize = 64;
+/// The data of the unanswered reads. ZooKeeper holds their replies in its heap.
+const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
+/// The deletes that run at the same time.
+const DELETES_MAX: usize = 256;
+
+#[derive(Default)]
+pub struct Copied {
+    pub nodes: usize,
+    pub written: usize,
+    pub deleted: usize,
+    /// The revision of this cluster at the end.
+    pub revision: i64,
+}
+
+/// The directory of this cluster that gets the nodes.
+pub struct Target<'c> {
+    client: &'c Client,
+    root: String,
+    value_bytes_max: usize,
+    batch_bytes_max: usize,
+}
+
+impl<'c> Target<'c> {
+    /// Fails if the caller is not root, or if a member is too old.
+    pub async fn open(client: &'c Client, root: String) -> Result<Self, Failure> {
+        let page = client.list_nodes(v1::ListNodesRequest { root: root.clone(), cursor: Bytes::new() }).await?;
+        let size = |bytes: i64| usize::try_from(bytes).unwrap_or(0);
+        let batch_bytes_max = size(page.request_bytes_max / 2).min(BATCH_BYTES_MAX);
+        Ok(Self { client, root, value_bytes_max: size(page.value_bytes_max), batch_bytes_max })
+    }
+
+    pub async fn refuse_existing_keys(&self) -> Result<(), Failure> {
+        let mut cursor = Some(Bytes::new());
+        while let Some(page) = self.page(&mut cursor).await? {
+            if let Some(node) = page.nodes.last() {
+                return Err(Failure::Precondition(format!(
+                    "this cluster has keys at {}, such as {}; --overwrite replaces them by ZooKeeper's nodes, and \
+                     deletes the others. --to names another directory",
+                    shown(&self.root),
+                    shown(&node.path)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn check_sizes(&self, tree: &Tree) -> Result<(), Failure> {
+        let too_large = || tree.entries.iter().filter(|entry| entry.data_bytes > self.value_bytes_max);
+        let Some(largest) = too_large().max_by_key(|entry| entry.data_bytes) else { return Ok(()) };
+        Err(Failure::Failed(format!(
+            "{} has {} bytes, but this cluster allows {}; raise the setting value-bytes-max of all members. Nodes above \
+             the limit: {}",
+            shown(&largest.path),
+            largest.data_bytes,
+            self.value_bytes_max,
+            too_large().count()
+        )))
+    }
+
+    pub async fn copy(&self, source: &mut Source, tree: &mut Tree) -> Result<Copied, Failure> {
+        let mut deleted = source.stay_alive(self.delete_others(tree)).await?;
+        let written = self.write_differences(source, tree).await?;
+        let gone = tree.entries.iter().filter(|entry| entry.existing.is_some() && entry.copied.is_none());
+        let gone: Vec<_> = gone.map(|entry| tree.key(&entry.path)).collect();
+        deleted += source.stay_alive(self.delete(&gone)).await?;
+        let nodes = tree.entries.iter().filter(|entry| entry.copied.is_some()).count();
+        let revision = source.stay_alive(self.check(tree, nodes)).await?;
+        Ok(Copied { nodes, written, deleted, revision })
+    }
+
+    /// Reads the page at the cursor, and advances the cursor. The cursor is `None` after the last page.
+    async fn page(&self, cursor: &mut Option<Bytes>) -> Result<Option<v1::ListNodesResponse>, Failure> {
+        let Some(at) = cursor.take() else { return Ok(None) };
+        let page = self.client.list_nodes(v1::ListNodesRequest { root: self.root.clone(), cursor: at }).await?;
+        *cursor = Some(page.next_cursor.clone()).filter(|next| !next.is_empty());
+        Ok(Some(page))
+    }
+
+    /// Deletes the keys that the tree does not have, and returns their number. Notes the digests of the others.
+    async fn delete_others(&self, tree: &mut Tree) -> Result<usize, Failure> {
+        let (mut cursor, mut progress) = (Some(Bytes::new()), Progress::new());
+        let (mut seen, mut deleted) = (0, 0);
+        while let Some(page) = self.page(&mut cursor).await? {
+            seen += page.nodes.len();
+            let mut others = Vec::new();
+            for node in page.nodes {
+                match tree.find_key(&node.path) {
+                    Some(index) => tree.entries[index].existing = Some(digest(&node)),
+                    None => others.push(node.path),
+                }
+            }
+            deleted += self.delete(&others).await?;
+            progress.show(|| format!("compared {seen} existing keys"));
+        }
+        Ok(deleted)
+    }
+
+    async fn delete(&self, keys: &[String]) -> Result<usize, Failure> {
+        for keys in keys.chunks(DELETES_MAX) {
+            try_join_all(keys.iter().map(|key| self.client.delete(key.clone()).into_future())).await?;
+        }
+        Ok(keys.len())
+    }
+
+    /// Reads all nodes from ZooKeeper, and returns the number of those that it had to write.
+    async fn write_differences(&self, source: &mut Source, tree: &mut Tree) -> Result<usize, Failure> {
+        let (order, mut progress) = (tree.creation_order(), Progress::new());
+        let (mut unrequested, mut in_flight_bytes) = (order.iter(), 0);
+        let (mut batch, mut batch_bytes, mut written) = (Vec::new(), 0, 0);
+        for (done, &index) in order.iter().enumerate() {
+            while source.unanswered() < REQUESTS_MAX
+                && in_flight_bytes < IN_FLIGHT_BYTES_MAX
+                && let Some(entry) = unrequested.next().map(|next| &tree.entries[*next])
+            {
+                source.send(Request::GetData { path: entry.path.to_string(), watch: false });
+                source.send(Request::GetAcl { path: entry.path.to_string() });
+                in_flight_bytes += entry.data_bytes;
+            }
+            in_flight_bytes -= tree.entries[index].data_bytes;
+            progress.show(|| format!("copied {done} of {} nodes", order.len()));
+            let Some(node) = receive(source, tree, index).await? else { continue };
+            let bytes = size_of_node(&node);
+            if !batch.is_empty() && (batch.len() == BATCH_NODES_MAX || batch_bytes + bytes > self.batch_bytes_max) {
+                source.stay_alive(self.client.import_nodes(&self.root, std::mem::take(&mut batch))).await?;
+                batch_bytes = 0;
+            }
+            batch.push(node);
+            (batch_bytes, written) = (batch_bytes + bytes, written + 1);
+        }
+        if !batch.is_empty() {
+            source.stay_alive(self.client.import_nodes(&self.root, batch)).await?;
+        }
+        Ok(written)
+    }
+
+    /// Fails unless this cluster has exactly the copied nodes. Returns its revision.
+    async fn check(&self, tree: &Tree, nodes: usize) -> Result<i64, Failure> {
+        let differs = |how| Failure::Failed(format!("the copy differs: {how}; stop all writers of this cluster"));
+        let (mut cursor, mut progress) = (Some(Bytes::new()), Progress::new());
+        let (mut found, mut revision) = (0, 0);
+        while let Some(page) = self.page(&mut cursor).await? {
+            for node in &page.nodes {
+                let copied = tree.find_key(&node.path).and_then(|index| tree.entries[index].copied);
+                if copied.is_none_or(|copied| copied.digest != digest(node)) {
+                    return Err(differs(format!("{} is not as it was in ZooKeeper", shown(&node.path))));
+                }
+            }
+            (found, revision) = (found + page.nodes.len(), page.header.unwrap_or_default().revision);
+            progress.show(|| format!("read back {found} of {nodes} nodes"));
+        }
+        if found == nodes { Ok(revision) } else { Err(differs(format!("this cluster has {found} of {nodes} nodes"))) }
+    }
+}
+
+/// Takes the two replies for an entry, and notes its fingerprint. Returns the node if it must be written.
+async fn receive(source: &mut Source, tree: &mut Tree, index: usize) -> Result<Option<v1::Node>, Failure> {
+    let (data, stat, acl) = match (source.next().await?.1, source.next().await?.1) {
+        (Some(Response::Data { data, stat }), Some(Response::Acl { acl, .. })) => (data, stat, acl),
+        (None, _) | (_, None) => return Ok(None),
+        _ => return Err(unexpected_reply()),
+    };
+    // The node or its parent was deleted after the first walk, and created again. The second walk reports that.
+    if is_ephemeral(&stat) || tree.parent(index).is_some_and(|parent| tree.entries[parent].copied.is_none()) {
+        return Ok(None);
+    }
+    check_unmasked(&tree.entries[index].path, &acl)?;
+    let node = node_of(tree.key(&tree.entries[index].path), data.as_deref(), &stat, acl);
+    let (entry, digest) = (&mut tree.entries[index], digest(&node));
+    entry.copied = Some(Fingerprint { digest, changes: changes_of(&stat) });
+    Ok((entry.existing != Some(digest)).then_some(node))
+}
+
+fn node_of(path: String, data: Option<&[u8]>, stat: &Stat, acl: Vec<Acl>) -> v1::Node {
+    // ZooKeeper allows everything on a node without ACL entries.
+    let acl = if acl.is_empty() { Acl::open() } else { acl };
+    let entry = |Acl { permissions, scheme, id }| v1::AccessEntry { permissions, scheme, id };
+    v1::Node {
+        path,
+        // A copy, because the reply shares the memory of many others.
+        data: data.map(Bytes::copy_from_slice),
+        access: acl.into_iter().map(entry).collect(),
+        version: stat.version,
+        access_version: stat.aversion,
+        created_unix_ms: stat.ctime,
+        modified_unix_ms: stat.mtime,
+        children_created: children_created(stat),
+        lease_id: 0,
+    }
+}
+
+fn digest(node: &v1::Node) -> u64 {
+    let counters = (node.version, node.access_version, node.children_created);
+    hash(&(&node.data, &node.access, counters, node.created_unix_ms, node.modified_unix_ms, node.lease_id))
+}
+
+fn size_of_node(node: &v1::Node) -> usize {
+    let access: usize = node.access.iter().map(|entry| OVERHEAD_BYTES + entry.scheme.len() + entry.id.len()).sum();
+    OVERHEAD_BYTES + node.path.len() + node.data.as_ref().map_or(0, Bytes::len) + access
+}
