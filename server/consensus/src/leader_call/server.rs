@@ -98,7 +98,8 @@ impl ForwardSession {
                         self.leader_stream.disks.record(self.from, free_bytes);
                     }
                     Ok(Some(request)) => {
-                        if matches!(request.request, Some(Request::Barrier(_))) {
+                        // Both wait until the sender has applied an entry, so it must hear of commits at once.
+                        if matches!(request.request, Some(Request::Barrier(_) | Request::Run(_))) {
                             self.consensus.contacts().asked_for_barrier(self.from.get());
                         }
                         self.running.push(Box::pin(answer(self.consensus.clone(), request)));

@@ -78,6 +78,11 @@ impl Contacts {
         });
     }
 
+    /// The sending time of the newest request that a follower has accepted from this member.
+    pub fn last_answered(&self, follower: MemberId) -> Option<Instant> {
+        self.answered.borrow().get(&follower.get()).copied()
+    }
+
     pub fn asked_for_barrier(&self, follower: u64) {
         self.barriers.lock().insert(follower, Instant::now());
     }

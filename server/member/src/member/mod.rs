@@ -117,6 +117,17 @@ impl Member {
         known && !*self.contact_lost().borrow()
     }
 
+    /// The other members that have answered this leader within the election timeout. A follower has none.
+    pub fn answering_followers(&self) -> Vec<MemberId> {
+        if !matches!(*self.consensus.leadership().borrow(), Leadership::Leading { .. }) {
+            return Vec::new();
+        }
+        let contacts = self.consensus.contacts();
+        let answers =
+            |id: &MemberId| contacts.last_answered(*id).is_some_and(|at| at.elapsed() < self.election_timeout);
+        self.consensus.status().members.iter().map(|member| member.id).filter(answers).collect()
+    }
+
     /// Turns a deadline error into "no quorum" if that was the reason for the delay.
     pub(crate) fn explain(&self, error: ConsensusError) -> ConsensusError {
         let lost = || self.consensus.leader_contact().is_none_or(|at| at.elapsed() > self.election_timeout);
