@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quorate_state::outcome::{Changes, RevisionChanges};
+use quorate_tests::checkers::history::Moment;
 
 #[derive(Default)]
 pub struct AppliedChanges {
@@ -18,6 +19,8 @@ pub struct AppliedChanges {
 struct State {
     /// By revision.
     revisions: BTreeMap<i64, RevisionChanges>,
+    /// When the first member applied the end of each lease.
+    lease_ends: BTreeMap<i64, Moment>,
     wrong: Vec<String>,
 }
 
@@ -38,6 +41,14 @@ impl AppliedChanges {
                 }
             }
         }
+    }
+
+    pub fn add_lease_end(&self, lease: i64, moment: Moment) {
+        self.state.lock().lease_ends.entry(lease).or_insert(moment);
+    }
+
+    pub fn lease_end(&self, lease: i64) -> Option<Moment> {
+        self.state.lock().lease_ends.get(&lease).copied()
     }
 
     pub fn revisions(&self) -> Vec<RevisionChanges> {

@@ -47,12 +47,21 @@ pub async fn enable_access_control(consensus: &Consensus) {
         AccountChange::UserGrantRole { name: guest(), role: guest() },
         AccountChange::Enable,
     ];
-    let commands = changes.map(Command::Accounts);
-    for command in std::iter::once(Command::SetStateVersion(STATE_VERSION)).chain(commands) {
-        let envelope = Envelope { request: None, principal: Principal::Cluster, command };
-        let committed = consensus.submit(envelope, Instant::now() + Duration::from_secs(10)).await.unwrap();
-        committed.outcome.result.unwrap();
+    raise_state_version(consensus).await;
+    for change in changes {
+        submit(consensus, Command::Accounts(change)).await;
     }
+}
+
+/// Real members raise the version after they have compared theirs over streams, which the simulation leaves out.
+pub async fn raise_state_version(consensus: &Consensus) {
+    submit(consensus, Command::SetStateVersion(STATE_VERSION)).await;
+}
+
+async fn submit(consensus: &Consensus, command: Command) {
+    let envelope = Envelope { request: None, principal: Principal::Cluster, command };
+    let committed = consensus.submit(envelope, Instant::now() + Duration::from_secs(10)).await.unwrap();
+    committed.outcome.result.unwrap();
 }
 
 /// The number of the directory in use. Clones share it.

@@ -35,6 +35,7 @@ mod sessions;
 mod trace;
 mod watchers;
 mod world;
+mod zookeeper;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -42,6 +43,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 #[cfg(debug_assertions)]
 use quorate_state::flaw::Flaw;
+#[cfg(debug_assertions)]
+use quorate_tests::checkers::zookeeper::{EVENT_FIRST, FENCED, IN_ORDER, REPLY_FIRST};
 use scenarios::{STUCK, Scenario};
 use trace::Keep;
 #[cfg(debug_assertions)]
@@ -131,13 +134,16 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
 fn a_seed_always_gives_the_same_trace() {
     for seed in FIRST {
         let plan = Plan { keep: Keep::All, ..plan(seed) };
-        let (one, two) = (run(plan).trace.kept(), run(plan).trace.kept());
-        for (at, (a, b)) in one.iter().zip(&two).enumerate() {
-            let before = &one[at.saturating_sub(20)..at];
-            assert_eq!(a, b, "event {at} of seed {seed} differs, after\n{}", before.join("\n"));
-        }
-        assert_eq!(one.len(), two.len());
+        assert_same_trace(seed, &run(plan).trace.kept(), &run(plan).trace.kept());
     }
+}
+
+fn assert_same_trace(seed: u64, one: &[String], two: &[String]) {
+    for (at, (a, b)) in one.iter().zip(two).enumerate() {
+        let before = &one[at.saturating_sub(20)..at];
+        assert_eq!(a, b, "event {at} of seed {seed} differs, after\n{}", before.join("\n"));
+    }
+    assert_eq!(one.len(), two.len());
 }
 
 #[test]
@@ -210,7 +216,7 @@ enum By {
 
 /// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 42] = [
+const FOUND: [(Bug, By); 46] = [
     (Bug::ForgottenSync, By::Seed(3)),
     (Bug::LostEvent, By::Seed(1)),
     (Bug::NoRequestId, By::Seed(1)),
@@ -253,7 +259,23 @@ const FOUND: [(Bug, By); 42] = [
     (Bug::Inside(Flaw::HastyLeader), By::Seed(1)),
     (Bug::Inside(Flaw::GrantsToDead), By::Seed(8)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
+    (Bug::Inside(Flaw::RunUnordered), By::Scenario(Scenario::Pipelined)),
+    (Bug::Inside(Flaw::ReplyBeforeEvent), By::Scenario(Scenario::Pipelined)),
+    (Bug::Inside(Flaw::EventBeforeWatchReply), By::Scenario(Scenario::Pipelined)),
+    (Bug::Inside(Flaw::ResumeWithoutClaim), By::Scenario(Scenario::Resumed)),
 ];
+
+/// The start of the complaint that must find this bug. Empty: any complaint counts.
+#[cfg(debug_assertions)]
+fn rule_of(bug: Bug) -> &'static str {
+    match bug {
+        Bug::Inside(Flaw::RunUnordered) => IN_ORDER,
+        Bug::Inside(Flaw::ReplyBeforeEvent) => EVENT_FIRST,
+        Bug::Inside(Flaw::EventBeforeWatchReply) => REPLY_FIRST,
+        Bug::Inside(Flaw::ResumeWithoutClaim) => FENCED,
+        _ => "",
+    }
+}
 
 /// The first violation in a run with this bug. If there is none, it prints how often the run reached the bug.
 #[cfg(debug_assertions)]
@@ -264,7 +286,8 @@ fn finds(bug: Bug, by: By) -> Option<String> {
     };
     match std::panic::catch_unwind(go) {
         Ok(report) => {
-            let found = report.wrong.into_iter().find(|wrong| !wrong.starts_with(STUCK));
+            let counts = |wrong: &String| !wrong.starts_with(STUCK) && wrong.starts_with(rule_of(bug));
+            let found = report.wrong.into_iter().find(counts);
             if found.is_none() {
                 println!("{bug:?}: {by:?} reached it {} times and passed", report.reached);
             }

@@ -19,6 +19,7 @@ use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::types::Node;
 use quorate_consensus::{ApplySink, Consensus, Params};
+use quorate_door_zookeeper::{Settings as DoorSettings, ZooKeeperDoor};
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
 use quorate_member::locks::Cost;
 use quorate_member::watch::Hub;
@@ -26,6 +27,7 @@ use quorate_member::{Identity, MemberOwner, MemberParts};
 use quorate_proto::{MemberId, Revision};
 use quorate_server::config::{AutoCompaction, Limits, Networks, Timing};
 use quorate_state::accounts::AuthStatus;
+use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange};
 use quorate_tests::chaos::Rng;
 use quorate_tests::copy::copy_if_unchanged;
@@ -93,6 +95,8 @@ pub struct Environment {
     pub window_bytes: usize,
     /// The longest time to read a page of the store.
     pub read_ms_max: u64,
+    /// The members have a ZooKeeper door.
+    pub zookeeper: bool,
 }
 
 impl Simulated for Conditions {
@@ -123,6 +127,7 @@ impl Simulated for Conditions {
 struct RecordingSink {
     id: u64,
     applied: Arc<AppliedChanges>,
+    trace: Trace,
     then: Listeners,
 }
 
@@ -131,8 +136,17 @@ impl ApplySink for RecordingSink {
         self.then.accounts_changed(auth);
     }
 
+    fn nodes_applied(&self, applied: &Applied) {
+        self.then.nodes_applied(applied);
+    }
+
     fn applied(&self, changes: Changes, leases: &[LeaseChange]) {
         self.applied.add(self.id, &changes);
+        for change in leases {
+            if let LeaseChange::Ended { lease } = change {
+                self.applied.add_lease_end(lease.get(), self.trace.moment());
+            }
+        }
         self.then.applied(changes, leases);
     }
 
@@ -171,7 +185,8 @@ impl Machine {
         let hub = Arc::new(Hub::new(environment.window_bytes));
         let lessor = Arc::new(Lessor::checkpointing_from(NOTE_TTL_MIN));
         let then = Listeners::new(Arc::clone(&hub), Arc::clone(&lessor));
-        let sink = RecordingSink { id: self.id, applied: Arc::clone(&environment.applied), then };
+        let (applied, trace) = (Arc::clone(&environment.applied), environment.trace.clone());
+        let sink = RecordingSink { id: self.id, applied, trace, then };
         std::fs::create_dir_all(&self.path).unwrap();
         let net = &environment.net;
         let timing = Timing::default();
@@ -199,7 +214,8 @@ impl Machine {
         })
         .await
         .unwrap();
-        net.listen(self.id, Endpoint { process: process_id.number, consensus: consensus.clone(), routes: None });
+        let process = process_id.number;
+        net.listen(self.id, Endpoint { process, consensus: consensus.clone(), routes: None, zookeeper: None });
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied().borrow().revision));
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: environment.retention };
@@ -236,15 +252,18 @@ impl Machine {
     fn open_api(process_id: ProcessId, consensus: &Arc<Consensus>, owner: &MemberOwner, environment: &Environment) {
         let (consensus, owner) = (Arc::clone(consensus), owner.clone());
         let (net, trace) = (Arc::clone(&environment.net), environment.trace.clone());
+        let has_zookeeper = environment.zookeeper;
         tokio::spawn(async move {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
                 owner.start_discovery().unwrap();
+                let zookeeper =
+                    has_zookeeper.then(|| Arc::new(ZooKeeperDoor::new(owner.member(), DoorSettings::default())));
                 let routes = (quorate_door_grpc::routes(owner.member()), owner);
                 trace.note(format!("{} serves", process_id.member));
                 let process = process_id.number;
                 net.listen(
                     process_id.member,
-                    Endpoint { process, consensus: (*consensus).clone(), routes: Some(routes) },
+                    Endpoint { process, consensus: (*consensus).clone(), routes: Some(routes), zookeeper },
                 );
             }
         });

@@ -31,6 +31,7 @@ use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_consensus::peers::contact::Contacts;
 use quorate_consensus::peers::heartbeats::Heartbeats;
 use quorate_consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use quorate_door_zookeeper::ZooKeeperDoor;
 use quorate_proto::MemberId;
 use quorate_server::config::Timing;
 use quorate_tests::chaos::Rng;
@@ -84,6 +85,7 @@ pub struct Endpoint {
     pub consensus: Consensus,
     /// The API, once it is open.
     pub routes: Option<(Routes, quorate_member::MemberOwner)>,
+    pub zookeeper: Option<Arc<ZooKeeperDoor>>,
 }
 
 /// A message, as the trace shows it.
@@ -564,6 +566,7 @@ impl Peers for SimPeers {
     ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>> {
         let what = match &call {
             LeaderCall::Write(proposal) => message(format!("command of {} bytes", proposal.envelope.len())),
+            LeaderCall::WriteAll(run) => message(format!("run of {} commands", run.len())),
             LeaderCall::ReadBarrier => message("barrier"),
             LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease) => {
                 message(format!("keep-alive {lease}"))
@@ -575,7 +578,7 @@ impl Peers for SimPeers {
         let left = deadline.saturating_duration_since(Instant::now());
         let net = Arc::clone(&self.net);
         let ask = move |target: Consensus| {
-            if matches!(call, LeaderCall::Write(_)) {
+            if matches!(call, LeaderCall::Write(_) | LeaderCall::WriteAll(_)) {
                 net.commands.notify_waiters();
             }
             let call = call.clone();

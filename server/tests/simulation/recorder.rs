@@ -4,6 +4,7 @@
 //! - An operation starts before anything leaves the client, and ends after its response has arrived.
 //! - An outcome that is not provably a refusal is recorded as unknown.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use quorate_tests::checkers::history::{
     Change, ChangeLog, Compaction, Directory, ElectionEvent, ElectionFact, History, Hold, Input, Kv, LeaseEvent,
     LeaseFact, Operation, Outcome, RequestId, Response, RightEvent, RightFact, Watch,
 };
+use quorate_tests::checkers::zookeeper::Session;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
@@ -24,6 +26,8 @@ use crate::trace::Trace;
 pub struct Recorder {
     pub trace: Trace,
     history: Arc<Mutex<History>>,
+    /// The sessions of ZooKeeper's protocol, by id.
+    sessions: Arc<Mutex<BTreeMap<i64, Session>>>,
     /// Responses that no member may send, whatever fails around it.
     faulty: Arc<Mutex<Vec<String>>>,
     /// Notified when a write succeeds.
@@ -39,7 +43,13 @@ pub struct Begun {
 
 impl Recorder {
     pub fn new(trace: Trace) -> Self {
-        Self { trace, history: Arc::default(), faulty: Arc::default(), written: Arc::default() }
+        Self {
+            trace,
+            history: Arc::default(),
+            sessions: Arc::default(),
+            faulty: Arc::default(),
+            written: Arc::default(),
+        }
     }
 
     pub fn begin(&self, client: u64, request: Option<RequestId>, input: Input) -> Begun {
@@ -95,6 +105,15 @@ impl Recorder {
     pub fn directory(&self, directory: Directory) {
         self.trace.note(format!("{directory:?}"));
         self.history.lock().directories.push(directory);
+    }
+
+    /// Records a session, or replaces its earlier record.
+    pub fn session(&self, session: Session) {
+        self.sessions.lock().insert(session.id, session);
+    }
+
+    pub fn sessions(&self) -> Vec<Session> {
+        self.sessions.lock().values().cloned().collect()
     }
 
     /// Notes errors that no member may return. The clients that use this have all rights.

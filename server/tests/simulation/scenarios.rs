@@ -1,5 +1,6 @@
 //! Scenarios: a fixed list of faults instead of random ones. Everything else is as in other runs. Only the delays of
-//! the network and the disks depend on the seed.
+//! the network and the disks depend on the seed. The exceptions are `pipelined` and `zookeeper`, which have random
+//! clients of ZooKeeper's protocol.
 //!
 //! Invariants:
 //! - A scenario checks nothing. The checkers judge the recorded history.
@@ -16,11 +17,14 @@ mod joined;
 mod late;
 mod noted;
 mod overtaken;
+mod pipelined;
 mod repeated;
+mod resumed;
 mod revoked;
 mod shared_entry;
 mod unconfirmed;
 mod unheard;
+mod zookeeper;
 
 use std::time::Duration;
 
@@ -58,6 +62,9 @@ pub enum Scenario {
     Credited,
     Repeated,
     Revoked,
+    Resumed,
+    Pipelined,
+    Zookeeper,
 }
 
 impl Scenario {
@@ -65,7 +72,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 15] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -78,15 +85,24 @@ impl Scenario {
         Self::Credited,
         Self::Repeated,
         Self::Revoked,
+        Self::Resumed,
+        Self::Pipelined,
+        Self::Zookeeper,
     ];
 
-    fn members(self) -> u64 {
-        if self == Self::Discarded { 5 } else { 3 }
+    fn members(self, seed: u64) -> u64 {
+        if self == Self::Discarded || (self == Self::Zookeeper && seed % 3 == 2) { 5 } else { 3 }
     }
 
-    fn settings(self) -> Settings {
+    fn settings(self, seed: u64) -> Settings {
         let window_bytes = if self == Self::Edge { 1 } else { 1 << 20 };
-        Settings { window_bytes, read_ms_max: 0, think_ms: 0 }
+        let (read_ms_max, think_ms) = match self {
+            Self::Pipelined => (10, 50),
+            Self::Zookeeper => (if seed.is_multiple_of(2) { 30 } else { 0 }, 300),
+            _ => (0, 0),
+        };
+        let zookeeper = matches!(self, Self::Resumed | Self::Pipelined | Self::Zookeeper);
+        Settings { window_bytes, read_ms_max, think_ms, zookeeper }
     }
 
     async fn run(self, world: &mut World) -> Watches {
@@ -104,15 +120,18 @@ impl Scenario {
             Self::Credited => credited::run(world).await,
             Self::Repeated => repeated::run(world).await,
             Self::Revoked => revoked::run(world).await,
+            Self::Resumed => resumed::run(world).await,
+            Self::Pipelined => pipelined::run(world).await,
+            Self::Zookeeper => zookeeper::run(world).await,
         }
         watches
     }
 }
 
 pub fn run(scenario: Scenario, seed: u64, keep: Keep, bug: Option<Bug>) -> Report {
-    let (members, secured) = (scenario.members(), scenario == Scenario::Revoked);
+    let (members, secured) = (scenario.members(seed), scenario == Scenario::Revoked);
     let plan = Plan { seed, members, time: Duration::ZERO, faults: false, secured, keep, bug };
-    run_as(plan, Some(scenario.settings()), async |world| {
+    run_as(plan, Some(scenario.settings(seed)), async |world| {
         world.settle().await;
         scenario.run(world).await
     })

@@ -77,13 +77,15 @@ pub struct Settings {
     pub window_bytes: usize,
     pub read_ms_max: u64,
     pub think_ms: u64,
+    /// The members have a ZooKeeper door.
+    pub zookeeper: bool,
 }
 
 impl Settings {
     fn any(rng: &Rng) -> Self {
         let window_bytes = *rng.choose(&[1, 1 << 10, 8 << 10, 1 << 20]);
         let read_ms_max = *rng.choose(&[0, 0, 30]);
-        Self { window_bytes, read_ms_max, think_ms: *rng.choose(&[100, 300, 1_000]) }
+        Self { window_bytes, read_ms_max, think_ms: *rng.choose(&[100, 300, 1_000]), zookeeper: false }
     }
 }
 
@@ -218,6 +220,7 @@ impl World {
             retention: AutoCompaction { age: None, revisions: None },
             window_bytes: settings.window_bytes,
             read_ms_max: settings.read_ms_max,
+            zookeeper: settings.zookeeper,
         };
         let client_context = ClientContext {
             net: Arc::clone(&environment.net),
@@ -385,6 +388,11 @@ impl World {
         wrong.extend(self.environment.applied.wrong());
         wrong.extend(self.client_context.recorder.faulty_responses());
         wrong.extend(checkers::check(&history, Tolerance::default()).iter().map(ToString::to_string));
+        let mut sessions = self.client_context.recorder.sessions();
+        for session in &mut sessions {
+            session.ended = self.environment.applied.lease_end(session.id);
+        }
+        wrong.extend(checkers::zookeeper::check(&sessions, &history).iter().map(ToString::to_string));
         Report { trace: self.environment.trace.clone(), history, wrong, simulated: began.elapsed(), reached: reached() }
     }
 
@@ -455,7 +463,7 @@ impl World {
             history.start = Some(Snapshot { revision: 1, keys: Vec::new() });
             // The members write the keys of locks and elections. Writes of guests are facts about rights.
             let paths = [lockers::DIRECTORY, candidates::DIRECTORY, guests::DIRECTORY];
-            history.unrecorded = paths.map(|path| checkers::history::Span::Subtree(path.into())).into();
+            history.unrecorded.extend(paths.map(|path| checkers::history::Span::Subtree(path.into())));
             history.log = Some(log_of(&revisions, end.revision));
             history.end = Some(end);
         });
