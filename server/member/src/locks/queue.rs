@@ -27,16 +27,16 @@ use super::contender::{ContenderKey, LockMode};
 
 /// Contenders are ordered by the revision of their creation, then by key. A companion has the position of its
 /// contender.
-type Position = (Revision, Key);
+type QueuePosition = (Revision, Key);
 
 #[derive(Debug, Default)]
 pub struct ContenderQueue {
-    entries: BTreeMap<Position, QueueEntry>,
+    entries: BTreeMap<QueuePosition, QueueEntry>,
     /// The positions of all keys, also of foreign ones.
-    positions: HashMap<Key, Position>,
+    positions: HashMap<Key, QueuePosition>,
     /// Keys below the name that are not contenders.
-    foreign_keys: BTreeSet<Position>,
-    last_holder: Option<Position>,
+    foreign_keys: BTreeSet<QueuePosition>,
+    last_holder: Option<QueuePosition>,
 }
 
 #[derive(Debug, Default)]
@@ -143,7 +143,7 @@ impl ContenderQueue {
     pub fn other_permits(&self, key: &Key, mode: LockMode) -> Option<u32> {
         let LockMode::Permit(permits) = mode else { return None };
         let end = self.positions.get(key).map_or(Bound::Unbounded, Bound::Excluded);
-        self.entries.range::<Position, _>((Bound::Unbounded, end)).find_map(|(_, entry)| match entry.mode() {
+        self.entries.range::<QueuePosition, _>((Bound::Unbounded, end)).find_map(|(_, entry)| match entry.mode() {
             LockMode::Permit(other) if other != permits => Some(other),
             _ => None,
         })

@@ -38,13 +38,13 @@ pub(crate) struct NodeIndex(Mutex<Tables>);
 struct Tables {
     last_id: u64,
     queues: BTreeMap<u64, Arc<NoticeQueue>>,
-    exact: Entries,
-    recursive: Entries,
+    exact: PathEntries,
+    recursive: PathEntries,
     /// The holder that each connection is of its lease.
     holders: BTreeMap<(LeaseId, u64), u64>,
 }
 
-type Entries = BTreeSet<(Bytes, u64)>;
+type PathEntries = BTreeSet<(Bytes, u64)>;
 
 /// One connection in the index. Dropping it removes all its entries.
 pub(crate) struct NodeWatcher {
@@ -147,12 +147,12 @@ impl Tables {
         }
     }
 
-    fn entries(&mut self, recursive: bool) -> &mut Entries {
+    fn entries(&mut self, recursive: bool) -> &mut PathEntries {
         if recursive { &mut self.recursive } else { &mut self.exact }
     }
 }
 
-fn watchers_of<'a>(entries: &'a Entries, path: &Bytes) -> impl Iterator<Item = u64> + use<'a> {
+fn watchers_of<'a>(entries: &'a PathEntries, path: &Bytes) -> impl Iterator<Item = u64> + use<'a> {
     entries.range((path.clone(), 0)..=(path.clone(), u64::MAX)).map(|(_, id)| *id)
 }
 
