@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use quorate_member::Port;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
 use quorate_server::config::{AuditTarget, Config, UsageLimits};
@@ -10,6 +12,7 @@ use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::Span;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
+use quorate_zookeeper_wire::ErrorCode;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -18,14 +21,16 @@ use tonic::{Code, Request};
 
 use crate::authentication::{change, secure};
 use crate::test_server::TestServer;
+use crate::zookeeper::{self, Session};
 
 /// The folder of a door, one of its APIs, and the method with which that API reads.
-const DOORS: [(&str, Api, &str); 5] = [
+const DOORS: [(&str, Api, &str); 6] = [
     ("grpc", Api::Native, "/quorate.v1.Kv/Get"),
     ("grpc", Api::Etcd, "/etcdserverpb.KV/Range"),
     ("grpc", Api::NativeJson, "/quorate.v1.Kv/Get"),
     ("grpc", Api::EtcdJson, "/etcdserverpb.KV/Range"),
     ("dns", Api::Dns, "/dns/Query"),
+    ("zookeeper", Api::ZooKeeper, "/zookeeper/getData"),
 ];
 /// DNS has the rights of this role. The other APIs get a token of it.
 const ROLE: &str = "dns";
@@ -37,6 +42,7 @@ enum Api {
     NativeJson,
     EtcdJson,
     Dns,
+    ZooKeeper,
 }
 
 /// One connection for each API, of a caller that may read only the service `open`.
@@ -45,11 +51,15 @@ struct Visitor {
     channel: Channel,
     web: Web,
     dns: TcpStream,
+    zookeeper: Port,
+    /// Its login counts for the limits, so it is opened only when it is needed.
+    session: Option<Session>,
 }
 
 impl Visitor {
     async fn of(server: &TestServer) -> Self {
         secure(server).await;
+        zookeeper::put(server, "/services/open/1", r#"{"address":"10.0.0.1","port":80}"#).await;
         let span = Span::Subtree(quorate_proto::Path::new("/services/open").unwrap());
         let right = Right::Keys { span, access: Access::Read };
         change(server, AccountChange::RoleAdd { name: ROLE.to_owned() }).await;
@@ -58,7 +68,8 @@ impl Visitor {
         change(server, AccountChange::TokenAdd { id, token: record }).await;
         let web = Web::new(&server.client_port.address().to_string()).with_header("authorization", &token);
         let dns = TcpStream::connect(crate::discovery_dns::serve(server)).await.unwrap();
-        Self { token, channel: server.channel(), web, dns }
+        let zookeeper = zookeeper::open(server).await;
+        Self { token, channel: server.channel(), web, dns, zookeeper, session: None }
     }
 
     /// Reads an instance of a service. Returns whether the API has answered, and not refused.
@@ -95,6 +106,16 @@ impl Visitor {
                 5 => false,
                 other => panic!("the DNS code {other}"),
             },
+            Api::ZooKeeper => {
+                if self.session.is_none() {
+                    self.session = Some(Session::of(&self.zookeeper, &format!("{ROLE}:{}", self.token)).await);
+                }
+                match self.session.as_mut().unwrap().ask(zookeeper::get(&key)).await {
+                    Ok(_) => true,
+                    Err(ErrorCode::NoAuth) => false,
+                    Err(other) => panic!("the ZooKeeper code {other}"),
+                }
+            }
         }
     }
 
@@ -169,15 +190,21 @@ async fn each_door_refuses_limits_audits_and_measures() {
 
         assert!(visitor.reads(api, "open").await, "{api:?}");
         assert!(!visitor.reads(api, "closed").await, "{api:?} ignores a missing right");
-        let mut answered = 0;
+        let (mut answered, began) = (0, Instant::now());
         while visitor.reads(api, "open").await {
             answered += 1;
             assert!(answered < 1_000, "{api:?} has no limit");
+            // This protocol cannot refuse a request for its rate, so its client waits. A slow machine only adds time.
+            if matches!(api, Api::ZooKeeper) && answered == 4 {
+                assert!(began.elapsed() >= Duration::from_millis(900), "{api:?} has no limit");
+                break;
+            }
         }
 
         audited(&file, method, "ok", "/services/open").await;
         audited(&file, method, "refused", "/services/closed").await;
-        audited(&file, method, "refused", "connection-limits: requests").await;
+        let limited = if matches!(api, Api::ZooKeeper) { "/zookeeper/session" } else { method };
+        audited(&file, limited, "refused", "connection-limits: requests").await;
         for code in ["OK", "PermissionDenied", "ResourceExhausted"] {
             measured(&server, method, code).await;
         }

@@ -50,6 +50,7 @@ async fn a_program_embeds_a_member() -> Result<(), StartError> {
     let address: SocketAddr = server.client_address();
     let _: SocketAddr = server.peer_address();
     let _: Option<SocketAddr> = server.dns_address();
+    let _: Option<SocketAddr> = server.zookeeper_address();
     let client = Client::connect([address.to_string()]).await.unwrap();
     client.put("/a", "1").await.unwrap();
     tokio::select! {

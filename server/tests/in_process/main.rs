@@ -45,5 +45,7 @@ mod native_cluster;
 mod peers;
 mod rights;
 mod rocks_model;
+mod sessions_of_nodes;
 mod tls;
 mod watch_snapshots;
+mod zookeeper;

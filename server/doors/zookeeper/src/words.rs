@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_base::telemetry::requests::MethodKind;
 use quorate_member::{Call, Connection, Freshness, KnownMethod, Login, Member, MemberStatus, Method, Weight, anyone};
+use quorate_proto::MemberId;
 use quorate_state::versions;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -61,6 +62,8 @@ struct Latency {
 struct Serving {
     status: MemberStatus,
     keys: u64,
+    /// The members that have lately answered this leader.
+    answering: Vec<MemberId>,
 }
 
 /// The text that answers a word. `None`: the connection closes without an answer.
@@ -172,6 +175,14 @@ impl WordFacts {
             ("zk_uptime", self.opened.elapsed().as_millis().to_string()),
         ];
         rows.extend(ephemerals.map(|count| ("zk_ephemerals_count", count.to_string())));
+        if serving.mode() == "leader" {
+            let answering = serving.status.members.iter().filter(|member| serving.answering.contains(&member.id));
+            let (observers, followers): (Vec<_>, Vec<_>) = answering.partition(|member| member.learner);
+            // ZooKeeper 3.6 has renamed `zk_followers` to `zk_learners`. Tools read either.
+            rows.extend(["zk_learners", "zk_followers"].map(|name| (name, serving.answering.len().to_string())));
+            rows.push(("zk_synced_followers", followers.len().to_string()));
+            rows.push(("zk_synced_observers", observers.len().to_string()));
+        }
         lines(&rows, "\t")
     }
 
@@ -204,8 +215,9 @@ impl Serving {
         let read =
             call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, _| Ok((view.state_version(), view.counts())));
         let (state_version, counts) = read.await.ok()?;
-        let is_serving = state_version >= versions::NODES && call.member().has_leader();
-        is_serving.then(|| Self { status: call.member().status(), keys: counts.keys })
+        let member = call.member();
+        let is_serving = state_version >= versions::NODES && member.has_leader();
+        is_serving.then(|| Self { status: member.status(), keys: counts.keys, answering: member.answering_followers() })
     }
 
     fn mode(&self) -> &'static str {

@@ -1,0 +1,152 @@
+//! Sessions: their end, their password, and their way from one member to another.
+
+use std::collections::BTreeMap;
+
+use quorate_tests::wait::until;
+use quorate_zookeeper_wire::Watches;
+
+use super::*;
+use crate::test_server::cluster::TestCluster;
+
+/// Resumes a session as clients do: a closed connection means "try again", and "expired" is final.
+async fn resume(session: &Session, port: &Port) -> Session {
+    until("the session resumes", || async {
+        session.resumed(port).await.inspect_err(|error| assert!(error.is_connection_loss(), "{error}"))
+    })
+    .await
+}
+
+async fn open_all(cluster: &TestCluster) -> BTreeMap<u64, Port> {
+    run(&cluster.members[&cluster.leader().await], Command::SetStateVersion(STATE_VERSION)).await;
+    let mut ports = BTreeMap::new();
+    for (id, member) in &cluster.members {
+        member.consensus.read_barrier(crate::support::soon()).await.unwrap();
+        ports.insert(*id, open_with(member, None, SaslUsers::default()));
+    }
+    ports
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_ends_by_silence_or_by_request_and_not_with_its_connection() {
+    let server = TestServer::single().await;
+    let port = open(&server).await;
+    let mut first = Session::new(&port).await;
+    first.ok(ephemeral("/kept")).await;
+
+    // A wrong password and an unknown id mean "expired", and do not disturb the session.
+    let right = first.0.resume_request();
+    let wrong = [
+        ConnectRequest { password: vec![7; 16].into(), ..right.clone() },
+        ConnectRequest { password: Bytes::new(), ..right.clone() },
+        ConnectRequest { session_id: right.session_id ^ 1, ..right.clone() },
+    ];
+    for request in wrong {
+        assert!(matches!(Session::connect(port.address(), &request).await, Err(ClientError::Expired)));
+        first.ok(set("/kept", "mine")).await;
+    }
+
+    // A resume closes the older connection, and keeps the timeout.
+    let mut second =
+        Session::connect(port.address(), &ConnectRequest { timeout_ms: 1, ..right.clone() }).await.unwrap();
+    assert_eq!(second.0.session(), first.0.session());
+    first.closes().await;
+    assert_eq!(second.data("/kept").await.1.ephemeral_owner, right.session_id);
+
+    // A busy machine may let a short session end before its first write.
+    let mut silent = until("a short session has a node", || async {
+        let mut session = Session::connect(port.address(), &ConnectRequest::new_session(1)).await?;
+        assert_eq!(session.0.session().timeout_ms, 1_000);
+        session.try_ask(ephemeral("/silent")).await?.map_err(|_| ClientError::Expired).map(|_| session)
+    })
+    .await;
+    silent.closes().await;
+    until("its node is deleted", || async { (server.version_of("/silent") == 0).then_some(()).ok_or("it exists") })
+        .await;
+    assert!(matches!(silent.resumed(&port).await, Err(ClientError::Expired)));
+
+    drop(second);
+    let mut third = first.resumed(&port).await.unwrap();
+    assert_eq!(third.children("/").await, ["kept", "zookeeper"]);
+    third.ok(Request::CloseSession).await;
+    third.closes().await;
+    assert_eq!(server.version_of("/kept"), 0);
+    assert!(matches!(first.resumed(&port).await, Err(ClientError::Expired)));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_a_quorum_falls_silent_and_never_says_expired() {
+    let cluster = TestCluster::start().await;
+    let ports = open_all(&cluster).await;
+    let alone = cluster.leader().await;
+    let others = cluster.others(alone);
+    let (cut_off, reachable) = (&ports[&alone], &ports[&others[0]]);
+    let mut moving = Session::new(cut_off).await;
+    moving.ok(ephemeral("/moving")).await;
+    moving.ok(watch("/moving")).await;
+
+    cluster.net.partition(&[alone], &others);
+    cluster.leader_among(&others).await;
+    let new = ConnectRequest::new_session(TIMEOUT_MS);
+    let mut later = until("the others serve", || Session::connect(reachable.address(), &new)).await;
+    later.ok(set("/moving", "changed meanwhile")).await;
+    until("the member knows that it is alone", || async {
+        let answer = word(cut_off.address(), "mntr").await;
+        if answer.contains("not currently serving") { Ok(()) } else { Err(answer) }
+    })
+    .await;
+
+    // The member has never heard of the later session. It must not call it expired.
+    for request in [later.0.resume_request(), moving.0.resume_request(), new] {
+        let request = ConnectRequest { timeout_ms: 1_000, last_zxid_seen: 0, ..request };
+        let answer = Session::connect(cut_off.address(), &request).await.map(drop);
+        assert!(answer.as_ref().is_err_and(ClientError::is_connection_loss), "{answer:?}");
+    }
+
+    // The session moves, and learns what it has missed. A write on its older connection never takes effect.
+    moving.0.send(&create("/stale"));
+    let _ = moving.0.flush().await;
+    let mut moved = resume(&moving, reachable).await;
+    let watches = Watches { zxid: moving.0.last_zxid(), data: vec!["/moving".into()], ..Watches::default() };
+    moved.ok(Request::SetWatches(watches)).await;
+    assert_eq!(moved.events().await, [(EventType::DataChanged, "/moving".to_owned())]);
+    cluster.net.heal();
+    while let Ok(incoming) = moving.next().await {
+        assert!(!matches!(&incoming, Incoming::Reply(reply) if reply.result.is_ok()), "{incoming:?}");
+    }
+    let mut back = resume(&moved, cut_off).await;
+    moved.closes().await;
+    assert_eq!(back.children("/").await, ["moving", "zookeeper"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_and_its_nodes_survive_a_rolling_restart() {
+    let mut cluster = TestCluster::start().await;
+    let mut ports = open_all(&cluster).await;
+    until("the words show a leader and its two followers", || async {
+        let mut answers = String::new();
+        for port in ports.values() {
+            answers += &word(port.address(), "mntr").await;
+        }
+        let found = ["state\tleader\n", "state\tfollower\n", "zk_synced_followers\t2\n"];
+        if found.map(|line| answers.matches(line).count()) == [1, 2, 1] { Ok(()) } else { Err(answers) }
+    })
+    .await;
+    let mut session = Session::new(&ports[&1]).await;
+    session.ok(ephemeral("/lock")).await;
+    let before = session.data("/lock").await;
+
+    for id in 1..=3 {
+        cluster.members[&id].consensus.hand_over_before_stop().await;
+        cluster.members[&id].owner.close();
+        ports[&id].drain(PATIENCE).await;
+        session.closes().await;
+        cluster.restart(id).await;
+        ports.insert(id, open_with(&cluster.members[&id], None, SaslUsers::default()));
+        session = resume(&session, &ports[&(id % 3 + 1)]).await;
+        assert_eq!(session.data("/lock").await, before);
+    }
+    session.ok(set("/lock", "still held")).await;
+    cluster.stop().await;
+}
