@@ -26,7 +26,7 @@ use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::{candidates, input, prompt};
 use connect_string::ConnectString;
-use copy::{Copied, Target};
+use copy::{CopyCounts, TargetDirectory};
 use source::{Ensemble, Source};
 use tree::Tree;
 
@@ -78,7 +78,7 @@ pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -
     let imported = import(&args, &mut source, &client).await;
     let zxid = source.last_zxid();
     source.close().await;
-    let (tree, Copied { nodes, written, deleted, revision }) = imported?;
+    let (tree, CopyCounts { nodes, written, deleted, revision }) = imported?;
     let (root, ephemeral) = (tree.root_key(), tree.ephemeral);
     output.either(
         || {
@@ -99,9 +99,9 @@ pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -
     Ok(())
 }
 
-async fn import(args: &ZooKeeperArgs, source: &mut Source, client: &Client) -> Result<(Tree, Copied), Failure> {
+async fn import(args: &ZooKeeperArgs, source: &mut Source, client: &Client) -> Result<(Tree, CopyCounts), Failure> {
     let mut tree = Tree::new(&args.from.chroot, &args.to);
-    let target = source.stay_alive(Target::open(client, tree.root_key())).await?;
+    let target = source.stay_alive(TargetDirectory::open(client, tree.root_key())).await?;
     // A session of Quorate's ZooKeeper port is a lease with the same id.
     if let Some(session) = LeaseId::new(source.session_id())
         && client.lease_time_to_live(session).page().await?.remaining.is_some()

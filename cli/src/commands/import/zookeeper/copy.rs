@@ -28,7 +28,7 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 const DELETES_MAX: usize = 256;
 
 #[derive(Default)]
-pub struct Copied {
+pub struct CopyCounts {
     pub nodes: usize,
     pub written: usize,
     pub deleted: usize,
@@ -37,14 +37,14 @@ pub struct Copied {
 }
 
 /// The directory of this cluster that gets the nodes.
-pub struct Target<'c> {
+pub struct TargetDirectory<'c> {
     client: &'c Client,
     root: String,
     value_bytes_max: usize,
     batch_bytes_max: usize,
 }
 
-impl<'c> Target<'c> {
+impl<'c> TargetDirectory<'c> {
     /// Fails if the caller is not root, or if a member is too old.
     pub async fn open(client: &'c Client, root: String) -> Result<Self, Failure> {
         let page = client.list_nodes(v1::ListNodesRequest { root: root.clone(), cursor: Bytes::new() }).await?;
@@ -81,7 +81,7 @@ impl<'c> Target<'c> {
         )))
     }
 
-    pub async fn copy(&self, source: &mut Source, tree: &mut Tree) -> Result<Copied, Failure> {
+    pub async fn copy(&self, source: &mut Source, tree: &mut Tree) -> Result<CopyCounts, Failure> {
         let mut deleted = source.stay_alive(self.delete_others(tree)).await?;
         let written = self.write_differences(source, tree).await?;
         let gone = tree.entries.iter().filter(|entry| entry.existing.is_some() && entry.copied.is_none());
@@ -89,7 +89,7 @@ impl<'c> Target<'c> {
         deleted += source.stay_alive(self.delete(&gone)).await?;
         let nodes = tree.entries.iter().filter(|entry| entry.copied.is_some()).count();
         let revision = source.stay_alive(self.check(tree, nodes)).await?;
-        Ok(Copied { nodes, written, deleted, revision })
+        Ok(CopyCounts { nodes, written, deleted, revision })
     }
 
     /// Reads the page at the cursor, and advances the cursor. The cursor is `None` after the last page.

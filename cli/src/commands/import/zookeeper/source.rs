@@ -221,6 +221,8 @@ impl Ensemble {
             "name the secureClientPort in --from, or leave out --from-ca and --from-cert"
         } else if has("alert") || has("client certificate") || has("close_notify") {
             "name a valid client certificate with --from-cert and --from-key"
+        } else if matches!(error, ClientError::Closed) {
+            "check that the ensemble has a quorum, and that it accepts the certificate of --from-cert"
         } else {
             return text;
         };
