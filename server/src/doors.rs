@@ -10,7 +10,7 @@ use quorate_base::config::Config;
 use quorate_base::runtime::tasks::Task;
 use quorate_door_dns::Sockets;
 use quorate_door_grpc::GrpcDoor;
-use quorate_door_zookeeper::{SaslUsers, Settings, ZooKeeperDoor};
+use quorate_door_zookeeper::{SaslUsers, ZooKeeperDoor, ZooKeeperSettings};
 use quorate_member::{MemberOwner, Port, PortThreads};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ pub(crate) struct BoundDoors {
     pub clients: TcpListener,
     metrics: Option<TcpListener>,
     dns: Option<Sockets>,
-    zookeeper: Option<(TcpListener, Settings)>,
+    zookeeper: Option<(TcpListener, ZooKeeperSettings)>,
 }
 
 pub(crate) struct Doors {
@@ -52,7 +52,7 @@ impl BoundDoors {
         let zookeeper = |address: &str| -> Result<_, StartError> {
             let listener = listen(address)?;
             let port = listener.local_addr()?.port();
-            Ok((listener, Settings { root: config.zookeeper_root.clone(), sasl_users, port }))
+            Ok((listener, ZooKeeperSettings { root: config.zookeeper_root.clone(), sasl_users, port }))
         };
         let dns = |address: &str| Sockets::bind(address).map_err(|error| StartError::listen(address, error));
         Ok(Self {

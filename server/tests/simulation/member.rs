@@ -19,7 +19,7 @@ use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_consensus::types::Node;
 use quorate_consensus::{ApplySink, Consensus, Params};
-use quorate_door_zookeeper::{Settings as DoorSettings, ZooKeeperDoor};
+use quorate_door_zookeeper::{ZooKeeperDoor, ZooKeeperSettings};
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
 use quorate_member::locks::Cost;
 use quorate_member::watch::Hub;
@@ -257,7 +257,7 @@ impl Machine {
             if consensus.caught_up().await.is_ok() && net.runs(process_id) {
                 owner.start_discovery().unwrap();
                 let zookeeper =
-                    has_zookeeper.then(|| Arc::new(ZooKeeperDoor::new(owner.member(), DoorSettings::default())));
+                    has_zookeeper.then(|| Arc::new(ZooKeeperDoor::new(owner.member(), ZooKeeperSettings::default())));
                 let routes = (quorate_door_grpc::routes(owner.member()), owner);
                 trace.note(format!("{} serves", process_id.member));
                 let process = process_id.number;

@@ -29,8 +29,8 @@ use tokio::time::{Instant, sleep};
 use crate::ZooKeeperDoor;
 use crate::hangup::{Hangup, end, refuse};
 use crate::login::{LoginFailed, Logins};
-use crate::reads::Reader;
-use crate::session::Session;
+use crate::reads::NodeReader;
+use crate::session::ClientSession;
 use crate::socket::{FrameSocket, Stream};
 use crate::watches::SessionWatches;
 use crate::words::WordFacts;
@@ -53,11 +53,11 @@ pub(crate) struct SessionConnection<'s, 'd, S> {
     door: &'d ZooKeeperDoor,
     socket: &'s mut FrameSocket<'d, S>,
     logins: Logins,
-    reader: Arc<Reader>,
-    session: Session,
+    reader: Arc<NodeReader>,
+    session: ClientSession,
     watches: SessionWatches<'d>,
     /// The request or the bad frame that has ended a run.
-    held: Option<Result<Asked<'d>, Hangup>>,
+    held: Option<Result<PendingRequest<'d>, Hangup>>,
     /// The newest revision in a reply.
     zxid: i64,
     login_until: Instant,
@@ -67,7 +67,7 @@ pub(crate) struct SessionConnection<'s, 'd, S> {
 }
 
 /// A request that has no reply yet.
-struct Asked<'d> {
+struct PendingRequest<'d> {
     ticket: Ticket<'d>,
     bytes: usize,
     op: Option<Op>,
@@ -88,7 +88,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         door: &'d ZooKeeperDoor,
         socket: &'s mut FrameSocket<'d, S>,
         logins: Logins,
-        session: Session,
+        session: ClientSession,
         request: &ConnectRequest,
     ) -> Result<Self, Hangup> {
         let mut connection = Self {
@@ -123,7 +123,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         }
     }
 
-    fn next(&mut self) -> Result<Option<Asked<'d>>, Hangup> {
+    fn next(&mut self) -> Result<Option<PendingRequest<'d>>, Hangup> {
         if let Some(held) = self.held.take() {
             return held.map(Some);
         }
@@ -135,7 +135,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             Err(bad) => (bad.xid().ok_or(Hangup::Because("a frame has no header"))?, None),
         };
         let ticket = Ticket::new(xid, &self.door.facts);
-        Ok(Some(Asked { ticket, bytes, op: request.as_ref().and_then(Request::op), request }))
+        Ok(Some(PendingRequest { ticket, bytes, op: request.as_ref().and_then(Request::op), request }))
     }
 
     /// Sends all replies and events, and waits for more bytes or another event.
@@ -152,7 +152,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         }
     }
 
-    async fn handle(&mut self, asked: Asked<'d>) -> Result<(), Hangup> {
+    async fn handle(&mut self, asked: PendingRequest<'d>) -> Result<(), Hangup> {
         if let Some(request @ (Request::Auth { .. } | Request::Sasl { .. })) = &asked.request {
             return self.log_in(asked.ticket.xid, request).await;
         }
@@ -176,7 +176,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
     }
 
     /// Counts a request for the limits. Past one, the connection waits, because clients would not repeat a refused request.
-    async fn admit(&mut self, asked: &Asked<'d>) -> Result<Call, Hangup> {
+    async fn admit(&mut self, asked: &PendingRequest<'d>) -> Result<Call, Hangup> {
         let method = self.door.method(asked.op);
         loop {
             let reached = match self.logins.call().admit(method, asked.bytes) {
@@ -231,7 +231,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
     }
 
     /// Answers a request before the login. Nothing renews the lease yet, so the client must not take an answer for a renewal.
-    fn refuse_stranger(&mut self, call: &Call, asked: &Asked<'d>) -> Result<(), Hangup> {
+    fn refuse_stranger(&mut self, call: &Call, asked: &PendingRequest<'d>) -> Result<(), Hangup> {
         if asked.op == Some(Op::Ping) {
             end(call, None);
         } else {
@@ -280,7 +280,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         let write = next.as_ref().ok().filter(|asked| asked.request.as_ref().is_some_and(is_write));
         let call = write.and_then(|asked| self.logins.call().admit(self.door.method(asked.op), asked.bytes).ok());
         match (call, next) {
-            (Some(call), Ok(Asked { ticket, request: Some(request), .. })) => Some((ticket, call, request)),
+            (Some(call), Ok(PendingRequest { ticket, request: Some(request), .. })) => Some((ticket, call, request)),
             (_, next) => {
                 self.held = Some(next);
                 None

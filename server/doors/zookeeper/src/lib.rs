@@ -49,9 +49,9 @@ use connection::{Closing, SessionConnection};
 use hangup::Hangup;
 use login::{LoginRules, Logins};
 use paths::Root;
-use reads::Reader;
+use reads::NodeReader;
 pub use sasl::{SaslFileError, SaslUsers};
-use session::Session;
+use session::ClientSession;
 use socket::{FrameSocket, Stream};
 use words::WordFacts;
 
@@ -61,7 +61,7 @@ const CONNECTIONS_MAX: usize = 10_000;
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub struct Settings {
+pub struct ZooKeeperSettings {
     /// The key that clients see as `/`. `None` is `/` itself.
     pub root: Option<Path>,
     pub sasl_users: SaslUsers,
@@ -85,7 +85,7 @@ impl ZooKeeperDoor {
     pub fn open(
         member: &Arc<Member>,
         listener: TcpListener,
-        settings: Settings,
+        settings: ZooKeeperSettings,
         threads: PortThreads,
     ) -> io::Result<Port> {
         let tls = member.tls().clients.clone();
@@ -93,7 +93,7 @@ impl ZooKeeperDoor {
         member.port(listener, rules, Self::new(member, settings))
     }
 
-    pub fn new(member: &Arc<Member>, Settings { root, sasl_users, port }: Settings) -> Self {
+    pub fn new(member: &Arc<Member>, ZooKeeperSettings { root, sasl_users, port }: ZooKeeperSettings) -> Self {
         member.collect_node_events();
         let method = |name: &str| Method { kind: Some(MethodKind::Unary), ..Method::new(format!("/zookeeper/{name}")) };
         let of_op = |op: &Op| member.register(Method { renews: *op == Op::Ping, ..method(op.name()) });
@@ -152,7 +152,7 @@ impl ZooKeeperDoor {
         };
         port.inspect(|port| port.stays());
         let call = connection.call(&self.connect, None, None).await.map_err(|refused| refused.error)?;
-        let found = Session::find(&call, &request).await;
+        let found = ClientSession::find(&call, &request).await;
         call.end(
             found.as_ref().map_or(Code::Unavailable, |found| if found.is_some() { Code::Ok } else { Code::NotFound }),
             "",
@@ -171,8 +171,8 @@ impl ZooKeeperDoor {
         op.and_then(|op| self.methods.get(op as usize)).unwrap_or(&self.malformed)
     }
 
-    fn reader(&self, logins: &Logins) -> Arc<Reader> {
-        Arc::new(Reader { root: Arc::clone(&self.root), identities: logins.identities().to_vec() })
+    fn reader(&self, logins: &Logins) -> Arc<NodeReader> {
+        Arc::new(NodeReader { root: Arc::clone(&self.root), identities: logins.identities().to_vec() })
     }
 }
 

@@ -74,7 +74,7 @@ pub(crate) enum LoginFailed {
 }
 
 /// The result of a failed login for the metrics, and its reason for the audit log.
-struct Failure(Code, String);
+struct LoginFailure(Code, String);
 
 impl LoginRules {
     pub(crate) fn new(member: &Member, sasl_users: SaslUsers) -> Self {
@@ -138,8 +138,8 @@ impl Logins {
             // The connection has had these identities since its start.
             IP => Ok(()),
             X509 if self.connection.certificate().is_some() => Ok(()),
-            X509 => Err(Failure::refused("the connection has no client certificate")),
-            _ => Err(Failure::refused("the scheme is unknown; use digest")),
+            X509 => Err(LoginFailure::refused("the connection has no client certificate")),
+            _ => Err(LoginFailure::refused("the scheme is unknown; use digest")),
         };
         end(&call, done)
     }
@@ -150,19 +150,19 @@ impl Logins {
         let call = call.map_err(|_| LoginFailed::Unavailable)?;
         let done = match self.challenge.take() {
             _ if self.rules.sasl_users.is_empty() => {
-                Err(Failure::refused("SASL needs the setting zookeeper-sasl-file"))
+                Err(LoginFailure::refused("SASL needs the setting zookeeper-sasl-file"))
             }
             Some(challenge) => self.sasl_response(&call, challenge, token).await,
             None if token.is_empty() => Ok(self.challenge.insert(Challenge::new()).token()),
             // Kerberos begins with a token of the client.
-            None => Err(Failure::refused("the mechanism of SASL is not DIGEST-MD5")),
+            None => Err(LoginFailure::refused("the mechanism of SASL is not DIGEST-MD5")),
         };
         end(&call, done.map(Some))
     }
 
-    async fn digest(&mut self, call: &Call, bytes: &[u8]) -> Result<(), Failure> {
+    async fn digest(&mut self, call: &Call, bytes: &[u8]) -> Result<(), LoginFailure> {
         if bytes.len() > IDENTITY_BYTES_MAX {
-            return Err(Failure::refused("the name and the password have more than 2 KiB"));
+            return Err(LoginFailure::refused("the name and the password have more than 2 KiB"));
         }
         let text = String::from_utf8_lossy(bytes);
         let (user, rest) = text.split_once(':').unwrap_or((&text, ""));
@@ -173,7 +173,7 @@ impl Logins {
         self.log_in(call, identity, name, password).await
     }
 
-    async fn sasl_response(&mut self, call: &Call, challenge: Challenge, token: &[u8]) -> Result<Bytes, Failure> {
+    async fn sasl_response(&mut self, call: &Call, challenge: Challenge, token: &[u8]) -> Result<Bytes, LoginFailure> {
         let rules = Arc::clone(&self.rules);
         match challenge.check(token, &rules.sasl_users) {
             Ok(proof) => {
@@ -189,11 +189,17 @@ impl Logins {
     }
 
     /// Adds an identity. The name and the password of the first login also decide the principal.
-    async fn log_in(&mut self, call: &Call, identity: Identity, name: &str, password: &str) -> Result<(), Failure> {
+    async fn log_in(
+        &mut self,
+        call: &Call,
+        identity: Identity,
+        name: &str,
+        password: &str,
+    ) -> Result<(), LoginFailure> {
         let is_new = !self.identities.contains(&identity);
         let bytes: usize = self.identities.iter().chain([&identity]).map(|identity| identity.id.len()).sum();
         if is_new && (self.identities.len() >= IDENTITIES_MAX || bytes > IDENTITY_BYTES_MAX) {
-            return Err(Failure::refused("a connection may have 16 identities, with 2 KiB in all"));
+            return Err(LoginFailure::refused("a connection may have 16 identities, with 2 KiB in all"));
         }
         if !self.has_logged_in
             && let Some(token) = token_for(call, name, password).await?
@@ -202,7 +208,7 @@ impl Logins {
                 call_in_turn(&self.connection, &self.rules.session, Some(&token)).await.map_err(|refused| {
                     // The call of the login records the refusal, so this one must not.
                     refused.meter.failed(Code::Cancelled, "");
-                    Failure::from(refused.error)
+                    LoginFailure::from(refused.error)
                 })?;
             // While access control is disabled, a wrong token is no error, and names no principal.
             if *session.who() != Principal::Nobody {
@@ -253,8 +259,8 @@ async fn call_in_turn(connection: &Connection, method: &KnownMethod, token: Opti
 }
 
 /// Records the result of a login.
-fn end<T>(call: &Call, done: Result<T, Failure>) -> Result<T, LoginFailed> {
-    done.inspect(|_| call.end(Code::Ok, "")).map_err(|Failure(code, reason)| {
+fn end<T>(call: &Call, done: Result<T, LoginFailure>) -> Result<T, LoginFailed> {
+    done.inspect(|_| call.end(Code::Ok, "")).map_err(|LoginFailure(code, reason)| {
         call.end(code, &reason);
         tracing::debug!(reason, "a login has failed");
         if code == Code::Unauthenticated { LoginFailed::Refused } else { LoginFailed::Unavailable }
@@ -265,13 +271,13 @@ fn identity(scheme: &str, id: String) -> Identity {
     Identity { scheme: scheme.to_owned(), id }
 }
 
-impl Failure {
+impl LoginFailure {
     fn refused(reason: &str) -> Self {
         Self(Code::Unauthenticated, reason.to_owned())
     }
 }
 
-impl From<RequestError> for Failure {
+impl From<RequestError> for LoginFailure {
     fn from(error: RequestError) -> Self {
         let code = match &error {
             RequestError::Rejected(Rejection::Access(_)) => Code::Unauthenticated,
@@ -282,7 +288,7 @@ impl From<RequestError> for Failure {
     }
 }
 
-impl From<LoginError> for Failure {
+impl From<LoginError> for LoginFailure {
     fn from(error: LoginError) -> Self {
         match error {
             LoginError::Request(error) => error.into(),

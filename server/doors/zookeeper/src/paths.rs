@@ -23,7 +23,7 @@ pub(crate) struct Root {
 
 /// A path that may have a node.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct NodeTarget {
     pub key: Key,
     pub built_in: Option<BuiltIn>,
 }
@@ -59,14 +59,14 @@ impl Root {
     }
 
     /// The node that a read names. `None`: no node can have this path. Reads take the empty path for `/`.
-    pub fn target(&self, path: &str) -> Option<Target> {
+    pub fn target(&self, path: &str) -> Option<NodeTarget> {
         if path.is_empty() || path == "/" {
-            return Some(Target { key: self.key.clone(), built_in: None });
+            return Some(NodeTarget { key: self.key.clone(), built_in: None });
         }
         let built_in = BuiltIn::at(path);
         let may_exist = path.starts_with('/') && (built_in.is_some() || !is_hidden(path));
         let key = self.joined(path).filter(|key| may_exist && Path::of(key).is_some())?;
-        Some(Target { key, built_in })
+        Some(NodeTarget { key, built_in })
     }
 
     /// The path under which clients see a key. `None`: they do not see it.

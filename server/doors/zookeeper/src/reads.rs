@@ -18,13 +18,13 @@ use quorate_state::view::ReadError;
 use quorate_zookeeper_wire::{ErrorCode, Response};
 
 use crate::acl;
-use crate::paths::{BUILT_IN_NAME, BuiltIn, Root, Target, count, stat};
+use crate::paths::{BUILT_IN_NAME, BuiltIn, NodeTarget, Root, count, stat};
 
 /// A small `multiRead` could otherwise ask for the same large node thousands of times. Java's client takes 1 MiB by default.
 const REPLY_BYTES_MAX: usize = 32 << 20;
 
 /// Who reads: the door's root, and the identities that ACLs are compared with.
-pub(crate) struct Reader {
+pub(crate) struct NodeReader {
     pub root: Arc<Root>,
     pub identities: Vec<Identity>,
 }
@@ -44,30 +44,31 @@ pub(crate) enum Query {
 }
 
 /// The answer to a query, or the refusal by the caller's roles.
-pub(crate) type Found = Result<Result<Response, ErrorCode>, Rejection>;
+pub(crate) type NodeAnswer = Result<Result<Response, ErrorCode>, Rejection>;
 
 /// The reads of one request in one view.
-struct Lookup<'a, 'v> {
-    reader: &'a Reader,
+struct NodeLookup<'a, 'v> {
+    reader: &'a NodeReader,
     view: &'a StoreView<'v>,
     passes_acls: bool,
     bytes_left: Cell<usize>,
 }
 
-impl Reader {
+impl NodeReader {
     /// Answers each query. A query without a target names a path that no node can have.
     pub async fn read(
         self: &Arc<Self>,
         call: &Call,
-        queries: Vec<(Option<Target>, Query)>,
-    ) -> Result<(Vec<Found>, Position), RequestError> {
+        queries: Vec<(Option<NodeTarget>, Query)>,
+    ) -> Result<(Vec<NodeAnswer>, Position), RequestError> {
         let is_light = queries.len() == 1 && !matches!(queries[0].1, Query::Children { .. } | Query::Descendants);
         let stored = queries.iter().filter_map(|(target, _)| target.as_ref().filter(|it| it.built_in.is_none()));
         let (keys, reader) = (stored.map(|target| target.key.to_bytes()).collect(), Arc::clone(self));
         let weight = if is_light { Weight::Light } else { Weight::Heavy };
         let read = call.read_nodes(keys, weight, move |view, who, verdicts| {
             let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
-            let (lookup, mut verdicts) = (Lookup { reader: &reader, view, passes_acls, bytes_left }, verdicts.iter());
+            let (lookup, mut verdicts) =
+                (NodeLookup { reader: &reader, view, passes_acls, bytes_left }, verdicts.iter());
             let found = queries.iter().map(|(target, query)| {
                 let Some(target) = target else { return Ok(Ok(Err(ErrorCode::NoNode))) };
                 match target.built_in.is_none().then(|| verdicts.next()).flatten() {
@@ -86,7 +87,7 @@ impl Reader {
         call: &Call,
         lease: LeaseId,
         prefix: String,
-    ) -> Result<(Found, Position), RequestError> {
+    ) -> Result<(NodeAnswer, Position), RequestError> {
         let root = Arc::clone(&self.root);
         let read = call.read_nodes(Vec::new(), Weight::Heavy, move |view, who, _| {
             if let Err(refused) = view.may_see_lease(who, lease)? {
@@ -101,8 +102,8 @@ impl Reader {
     }
 }
 
-impl Lookup<'_, '_> {
-    fn answer(&self, target: &Target, query: Query) -> Result<Result<Response, ErrorCode>, ReadError> {
+impl NodeLookup<'_, '_> {
+    fn answer(&self, target: &NodeTarget, query: Query) -> Result<Result<Response, ErrorCode>, ReadError> {
         let is_root = target.key == *self.reader.root.key();
         let node = match target.built_in {
             Some(built_in) => Some(built_in.node()),
@@ -144,7 +145,7 @@ impl Lookup<'_, '_> {
     }
 
     /// `None`: the reply has no room for the names.
-    fn children(&self, target: &Target, node: &Node, is_root: bool) -> Result<Option<Vec<String>>, ReadError> {
+    fn children(&self, target: &NodeTarget, node: &Node, is_root: bool) -> Result<Option<Vec<String>>, ReadError> {
         if let Some(built_in) = target.built_in {
             return Ok(Some(built_in.children().iter().map(|name| (*name).to_owned()).collect()));
         }
@@ -164,7 +165,7 @@ impl Lookup<'_, '_> {
         Ok(names.map(|names| names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()))
     }
 
-    fn descendants(&self, target: &Target, is_root: bool) -> Result<u64, ReadError> {
+    fn descendants(&self, target: &NodeTarget, is_root: bool) -> Result<u64, ReadError> {
         Ok(match target.built_in {
             Some(built_in) => built_in.children().len() as u64,
             None => self.view.node_descendants(&target.key)? + if is_root { BuiltIn::COUNT } else { 0 },

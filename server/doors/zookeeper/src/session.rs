@@ -30,7 +30,7 @@ pub(crate) const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=D
 /// A busy session costs one renewal in this time.
 const RENEWAL_AGE_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) struct Session {
+pub(crate) struct ClientSession {
     claim: Claim,
     timeout: Duration,
     password: Bytes,
@@ -40,7 +40,7 @@ pub(crate) struct Session {
     renewed_at: Option<Instant>,
 }
 
-impl Session {
+impl ClientSession {
     /// The session that a handshake asks for. Nothing is written yet. `None`: it has expired, or the password is wrong.
     pub async fn find(call: &Call, request: &ConnectRequest) -> Result<Option<Self>, Hangup> {
         if *call.member().contact_lost().borrow() {

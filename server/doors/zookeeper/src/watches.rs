@@ -19,7 +19,7 @@ use quorate_zookeeper_wire::{Event, EventType, WatchKind};
 
 use crate::ZooKeeperDoor;
 use crate::hangup::Hangup;
-use crate::paths::Target;
+use crate::paths::NodeTarget;
 
 /// A set of the four kinds of watches.
 pub(crate) type Kinds = u8;
@@ -72,7 +72,7 @@ impl<'d> SessionWatches<'d> {
     }
 
     /// Queues the changes of a node from now on. [`Self::settle`] must follow.
-    pub fn announce(&mut self, target: &Target, kind: Kinds) -> Result<(), LimitReached> {
+    pub fn announce(&mut self, target: &NodeTarget, kind: Kinds) -> Result<(), LimitReached> {
         if target.built_in.is_none() {
             self.index.add(target.key.as_bytes(), kind == RECURSIVE)?;
         }
@@ -82,7 +82,7 @@ impl<'d> SessionWatches<'d> {
     }
 
     /// Sets an announced watch, or withdraws it.
-    pub fn settle(&mut self, target: &Target, kind: Kinds, is_set: bool) {
+    pub fn settle(&mut self, target: &NodeTarget, kind: Kinds, is_set: bool) {
         self.change(target.key.as_bytes(), |watched| {
             watched.announced &= !kind;
             watched.set |= if is_set { kind } else { 0 };

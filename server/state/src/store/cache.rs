@@ -2,13 +2,13 @@
 //!
 //! For one key, `RocksDB` searches all its tables in memory. Its cursors pass each deleted key until a compaction
 //! removes it. Most reads of the machine have one of three reasons, and the cache answers each:
-//! - An overwrite needs the stored record of the key. `records` has small records that were written lately.
+//! - An overwrite needs the stored record of the key. `records` has small records that were written or read lately.
 //! - A lock needs to know whether its queue is empty, where many contender keys were deleted. `empty_ranges` has ranges
 //!   of the store without any key.
 //! - A grant of a lease checks that its id does not exist. `lease_ids` has all ids.
 //!
-//! The cache changes in two places: [`StoreCache::note`] sees every write, and [`StoreCache::learn`] sees what cursors
-//! find.
+//! The cache changes in three places: [`StoreCache::note`] sees every write, [`StoreCache::learn`] sees what cursors
+//! find, and [`CachedStore`] keeps the records that it has read.
 //!
 //! Invariants:
 //! - The cache agrees with the store: only the machine writes to the cached tables, and it notes each batch.
@@ -56,7 +56,8 @@ pub(crate) struct StoreCache {
 
 /// Tables whose records are small and are read again.
 fn has_records(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(table::CURRENT | table::DIRECTORY | table::CHILD | table::LEASE | table::ATTACHED)))
+    use table::{ATTACHED, CHILD, CURRENT, DIRECTORY, LEASE, NODE};
+    matches!(key.first(), Some(&(CURRENT | DIRECTORY | CHILD | LEASE | ATTACHED | NODE)))
 }
 
 /// Tables that the machine scans while keys come and go.
@@ -199,8 +200,18 @@ impl<S: Read> Read for CachedStore<'_, S> {
         Self: 'a;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let known = if has_records(key) { self.cache.borrow().get(key) } else { None };
-        known.map_or_else(|| self.store.get(key), Ok)
+        if !has_records(key) {
+            return self.store.get(key);
+        }
+        if let Some(known) = self.cache.borrow().get(key) {
+            return Ok(known);
+        }
+        let value = self.store.get(key)?;
+        // Each command on nodes reads the lease of its session and the records of a parent, and seldom writes them.
+        if value.is_some() {
+            self.cache.borrow_mut().keep(key, value.clone());
+        }
+        Ok(value)
     }
 
     fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StoreError> {
@@ -209,7 +220,7 @@ impl<S: Read> Read for CachedStore<'_, S> {
 
     fn cursor(&self, fill_cache: bool) -> CachedCursor<'_, S> {
         let Self { store, cache } = self;
-        CachedCursor { store, cache, fill_cache, cursor: None, position: Position::Store }
+        CachedCursor { store, cache, fill_cache, cursor: None, position: CursorPosition::Store }
     }
 }
 
@@ -221,10 +232,10 @@ pub(crate) struct CachedCursor<'a, S: Read + 'a> {
     fill_cache: bool,
     /// Opened when it is first needed, which is the most expensive part of a short scan.
     cursor: Option<S::Cursor<'a>>,
-    position: Position,
+    position: CursorPosition,
 }
 
-enum Position {
+enum CursorPosition {
     /// Where the store's cursor is.
     Store,
     /// At a key with its value, both from the cache.
@@ -235,7 +246,7 @@ enum Position {
 impl<'a, S: Read> CachedCursor<'a, S> {
     /// The cursor of the store, which has the position from now on.
     fn of_store(&mut self) -> &mut S::Cursor<'a> {
-        self.position = Position::Store;
+        self.position = CursorPosition::Store;
         self.cursor.get_or_insert_with(|| self.store.cursor(self.fill_cache))
     }
 
@@ -244,12 +255,12 @@ impl<'a, S: Read> CachedCursor<'a, S> {
         let cache = self.cache;
         let first = cache.borrow().range_around(start).map_or_else(|| start.to_vec(), |(_, end)| end.clone());
         if first[0] != start[0] {
-            self.position = Position::TableEnd;
+            self.position = CursorPosition::TableEnd;
             return;
         }
         if let Some(Some(value)) = cache.borrow().get(&first) {
             cov_mark::hit!(scanned_without_a_cursor);
-            self.position = Position::Known(first, value);
+            self.position = CursorPosition::Known(first, value);
             return;
         }
         let cursor = self.of_store();
@@ -284,13 +295,13 @@ impl<S: Read> Cursor for CachedCursor<'_, S> {
         }
         let after = Key::after(key);
         match self.position {
-            Position::Store => self.advance(&after, S::Cursor::next),
+            CursorPosition::Store => self.advance(&after, S::Cursor::next),
             _ => self.seek(&after),
         }
     }
 
     fn prev(&mut self) {
-        if let Position::Known(key, _) = std::mem::replace(&mut self.position, Position::Store) {
+        if let CursorPosition::Known(key, _) = std::mem::replace(&mut self.position, CursorPosition::Store) {
             self.of_store().seek_for_prev(&key);
         }
         self.of_store().prev();
@@ -298,9 +309,9 @@ impl<S: Read> Cursor for CachedCursor<'_, S> {
 
     fn entry(&self) -> Option<(&[u8], &[u8])> {
         match &self.position {
-            Position::Store => self.cursor.as_ref()?.entry(),
-            Position::Known(key, value) => Some((key, value)),
-            Position::TableEnd => None,
+            CursorPosition::Store => self.cursor.as_ref()?.entry(),
+            CursorPosition::Known(key, value) => Some((key, value)),
+            CursorPosition::TableEnd => None,
         }
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::runtime::tasks::Task;
-use quorate_door_zookeeper::{SaslUsers, Settings, ZooKeeperDoor};
+use quorate_door_zookeeper::{SaslUsers, ZooKeeperDoor, ZooKeeperSettings};
 use quorate_member::access::api_tokens;
 use quorate_member::{Port, PortThreads};
 use quorate_proto::{ApiTokenId, Key, Path};
@@ -50,7 +50,7 @@ pub async fn open(server: &TestServer) -> Port {
 
 fn open_with(server: &TestServer, root: Option<Path>, sasl_users: SaslUsers) -> Port {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let settings = Settings { root, sasl_users, port: listener.local_addr().unwrap().port() };
+    let settings = ZooKeeperSettings { root, sasl_users, port: listener.local_addr().unwrap().port() };
     let serve_on = vec![server.tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap()];
     ZooKeeperDoor::open(&server.member, listener, settings, PortThreads { accept_on: Handle::current(), serve_on })
         .unwrap()

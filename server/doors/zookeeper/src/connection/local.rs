@@ -20,14 +20,14 @@ use tonic::Code;
 
 use super::{SessionConnection, Ticket};
 use crate::hangup::{Hangup, end};
-use crate::paths::{Target, is_within};
-use crate::reads::{Found, Query};
+use crate::paths::{NodeTarget, is_within};
+use crate::reads::{NodeAnswer, Query};
 use crate::socket::Stream;
 use crate::watches::{CHILD, DATA, Kinds, PERSISTENT, RECURSIVE, kinds_of};
 
 /// The lists of `setWatches`.
 #[derive(Clone, Copy)]
-enum Restored {
+enum RestoredList {
     Data,
     Exist,
     Child,
@@ -135,14 +135,14 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
     async fn restore_watches(&mut self, ticket: &Ticket<'d>, call: &Call, watches: Watches) -> Result<(), Hangup> {
         let Watches { zxid, data, exist, child, persistent, recursive } = watches;
         let lists = [
-            (data, Restored::Data),
-            (exist, Restored::Exist),
-            (child, Restored::Child),
-            (persistent, Restored::Lasting(PERSISTENT)),
-            (recursive, Restored::Lasting(RECURSIVE)),
+            (data, RestoredList::Data),
+            (exist, RestoredList::Exist),
+            (child, RestoredList::Child),
+            (persistent, RestoredList::Lasting(PERSISTENT)),
+            (recursive, RestoredList::Lasting(RECURSIVE)),
         ];
         let listed = lists.into_iter().flat_map(|(paths, list)| paths.into_iter().map(move |path| (path, list)));
-        let listed: Vec<(Option<Target>, String, Restored)> =
+        let listed: Vec<(Option<NodeTarget>, String, RestoredList)> =
             listed.map(|(path, list)| (self.door.root.target(&path), path, list)).collect();
         for (target, _, list) in &listed {
             let announced = target.as_ref().map_or(Ok(()), |target| self.watches.announce(target, list.kind()));
@@ -193,7 +193,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
     }
 }
 
-impl Restored {
+impl RestoredList {
     fn kind(self) -> Kinds {
         match self {
             Self::Data | Self::Exist => DATA,
@@ -233,7 +233,7 @@ fn as_query(request: &Request) -> Option<(&str, Query, Kinds)> {
 }
 
 /// Ends the call of a read, and gives its reply.
-fn ended(call: &Call, found: Found) -> Result<Response, ErrorCode> {
+fn ended(call: &Call, found: NodeAnswer) -> Result<Response, ErrorCode> {
     match &found {
         Ok(result) => end(call, result.as_ref().err().copied()),
         Err(refused) => call.end(Code::PermissionDenied, &refused.to_string()),
@@ -242,7 +242,7 @@ fn ended(call: &Call, found: Found) -> Result<Response, ErrorCode> {
 }
 
 /// Ends the call of a request about many nodes. It succeeds, but the audit log must show a refusal among them.
-fn end_with_first_refusal(call: &Call, found: &[Found]) {
+fn end_with_first_refusal(call: &Call, found: &[NodeAnswer]) {
     let refused = found.iter().find(|found| matches!(found, Err(_) | Ok(Err(ErrorCode::NoAuth))));
     let _ = ended(call, refused.cloned().unwrap_or(Ok(Ok(Response::Empty))));
 }
