@@ -19,6 +19,7 @@ use crate::digest::{self, Digest, DigestMark};
 use crate::draft::Draft;
 use crate::fingerprint::Origin;
 use crate::flaw::Flaw;
+use crate::nodes::NodeEvent;
 use crate::outcome::{Change, ChangeKind, Changes, Fault, LeaseChange, Outcome, Rejection, RevisionChanges};
 use crate::store::{CachedStore, Read, Store, StoreCache, WriteBatch};
 use crate::versions::STATE_VERSION;
@@ -61,6 +62,10 @@ pub struct Applied {
     pub state_version: Option<u32>,
     /// The new state of access control, if the entry changed users, roles or tokens. Rights may have ended.
     pub auth: Option<AuthStatus>,
+    /// The changes of nodes, in order. Empty unless [`Machine::report_node_events`] has asked for them.
+    pub node_events: Vec<NodeEvent>,
+    /// For the read cache: the paths whose records have changed in a way that `changes` does not tell.
+    pub changed_node_records: Vec<Bytes>,
 }
 
 /// Entries that are decided, but not yet written to the store.
@@ -84,6 +89,7 @@ pub struct Machine<S> {
     window: Window,
     /// Entries were decided but not written.
     latched: bool,
+    reports_node_events: bool,
 }
 
 impl<S: Store> Machine<S> {
@@ -97,7 +103,12 @@ impl<S: Store> Machine<S> {
         }
         let cache = RefCell::new(StoreCache::open(&store)?);
         let accounts = Arc::new(Accounts::open(&store)?);
-        Ok(Self { store, cache, head, accounts, membership, window, latched: false })
+        Ok(Self { store, cache, head, accounts, membership, window, latched: false, reports_node_events: false })
+    }
+
+    /// Says whether later entries fill [`Applied::node_events`]. Members may differ in this, because it changes no stored byte.
+    pub fn report_node_events(&mut self, wanted: bool) {
+        self.reports_node_events = wanted;
     }
 
     pub fn store(&self) -> &S {
@@ -148,6 +159,7 @@ impl<S: Store> Machine<S> {
         }
         let store = CachedStore { store: &self.store, cache: &self.cache };
         let mut draft = Draft::new(&store, self.head, Arc::clone(&self.accounts));
+        draft.node_events = self.reports_node_events.then(Vec::new);
         let mut applied = Vec::with_capacity(entries.len());
         for entry in entries {
             applied.push(apply_entry(&mut draft, &mut self.window, entry)?);
@@ -298,6 +310,7 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         for (key, value) in self.draft.account_writes.drain(..) {
             self.digest.account(&key, &value);
         }
+        self.publish_nodes(applied);
         let outcome = Outcome { revision: self.draft.head.revision, replayed: false, result };
         let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());
         if let Some(request) = envelope.request.as_ref().filter(|_| !asks_for_login) {
@@ -307,6 +320,20 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
             self.record.requests.push(entry);
         }
         Ok(outcome)
+    }
+
+    /// Takes the records and events of nodes that the last command has left in the draft.
+    fn publish_nodes(&mut self, applied: &mut Applied) {
+        for (key, value) in self.draft.node_writes.drain(..) {
+            self.digest.node_record(&key, &value);
+            if let [keys::table::DIRECTORY | keys::table::NODE, path @ ..] = &key[..] {
+                applied.changed_node_records.push(Bytes::copy_from_slice(path));
+            }
+        }
+        if let Some(events) = &mut self.draft.node_events {
+            let revision = self.draft.head.revision;
+            applied.node_events.extend(events.drain(..).map(|(path, kind)| NodeEvent { revision, path, kind }));
+        }
     }
 
     /// Gives the changes of one transaction a revision.

@@ -14,6 +14,7 @@ use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, Path, Revision};
 
 use crate::accounts::AccountChange;
 use crate::history;
+use crate::nodes::{LeaseClaim, Nodes};
 
 /// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,6 +116,10 @@ pub enum Command {
     /// Stands in for a command that a member has refused for a missing right, and is always rejected. The command may be
     /// a repetition, and only apply knows whether an earlier attempt took effect, or can stop one that is in flight.
     Refused(Fingerprint),
+    /// Change keys by the rules of a strict tree.
+    Nodes(Nodes),
+    /// Begin, move or end a lease that belongs to one connection at a time.
+    LeaseClaim(LeaseClaim),
 }
 
 /// Identifies a command. All attempts of a request have the same one.

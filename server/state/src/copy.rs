@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Copies are new keys with a new create revision and version 1. They have no lease, unless the command keeps leases.
+//! - A copy has the access list and the removal rule of its source, and continues its sequence of nodes.
 //! - Source and destination do not overlap, so each key changes once.
 //! - A lease that was made for one key stays so in a move. A copy makes it an ordinary lease, because two keys have it.
 
@@ -14,7 +15,7 @@ use crate::history;
 use crate::outcome::{Fault, Rejection};
 use crate::store::Read;
 use crate::view::LeaseRecord;
-use crate::{leases, scan};
+use crate::{leases, scan, versions};
 
 impl<S: Read> Draft<'_, S> {
     pub(crate) fn copy_tree(&mut self, copy: &CopyTree) -> Result<u64, Stop> {
@@ -45,6 +46,11 @@ impl<S: Read> Draft<'_, S> {
             self.write(target, None, &value, lease, OwnLease::Ends)?;
             if let Some(lease) = lease.filter(|_| !copy.remove_source) {
                 self.share(lease)?;
+            }
+        }
+        if self.head.state_version >= versions::NODES {
+            for ((key, meta), target) in found.iter().zip(&targets) {
+                self.copy_node_records(key, meta, target)?;
             }
         }
         if copy.remove_source {

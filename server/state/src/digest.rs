@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - The digest after an entry is the xxh3-64 of the digest before, the log index and the effects in order. Effects are
-//!   changes with metadata and values, leases, compaction mark, state version, accounts, and the remembered answers to
-//!   requests.
+//!   changes with metadata and values, leases, compaction mark, state version, accounts, records of nodes, and the
+//!   remembered answers to requests.
 //! - The encoding of records, purges, and entries without commands do not change the digest. Only records of accounts
-//!   are hashed as they are stored.
+//!   and nodes are hashed as they are stored.
 //! - The digest is stored every [`MARK_INTERVAL`] log indexes. The last `MARKS_KEPT` stay.
 
 use quorate_proto::{LeaseId, Revision};
@@ -84,6 +84,7 @@ impl Digest {
                 let remaining = remaining_ms.map_or(-1, u64::cast_signed);
                 self.effect(5, [lease.get(), remaining]);
             }
+            LeaseChange::Claimed { lease, holder } => self.effect(11, [lease.get(), holder.cast_signed()]),
         }
     }
 
@@ -104,6 +105,14 @@ impl Digest {
     /// Adds a stored record of an account. A deleted one has an empty value.
     pub(crate) fn account(&mut self, key: &[u8], value: &[u8]) {
         self.effect(9, []);
+        self.0.bytes(key);
+        self.0.bytes(value);
+    }
+
+    /// Adds a record of a node or the secret of a lease, if it does not follow from the changes of keys. A deleted record has
+    /// an empty value.
+    pub(crate) fn node_record(&mut self, key: &[u8], value: &[u8]) {
+        self.effect(12, []);
         self.0.bytes(key);
         self.0.bytes(value);
     }

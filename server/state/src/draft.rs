@@ -16,6 +16,7 @@ use crate::codec::{DecodeError, keys, records};
 use crate::command::{Command, Delete, Expect, Owner, Principal, Put, Span};
 use crate::flaw::Flaw;
 use crate::history;
+use crate::nodes::NodeEventKind;
 use crate::outcome::{AccessError, Change, ChangeKind, DeleteDone, Done, Fault, LeaseChange, Meta, PutDone, Rejection};
 use crate::store::{Overlay, Read, StoreError};
 use crate::txn::Touched;
@@ -74,6 +75,10 @@ pub(crate) struct Draft<'s, S> {
     pub(crate) accounts: Arc<Accounts>,
     /// Records of accounts that the command being decided has written. A deleted one has an empty value.
     pub(crate) account_writes: Vec<(Vec<u8>, Bytes)>,
+    /// The same for records of nodes and secrets of leases, unless they follow from the changes of keys.
+    pub(crate) node_writes: Vec<(Vec<u8>, Bytes)>,
+    /// Node events of the command being decided. `None`: they are not collected.
+    pub(crate) node_events: Option<Vec<(Key, NodeEventKind)>>,
     /// Changes of the command being decided.
     pub(crate) changes: Vec<Change>,
     /// Lease changes of the command being decided.
@@ -100,6 +105,8 @@ impl<'s, S: Read> Draft<'s, S> {
             head,
             accounts,
             account_writes: Vec::new(),
+            node_writes: Vec::new(),
+            node_events: None,
             changes: Vec::new(),
             lease_changes: Vec::new(),
             moved_mark: None,
@@ -130,10 +137,14 @@ impl<'s, S: Read> Draft<'s, S> {
             return Ok(Err(Rejection::Invalid(reason)));
         }
         let done = Stop::split(self.authorise(who, command).and_then(|()| self.carry_out(who, command)))?;
+        let has_records = !(self.account_writes.is_empty() && self.node_writes.is_empty());
         if let Err(rejection) = &done
-            && !(self.changes.is_empty() && self.lease_changes.is_empty() && self.account_writes.is_empty())
+            && (has_records || !self.changes.is_empty() || !self.lease_changes.is_empty())
         {
             return Err(Fault::Corrupt(format!("a rejected command left changes: {rejection}")));
+        }
+        if !matches!(command, Command::Nodes(_)) {
+            self.drop_changes_of_vanished_nodes();
         }
         Ok(done)
     }
@@ -158,6 +169,8 @@ impl<'s, S: Read> Draft<'s, S> {
             Command::Scrub => Ok(Done::Scrub),
             Command::Accounts(change) => self.change_accounts(who, change).map(|()| Done::Accounts),
             Command::Refused(_) => Err(AccessError::Denied(format!("{who} lacks a right for this request")).into()),
+            Command::Nodes(nodes) => self.nodes(who, nodes).map(Done::Nodes),
+            Command::LeaseClaim(claim) => self.lease_claim(claim),
         }
     }
 
@@ -219,6 +232,19 @@ impl<'s, S: Read> Draft<'s, S> {
             created_ms: before.map_or(stamp_ms, |before| before.created_ms),
             modified_ms: stamp_ms,
         };
+        self.write_version(key, before, meta, value, own)
+    }
+
+    /// The same with the metadata that the caller has chosen. Its mod revision must be that of the current command.
+    pub(crate) fn write_version(
+        &mut self,
+        key: &Key,
+        before: Option<&Meta>,
+        meta: Meta,
+        value: &Bytes,
+        own: OwnLease,
+    ) -> Result<(), Fault> {
+        let (revision, lease) = (self.revision(), meta.lease);
         let previous = before.map_or(Revision::ZERO, |before| before.mod_revision);
         if previous >= revision || self.changes.last().is_some_and(|last| last.key == *key) {
             return Err(Fault::Corrupt(format!("key {key} would change twice at revision {revision}")));
@@ -227,8 +253,10 @@ impl<'s, S: Read> Draft<'s, S> {
         self.store.put(keys::history(key.as_bytes(), revision), records::version(&meta, value));
         if before.is_none() {
             cov_mark::hit!(key_created);
-            tree::enter(&mut self.store, key, revision)?;
+            self.enter_tree(key)?;
             self.head.keys += 1;
+        } else {
+            self.report_changed(key);
         }
         let lease_before = before.and_then(|before| before.lease);
         if lease_before != lease {
@@ -252,7 +280,7 @@ impl<'s, S: Read> Draft<'s, S> {
         }
         self.store.delete(keys::current(key.as_bytes()));
         self.store.put(keys::history(key.as_bytes(), revision), records::tombstone());
-        tree::leave(&mut self.store, key, revision)?;
+        self.leave_tree(key)?;
         self.head.keys =
             self.head.keys.checked_sub(1).ok_or_else(|| Fault::Corrupt("more keys were deleted than exist".into()))?;
         if let Some(lease) = meta.lease {

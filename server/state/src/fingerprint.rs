@@ -79,6 +79,8 @@ pub(crate) fn kind_of(command: &Command) -> u8 {
         Command::SetStateVersion(_) => 9,
         Command::Scrub => 10,
         Command::Accounts(_) => 11,
+        Command::Nodes(_) => 12,
+        Command::LeaseClaim(_) => 13,
         Command::Refused(fingerprint) => fingerprint.kind,
     }
 }
@@ -106,6 +108,8 @@ fn clear(command: &mut Command) {
         | Command::Compact { .. }
         | Command::SetStateVersion(_)
         | Command::Scrub
+        | Command::Nodes(_)
+        | Command::LeaseClaim(_)
         | Command::Refused(_) => {}
     }
 }

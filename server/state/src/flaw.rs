@@ -103,6 +103,14 @@ flaws! {
     StaleDirectory,
     /// The read cache misses some changes.
     StaleReadCache,
+    /// The writes of a session's run are sent as independent concurrent writes, so they may take effect in any order.
+    RunUnordered,
+    /// A reply to a session does not wait for the events up to the state that it shows.
+    ReplyBeforeEvent,
+    /// A session's new watch is set, and its queued events are sent, before the reply that sets it.
+    EventBeforeWatchReply,
+    /// The resume of a session does not raise the lease's holder, so writes of the older connection still take effect.
+    ResumeWithoutClaim,
 }
 
 #[cfg(debug_assertions)]

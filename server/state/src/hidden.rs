@@ -8,6 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::command::{Put, Target};
+use crate::nodes::{Create, Import, Node, Step};
 use crate::outcome::{ChangeKind, KeyValue};
 
 /// Shows the length of a value.
@@ -66,6 +67,62 @@ impl fmt::Debug for ChangeKind {
     }
 }
 
+impl fmt::Debug for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Create(create) => create.fmt(f),
+            Self::Import(import) => import.fmt(f),
+            Self::Set { path, data, version } => {
+                f.debug_tuple("Set").field(path).field(&data.as_ref().map(Hidden)).field(version).finish()
+            }
+            Self::Delete { path, version } => f.debug_tuple("Delete").field(path).field(version).finish(),
+            Self::Check { path, version } => f.debug_tuple("Check").field(path).field(version).finish(),
+            Self::SetAccess { path, access, version } => {
+                f.debug_tuple("SetAccess").field(path).field(access).field(version).finish()
+            }
+            Self::Fail(reason) => f.debug_tuple("Fail").field(reason).finish(),
+        }
+    }
+}
+
+impl fmt::Debug for Create {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, has_bad_name, sequential, kind, data, access } = self;
+        f.debug_struct("Create")
+            .field("path", path)
+            .field("has_bad_name", has_bad_name)
+            .field("sequential", sequential)
+            .field("kind", kind)
+            .field("data", &data.as_ref().map(Hidden))
+            .field("access", access)
+            .finish()
+    }
+}
+
+impl fmt::Debug for Import {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, data, access, version, access_version, created_ms, modified_ms, children_created } = self;
+        f.debug_struct("Import")
+            .field("path", path)
+            .field("data", &data.as_ref().map(Hidden))
+            .field("access", access)
+            .field("version", version)
+            .field("access_version", access_version)
+            .field("created_ms", created_ms)
+            .field("modified_ms", modified_ms)
+            .field("children_created", children_created)
+            .finish()
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { stat, data, access } = self;
+        let data = data.as_ref().map(Hidden);
+        f.debug_struct("Node").field("stat", stat).field("data", &data).field("access", access).finish()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_proto::{Key, Revision};
@@ -86,7 +143,18 @@ mod tests {
         let done = Done::Put(PutDone { key: key.clone(), lease: None, previous });
         let kind = ChangeKind::Put { meta, value: secret() };
         let change = Change { kind, key, previous: Revision::ZERO };
-        for shown in [format!("{txn:?}"), format!("{done:?}"), format!("{change:?}")] {
+        let path = || Key::new("/a").unwrap();
+        let set = Step::Set { path: path(), data: Some(secret()), version: None };
+        let node = (path(), Node { data: Some(secret()), ..Node::default() });
+        let create = Step::Create(Create::new(path(), Some(secret())));
+        for shown in [
+            format!("{set:?}"),
+            format!("{node:?}"),
+            format!("{create:?}"),
+            format!("{txn:?}"),
+            format!("{done:?}"),
+            format!("{change:?}"),
+        ] {
             assert!(shown.contains("\"/a\"") && shown.contains("(7 bytes)") && !shown.contains("hunter"), "{shown}");
         }
         assert!(format!("{:?}", Target::Exists(true)).contains("Exists(true)"));

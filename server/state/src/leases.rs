@@ -87,7 +87,7 @@ impl<S: Read> Draft<'_, S> {
     /// Creates a lease. The caller has checked it.
     pub(crate) fn grant(&mut self, lease: LeaseId, ttl_ms: u64, own_key: bool) {
         let granted_revision = self.head.revision;
-        let record = LeaseRecord { ttl_ms, remaining_ms: None, granted_revision, own_key };
+        let record = LeaseRecord { ttl_ms, remaining_ms: None, granted_revision, own_key, claim: None };
         self.store.put(keys::lease(lease), records::lease(&record));
         self.head.leases += 1;
         self.lease_changes.push(LeaseChange::Granted { lease, ttl_ms });

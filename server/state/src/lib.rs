@@ -25,6 +25,7 @@ mod history;
 mod key_history;
 mod leases;
 mod list;
+pub mod nodes;
 pub mod outcome;
 pub mod range_counts;
 pub mod read_cache;

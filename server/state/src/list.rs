@@ -32,7 +32,7 @@ impl<R: Read> View<R> {
             past_children(&self.read, query, revision)?
         };
         done.more = children.len() > query.limit;
-        for (name, records::ChildBits { is_key, is_directory }) in children.into_iter().take(query.limit) {
+        for (name, records::ChildBits { is_key, is_directory, .. }) in children.into_iter().take(query.limit) {
             done.children.push(Child { name, is_key, is_directory, kv: None });
         }
         if query.with_values {

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::{Key, LeaseId, Revision};
 
+use crate::nodes::{StepDone, StepFailure};
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The revision of the store after the command.
@@ -45,6 +47,12 @@ pub enum Done {
     /// Answers [`Command::Refused`](crate::command::Command::Refused): an earlier attempt of the command took effect. The
     /// whole command gets its remembered answer.
     Earlier,
+    /// One result for each step.
+    Nodes(Vec<StepDone>),
+    /// A resume has taken a claimed lease.
+    LeaseClaim {
+        holder: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,7 +110,7 @@ pub struct Meta {
     pub create_revision: Revision,
     /// The revision of the last change.
     pub mod_revision: Revision,
-    /// The number of writes since the creation, which is the first one.
+    /// The number of writes since the creation, which is the first one. A command on nodes may make several at once.
     pub version: i64,
     pub lease: Option<LeaseId>,
     /// The time of the creation, in ms since the Unix epoch.
@@ -153,6 +161,11 @@ pub enum Rejection {
         "the request id was used by another user or API token, so whether this write was applied is unknown; read, then decide"
     )]
     RequestOfOther,
+    /// A step of [`Command::Nodes`](crate::command::Command::Nodes) has failed. The first step has the index 0.
+    #[error("step {} has failed, so no step has taken effect: {reason}", index.saturating_add(1))]
+    Step { index: usize, reason: StepFailure },
+    #[error("another connection has taken over the lease {lease}; continue there, or connect again")]
+    LeaseClaimed { lease: LeaseId },
     /// Invalid input, which the API should have refused before.
     #[error("{0}")]
     Invalid(String),
@@ -240,7 +253,8 @@ pub struct RevisionChanges {
 pub struct Change {
     pub kind: ChangeKind,
     pub key: Key,
-    /// The mod revision of the replaced version, or zero if the key was created.
+    /// The mod revision of the replaced version, or zero if the key did not exist. A command on nodes may delete a key and
+    /// create it again. That is one put with a replaced version and a new create revision.
     pub previous: Revision,
 }
 
@@ -264,5 +278,10 @@ pub enum LeaseChange {
     Checkpointed {
         lease: LeaseId,
         remaining_ms: Option<u64>,
+    },
+    /// A claimed lease has a new holder. The first holder follows `Granted`.
+    Claimed {
+        lease: LeaseId,
+        holder: u64,
     },
 }

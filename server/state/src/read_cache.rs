@@ -23,6 +23,8 @@ use crate::codec::records::Head;
 use crate::command::{RangeQuery, Refine};
 use crate::flaw::Flaw;
 use crate::history::{self, Bounds, RangeAnswer};
+use crate::nodes::cache::CachedNodes;
+use crate::nodes::records::NodeRecords;
 use crate::outcome::{Change, ChangeKind, KeyValue, Meta, RangeDone};
 use crate::store::Store;
 
@@ -36,6 +38,8 @@ const RANGE_BYTES: usize = 256;
 const KEYS_MAX: usize = 1_024;
 /// Nor are answers cached that need more than a quarter of the memory.
 const SHARE_MAX: usize = 4;
+/// The records of nodes take at most a third of the memory. Each node also needs a range, which is at least twice as large.
+const NODES_SHARE_MAX: usize = 3;
 
 /// A clone shares all memory, and does not change afterwards.
 #[derive(Debug, Clone)]
@@ -45,6 +49,8 @@ pub struct ReadCache {
     pub(crate) accounts: Option<Arc<Accounts>>,
     /// Each range by its first key.
     ranges: OrdMap<Bytes, Arc<CachedRange>>,
+    nodes: CachedNodes,
+    /// The memory of the ranges.
     bytes: usize,
     bytes_max: usize,
     /// Where [`Self::shrink`] continues.
@@ -70,12 +76,15 @@ pub struct StoreAnswer {
     head: Head,
     bounds: Bounds,
     kvs: Vec<KeyValue>,
+    /// The records of the node at the start of the bounds, if the read was of that node.
+    node: Option<NodeRecords>,
 }
 
 impl ReadCache {
     pub fn new<S: Store>(machine: &Machine<S>, bytes_max: usize) -> Self {
         let (head, accounts) = (machine.head, machine.accounts_in_force());
-        Self { head, accounts, ranges: OrdMap::new(), bytes: 0, bytes_max, hand: Bytes::new() }
+        let (ranges, nodes) = (OrdMap::new(), CachedNodes::default());
+        Self { head, accounts, ranges, nodes, bytes: 0, bytes_max, hand: Bytes::new() }
     }
 
     /// The last applied log entry.
@@ -92,6 +101,12 @@ impl ReadCache {
         let range = self.range_of(key)?;
         range.note_read();
         Ok(range.position(key).ok().map(|at| &range.kvs[at]))
+    }
+
+    /// The key and the records of a node, if the cache has both.
+    pub(crate) fn node(&self, path: &[u8]) -> Option<(Option<&KeyValue>, &NodeRecords)> {
+        let records = self.nodes.get(path)?;
+        Some((self.get(path).ok()?, records))
     }
 
     /// Answers a query for the newest versions.
@@ -155,6 +170,9 @@ impl ReadCache {
     pub fn follow<S: Store>(&mut self, machine: &Machine<S>, applied: &[Applied]) {
         self.head = machine.head;
         self.accounts = machine.accounts_in_force();
+        for applied in applied {
+            self.nodes.follow(applied);
+        }
         if self.ranges.is_empty() {
             return;
         }
@@ -195,11 +213,14 @@ impl ReadCache {
     }
 
     fn learn_one(&mut self, found: StoreAnswer) {
-        let StoreAnswer { head, bounds: (start, end), kvs } = found;
+        let StoreAnswer { head, bounds: (start, end), kvs, node } = found;
         let bytes: usize = kvs.iter().map(bytes_of).sum();
         let is_empty = end.as_ref().is_some_and(|end| *end <= start);
         if is_empty || head.applied != self.head.applied || bytes > self.bytes_max / SHARE_MAX {
             return;
+        }
+        if let Some(records) = node {
+            self.nodes.insert(&start, records, self.bytes_max / NODES_SHARE_MAX);
         }
         let (mut start, end) = (Bytes::copy_from_slice(&start), end.as_deref().map(Bytes::copy_from_slice));
         self.forget(&start, end.as_ref());
@@ -258,6 +279,7 @@ impl ReadCache {
             (known_upto, bytes) = (range.end.as_ref(), bytes + range.bytes());
         }
         assert_eq!(bytes, self.bytes, "bytes are counted");
+        let bytes = bytes + self.nodes.bytes();
         assert!(bytes <= self.bytes_max, "{bytes} bytes, {} may be", self.bytes_max);
     }
 
@@ -270,7 +292,7 @@ impl ReadCache {
     /// Removes ranges that were not read lately, with the clock algorithm of Corbató's "A paging experiment with the
     /// Multics system" (1968).
     fn shrink(&mut self) {
-        while self.bytes > self.bytes_max {
+        while self.bytes + self.nodes.bytes() > self.bytes_max {
             let next = self.ranges.get_next(&self.hand).or_else(|| self.ranges.iter().next());
             let Some((start, range)) = next else { return };
             let (start, stays) = (start.clone(), range.was_read.swap(false, Ordering::Relaxed));
@@ -341,10 +363,15 @@ impl StoreAnswer {
             let (part, rest) = kvs.split_at(here);
             if done.more && rest.is_empty() {
                 // The answer says nothing about keys after its last one.
-                found.extend(upto.map(|upto| Self { head, bounds: (start, Some(upto)), kvs: part.to_vec() }));
+                found.extend(upto.map(|upto| Self {
+                    head,
+                    bounds: (start, Some(upto)),
+                    kvs: part.to_vec(),
+                    node: None,
+                }));
                 return found;
             }
-            found.push(Self { head, bounds: (start, end), kvs: part.to_vec() });
+            found.push(Self { head, bounds: (start, end), kvs: part.to_vec(), node: None });
             kvs = rest;
         }
         found
@@ -355,7 +382,12 @@ impl StoreAnswer {
             head,
             bounds: (key.to_bytes(), Some(Key::after(key.as_bytes()).into())),
             kvs: kv.into_iter().cloned().collect(),
+            node: None,
         }
+    }
+
+    pub(crate) fn of_node(head: Head, path: &Key, kv: Option<&KeyValue>, records: NodeRecords) -> Self {
+        Self { node: Some(records), ..Self::of_key(head, path, kv) }
     }
 }
 
@@ -371,112 +403,4 @@ fn bytes_of(kv: &KeyValue) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate_proto::Revision;
-
-    use super::*;
-    use crate::command::Span;
-    use crate::outcome::{Changes, RevisionChanges};
-    use crate::store::MemoryStore;
-
-    const META: Meta = Meta {
-        create_revision: Revision(1),
-        mod_revision: Revision(2),
-        version: 1,
-        lease: None,
-        created_ms: 0,
-        modified_ms: 0,
-    };
-
-    fn kv(key: &str) -> KeyValue {
-        KeyValue { key: Key::new(key.to_owned()).unwrap(), value: Bytes::from_static(b"v"), meta: META }
-    }
-
-    fn read_cache(bytes_max: usize) -> (Machine<MemoryStore>, ReadCache) {
-        let machine = Machine::open(MemoryStore::new()).unwrap();
-        let read_cache = ReadCache::new(&machine, bytes_max);
-        (machine, read_cache)
-    }
-
-    fn learn(read_cache: &mut ReadCache, start: &str, end: &str, keys: &[&str]) {
-        let bounds = (Bytes::from(start.to_owned()), Some(Bytes::from(end.to_owned())));
-        read_cache.learn([StoreAnswer {
-            head: read_cache.head,
-            bounds,
-            kvs: keys.iter().map(|key| kv(key)).collect(),
-        }]);
-        read_cache.audit();
-    }
-
-    fn range(read_cache: &ReadCache, start: &str, end: &str) -> Option<Vec<String>> {
-        let span = Span::Range { start: start.to_owned().into(), end: Some(end.to_owned().into()) };
-        let done = read_cache.range(&RangeQuery::all(span)).ok()?;
-        Some(done.kvs.iter().map(|kv| kv.key.to_string()).collect())
-    }
-
-    fn changed(kind: ChangeKind, key: &str) -> Applied {
-        let changes = vec![Change { kind, key: kv(key).key, previous: Revision(1) }];
-        let revisions = vec![RevisionChanges { revision: Revision(3), changes }];
-        Applied { changes: Changes { revisions, ..Changes::default() }, ..Applied::default() }
-    }
-
-    #[test]
-    fn neighbouring_ranges_answer_together_and_a_hole_does_not() {
-        let (_, mut read_cache) = read_cache(usize::MAX);
-        learn(&mut read_cache, "b", "d", &["b", "c"]);
-        learn(&mut read_cache, "d", "f", &["e"]);
-        learn(&mut read_cache, "g", "h", &[]);
-        assert_eq!(range(&read_cache, "b", "f").unwrap(), ["b", "c", "e"]);
-        assert_eq!(range(&read_cache, "bb", "e").unwrap(), ["c"]);
-        assert_eq!(range(&read_cache, "g", "h").unwrap(), [""; 0]);
-        assert!(range(&read_cache, "a", "c").is_none() && range(&read_cache, "b", "g").is_none());
-        assert!(range(&read_cache, "f", "g").is_none() && range(&read_cache, "g", "hh").is_none());
-        learn(&mut read_cache, "c", "gg", &["c", "e", "f"]);
-        assert_eq!(range(&read_cache, "b", "h").unwrap(), ["b", "c", "e", "f"]);
-    }
-
-    #[test]
-    fn changes_are_applied_and_clones_stay_the_same() {
-        let (machine, mut read_cache) = read_cache(usize::MAX);
-        learn(&mut read_cache, "b", "d", &["b", "c"]);
-        let before = read_cache.clone();
-        let put = ChangeKind::Put { meta: META, value: Bytes::from_static(b"new") };
-        read_cache.follow(&machine, &[changed(put.clone(), "bb"), changed(put, "x")]);
-        read_cache.follow(&machine, &[changed(ChangeKind::Delete { lease_ended: false }, "c")]);
-        read_cache.audit();
-        assert_eq!(range(&read_cache, "b", "d").unwrap(), ["b", "bb"]);
-        assert_eq!(read_cache.get(b"x"), Err(Miss), "no client has read it");
-        assert_eq!(
-            (read_cache.get(b"c"), read_cache.get(b"bb").unwrap().unwrap().value.as_ref()),
-            (Ok(None), &b"new"[..])
-        );
-        assert_eq!(range(&before, "b", "d").unwrap(), ["b", "c"]);
-    }
-
-    #[test]
-    fn a_long_range_is_split_and_an_unread_one_is_removed() {
-        let (machine, mut read_cache) = read_cache(40_000);
-        learn(&mut read_cache, "a", "b", &[]);
-        let put = |n: usize| changed(ChangeKind::Put { meta: META, value: Bytes::new() }, &format!("a{n:05}"));
-        for n in 0..=2 * RANGE_KEYS {
-            read_cache.follow(&machine, &[put(n)]);
-            read_cache.audit();
-        }
-        assert_eq!(read_cache.ranges.len(), 2);
-        learn(&mut read_cache, "x", "y", &["x1", "x2"]);
-        for n in 0..1_000 {
-            assert!(range(&read_cache, "x", "y").is_some(), "it is read each time");
-            learn(&mut read_cache, &format!("m{n:05}"), &format!("m{n:05}z"), &[]);
-        }
-        assert!(range(&read_cache, "a", "b").is_none(), "no client reads it");
-    }
-
-    #[test]
-    fn a_large_answer_is_not_cached() {
-        let (_, mut read_cache) = read_cache(1_000);
-        learn(&mut read_cache, "a", "b", &["a1", "a2"]);
-        assert_eq!(read_cache.bytes(), 0);
-        learn(&mut read_cache, "a", "b", &["a1"]);
-        assert!(read_cache.bytes() > 0);
-    }
-}
+mod tests;

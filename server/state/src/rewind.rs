@@ -8,6 +8,7 @@
 //! - A deleted key whose lease has ended does not return, because nothing would ever delete it. A key that has a lease now
 //!   and had one then keeps the present one, if the old one has ended.
 //! - Users, roles and API tokens have no history, and stay.
+//! - Nor do access lists, removal rules, null data and the counters of nodes have a history. A deleted node returns without them.
 
 use std::collections::BTreeSet;
 
@@ -87,11 +88,16 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
 }
 
 fn last_put_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Result<Option<Revision>, ReadError> {
-    let mut found = None;
-    let is_in_time = |kind: &ChangeKind| matches!(kind, ChangeKind::Put { meta, .. } if meta.modified_ms <= unix_ms);
+    // An imported node has its old time, so a put counts as no older than those before it.
+    let (mut found, mut latest_ms) = (None, i64::MIN);
     visit_history(view, first, |changes| {
-        if changes.changes.iter().any(|change| is_in_time(&change.kind)) {
-            found = Some(changes.revision);
+        let times = changes.changes.iter().filter_map(|change| match change.kind {
+            ChangeKind::Put { meta, .. } => Some(meta.modified_ms),
+            ChangeKind::Delete { .. } => None,
+        });
+        if let Some(put_ms) = times.max() {
+            latest_ms = latest_ms.max(put_ms);
+            found = if latest_ms <= unix_ms { Some(changes.revision) } else { found };
         }
     })?;
     Ok(found)

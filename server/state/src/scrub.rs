@@ -8,7 +8,8 @@
 //! - The hash does not cover the members, which consensus compares, nor stored digests and scrubs, nor the progress of
 //!   the purge.
 //! - The hash is the xxh3-64 of the tables in the order `h c d e l a r`, then the head. From state version 3 on, the
-//!   tables `u g t k` follow `r`, as they are stored. After each table come its letter and its number of entries.
+//!   tables `u g t k` follow `r`, as they are stored. From version 5 on, `n x` follow in the same way, and `d e l` have
+//!   their new fields. After each table come its letter and its number of entries.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
@@ -31,6 +32,8 @@ pub const DEFINITION: u32 = 1;
 /// The store keeps this many hashes.
 const MARKS_KEPT: usize = 4;
 
+const ACCOUNT_TABLES: [u8; 4] = [table::USER, table::ROLE, table::API_TOKEN, table::SESSION_KEY];
+
 impl<R: Read> View<R> {
     /// Hashes the whole content. Calls `go_on` with the size of each stored entry, which may sleep to limit the load.
     /// Returns `None` once `go_on` returns false.
@@ -39,14 +42,16 @@ impl<R: Read> View<R> {
         let first_record = needed_records(&self.read, &self.head, self.head.compacted)?;
         let first_record = first_record.map_or(vec![table::RECORD], |(revision, index)| keys::record(revision, index));
         let mut walk = Walk { read: &self.read, hash: Hash(Xxh3::new()), go_on: &mut go_on };
+        let has_nodes = self.head.state_version >= versions::NODES;
         let all = walk.history(&self.head)?
             && walk.table(&[table::CURRENT], current)?
-            && walk.table(&[table::DIRECTORY], directory)?
+            && walk.table(&[table::DIRECTORY], |hash, key, value| directory(hash, key, value, has_nodes))?
             && walk.table(&[table::CHILD], child)?
             && walk.table(&[table::LEASE], lease)?
             && walk.table(&[table::ATTACHED], attached)?
             && walk.table(&first_record, record)?
-            && (self.head.state_version < versions::ACCOUNTS || walk.accounts()?);
+            && (self.head.state_version < versions::ACCOUNTS || walk.as_stored(&ACCOUNT_TABLES)?)
+            && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?);
         walk.hash.head(&self.head);
         Ok(all.then(|| DigestMark { index: self.digest().index, digest: walk.hash.0.digest() }))
     }
@@ -93,10 +98,10 @@ impl<R: Read, F: FnMut(usize) -> bool> Walk<'_, R, F> {
         Ok(all)
     }
 
-    /// Hashes users, roles, API tokens and session keys. Returns false if it was stopped.
-    fn accounts(&mut self) -> Result<bool, Fault> {
-        for letter in [table::USER, table::ROLE, table::API_TOKEN, table::SESSION_KEY] {
-            let all = self.table(&[letter], |hash, key, value| {
+    /// Hashes tables without decoding them. Returns false if it was stopped.
+    fn as_stored(&mut self, tables: &[u8]) -> Result<bool, Fault> {
+        for letter in tables {
+            let all = self.table(&[*letter], |hash, key, value| {
                 hash.bytes(&key[1..]);
                 hash.bytes(value);
                 Ok(())
@@ -137,10 +142,13 @@ fn current(hash: &mut Hash, key: &[u8], value: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn directory(hash: &mut Hash, key: &[u8], value: &[u8]) -> Result<(), Fault> {
+fn directory(hash: &mut Hash, key: &[u8], value: &[u8], has_nodes: bool) -> Result<(), Fault> {
     let record = records::DirectoryRecord::decode(value)?;
     hash.bytes(&key[1..]);
     hash.numbers([record.children.cast_signed(), record.children_revision.0, record.next_sequence.cast_signed()]);
+    if has_nodes {
+        hash.numbers([record.created.cast_signed()]);
+    }
     Ok(())
 }
 
@@ -149,16 +157,22 @@ fn child(hash: &mut Hash, key: &[u8], value: &[u8]) -> Result<(), Fault> {
     let bits = records::ChildBits::decode(value)?;
     hash.bytes(&directory);
     hash.bytes(name);
-    hash.numbers([i64::from(bits.is_key), i64::from(bits.is_directory)]);
+    // The two bits of state version 5 leave the hash of an older entry as it was.
+    let key_bits = i64::from(bits.is_key) | i64::from(bits.has_record) << 1 | i64::from(bits.had_children) << 2;
+    hash.numbers([key_bits, i64::from(bits.is_directory)]);
     Ok(())
 }
 
 fn lease(hash: &mut Hash, key: &[u8], value: &[u8]) -> Result<(), Fault> {
-    let LeaseRecord { ttl_ms, remaining_ms, granted_revision, own_key } = records::read_lease(value)?;
+    let LeaseRecord { ttl_ms, remaining_ms, granted_revision, own_key, claim } = records::read_lease(value)?;
     let remaining = remaining_ms.map_or(-1, u64::cast_signed);
     let numbers = [ttl_ms.cast_signed(), remaining, granted_revision.0, i64::from(own_key)];
     hash.numbers([keys::split_lease(key)?.get()]);
     hash.numbers(numbers);
+    if let Some(claim) = claim {
+        hash.bytes(&claim.secret.0);
+        hash.numbers([claim.holder.cast_signed()]);
+    }
     Ok(())
 }
 

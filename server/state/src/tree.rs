@@ -4,21 +4,27 @@
 //! - `e dir name` exists exactly when `dir/name` is a key or has keys below it. Its value says which.
 //! - `d dir` counts the `e` entries of `dir`. It exists while there are any, and forever after the first sequential
 //!   put.
+//! - From state version 5 on, `d dir` also counts all children that the node has ever had. For that it stays while `dir` is a
+//!   key or `/`. The count returns to 0 when the node ends. Before version 5, it equals the number of children.
 //! - A key that is not a path has no entries. An overwrite changes neither table.
 //!
 //! Example: after puts of `/a/b/c` and `/a`: `e / a` = key and directory, `e /a b` = directory, `e /a/b c` = key;
 //! `d /`, `d /a`, `d /a/b` have one child each.
+
+use std::collections::BTreeSet;
 
 use quorate_proto::{Key, Path, Revision};
 
 use crate::codec::keys;
 use crate::codec::records::{ChildBits, DirectoryRecord};
 use crate::command::{Expect, Owner, Put, Span};
-use crate::draft::{Stop, path_of};
+use crate::draft::{Draft, Stop, path_of};
 use crate::flaw::Flaw;
-use crate::history;
+use crate::nodes::records::is_node_path;
+use crate::nodes::{NodeEventKind, TOP};
 use crate::outcome::{Fault, Rejection};
 use crate::store::{Overlay, Read};
+use crate::{history, versions};
 
 /// Enough for any 64-bit number.
 const SEQUENCE_DIGITS: usize = 20;
@@ -27,7 +33,7 @@ pub(crate) fn directory<R: Read>(read: &R, path: &[u8]) -> Result<Option<Directo
     Ok(read.get(&keys::directory(path))?.map(|bytes| DirectoryRecord::decode(&bytes)).transpose()?)
 }
 
-fn child<R: Read>(read: &R, directory: &[u8], name: &[u8]) -> Result<Option<ChildBits>, Fault> {
+pub(crate) fn child<R: Read>(read: &R, directory: &[u8], name: &[u8]) -> Result<Option<ChildBits>, Fault> {
     Ok(read.get(&keys::child(directory, name))?.map(|bytes| ChildBits::decode(&bytes)).transpose()?)
 }
 
@@ -35,75 +41,139 @@ pub(crate) fn has_children<R: Read>(read: &R, path: &[u8]) -> Result<bool, Fault
     Ok(directory(read, path)?.is_some_and(|record| record.children > 0))
 }
 
-/// Adds a new key to its directory, and creates parent directories as needed.
-pub(crate) fn enter<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Revision) -> Result<(), Fault> {
-    let Some(mut path) = Path::of(key) else { return Ok(()) };
-    let mut as_directory = false;
-    loop {
-        let (parent, name) = (path.parent(), path.name());
-        let before = child(store, parent, name)?;
-        let mut bits = before.unwrap_or_default();
-        let had = if as_directory { &mut bits.is_directory } else { &mut bits.is_key };
-        if std::mem::replace(had, true) {
-            return Err(Fault::Corrupt(format!("{path} is already in its directory")));
-        }
-        store.put(keys::child(parent, name), bits.encode());
-        if before.is_some() {
-            cov_mark::hit!(tree_child_was_there);
+impl<S: Read> Draft<'_, S> {
+    /// Adds a new key to its directory, and creates parent directories as needed.
+    pub(crate) fn enter_tree(&mut self, key: &Key) -> Result<(), Fault> {
+        let Some(mut path) = Path::of(key) else {
+            self.report_changed(key);
             return Ok(());
-        }
-        let mut record = directory(store, parent)?.unwrap_or_default();
-        record.children += 1;
-        record.children_revision = revision;
-        store.put(keys::directory(parent), record.encode());
-        match parent_path(&path)? {
-            Some(above) if record.children == 1 => {
-                cov_mark::hit!(tree_directory_appears);
-                path = above;
+        };
+        let (mut as_directory, first_event) = (false, self.node_events.as_ref().map_or(0, Vec::len));
+        loop {
+            let (parent, name) = (path.parent(), path.name());
+            let before = child(&self.store, parent, name)?;
+            let mut bits = ChildBits { had_children: false, ..before.unwrap_or_default() };
+            let had = if as_directory { &mut bits.is_directory } else { &mut bits.is_key };
+            if std::mem::replace(had, true) {
+                return Err(Fault::Corrupt(format!("{path} is already in its directory")));
             }
-            _ => return Ok(()),
+            self.store.put(keys::child(parent, name), bits.encode());
+            if before.is_some() {
+                cov_mark::hit!(tree_child_was_there);
+                if !as_directory {
+                    self.report_changed(key);
+                }
+                return Ok(());
+            }
+            if let Some(events) = &mut self.node_events {
+                events.insert(first_event, (path.as_key().clone(), NodeEventKind::Created));
+            }
+            let mut record = directory(&self.store, parent)?.unwrap_or_default();
+            record.children += 1;
+            record.created = record.created.saturating_add(1);
+            record.children_revision = self.revision();
+            self.store.put(keys::directory(parent), record.encode());
+            match parent_path(&path)? {
+                Some(above) if record.children == 1 => {
+                    cov_mark::hit!(tree_directory_appears);
+                    path = above;
+                }
+                _ => return Ok(()),
+            }
+            as_directory = true;
         }
-        as_directory = true;
     }
-}
 
-/// Removes a deleted key from its directory, and deletes parent directories that are empty then.
-pub(crate) fn leave<R: Read>(store: &mut Overlay<'_, R>, key: &Key, revision: Revision) -> Result<(), Fault> {
-    let Some(mut path) = Path::of(key) else { return Ok(()) };
-    let mut as_directory = false;
-    loop {
-        let (parent, name) = (path.parent(), path.name());
-        let revision = if Flaw::StaleDirectory.is_planted() { Revision::ZERO } else { revision };
-        let mut bits = child(store, parent, name)?.unwrap_or_default();
-        let had = if as_directory { &mut bits.is_directory } else { &mut bits.is_key };
+    /// Removes a deleted key from its directory, and deletes parent directories that are empty then.
+    pub(crate) fn leave_tree(&mut self, key: &Key) -> Result<(), Fault> {
+        let has_nodes = self.head.state_version >= versions::NODES;
+        let Some(mut path) = Path::of(key) else {
+            self.report_changed(key);
+            return if has_nodes && key.as_bytes() == TOP { self.drop_node_record(TOP) } else { Ok(()) };
+        };
+        // The record of `path`, if that has just lost its last child.
+        let mut emptied = None;
+        loop {
+            let (parent, name) = (path.parent(), path.name());
+            let bits = self.bits_after_leaving(&path, emptied)?;
+            if bits != ChildBits::default() {
+                cov_mark::hit!(tree_child_stays);
+                self.store.put(keys::child(parent, name), bits.encode());
+                if emptied.is_none() {
+                    self.report_changed(key);
+                }
+                return Ok(());
+            }
+            self.store.delete(keys::child(parent, name));
+            if let Some(events) = &mut self.node_events {
+                events.push((path.as_key().clone(), NodeEventKind::Deleted));
+            }
+            let mut record = directory(&self.store, parent)?.unwrap_or_default();
+            let left = record.children.checked_sub(1);
+            record.children =
+                left.ok_or_else(|| Fault::Corrupt(format!("{path} was the child of an empty directory")))?;
+            record.children_revision = if Flaw::StaleDirectory.is_planted() { Revision::ZERO } else { self.revision() };
+            if !has_nodes {
+                record.created = record.children;
+            }
+            match parent_path(&path)? {
+                Some(above) if record.children == 0 => {
+                    cov_mark::hit!(tree_directory_vanishes);
+                    (path, emptied) = (above, Some(record));
+                }
+                _ => {
+                    self.set_directory(parent, record);
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// The entry of a path whose key is deleted, or whose directory is `emptied`. Writes the records of the path itself.
+    fn bits_after_leaving(&mut self, path: &Path, emptied: Option<DirectoryRecord>) -> Result<ChildBits, Fault> {
+        let mut bits = child(&self.store, path.parent(), path.name())?.unwrap_or_default();
+        let had = if emptied.is_some() { &mut bits.is_directory } else { &mut bits.is_key };
         if !std::mem::replace(had, false) {
             return Err(Fault::Corrupt(format!("{path} is missing in its directory")));
         }
-        if bits != ChildBits::default() {
-            cov_mark::hit!(tree_child_stays);
-            store.put(keys::child(parent, name), bits.encode());
-            return Ok(());
+        if let Some(record) = emptied {
+            let created = if bits.is_key { record.created } else { 0 };
+            bits.had_children = created > 0;
+            self.set_directory(path.as_bytes(), DirectoryRecord { created, ..record });
+            return Ok(bits);
         }
-        store.delete(keys::child(parent, name));
-        let mut record = directory(store, parent)?.unwrap_or_default();
-        record.children = record
-            .children
-            .checked_sub(1)
-            .ok_or_else(|| Fault::Corrupt(format!("{path} was the child of an empty directory")))?;
-        record.children_revision = revision;
-        if record.children == 0 && record.next_sequence == 0 {
-            store.delete(keys::directory(parent));
+        if std::mem::take(&mut bits.has_record) {
+            self.drop_node_record(path.as_bytes())?;
+        }
+        if std::mem::take(&mut bits.had_children) {
+            cov_mark::hit!(created_ends_with_its_node);
+            let record = directory(&self.store, path.as_bytes())?.unwrap_or_default();
+            self.set_directory(path.as_bytes(), DirectoryRecord { created: 0, ..record });
+        }
+        Ok(bits)
+    }
+
+    fn set_directory(&mut self, path: &[u8], record: DirectoryRecord) {
+        if record.is_needed() {
+            self.store.put(keys::directory(path), record.encode());
         } else {
-            store.put(keys::directory(parent), record.encode());
+            self.store.delete(keys::directory(path));
         }
-        match parent_path(&path)? {
-            Some(above) if record.children == 0 => {
-                cov_mark::hit!(tree_directory_vanishes);
-                path = above;
-            }
-            _ => return Ok(()),
+    }
+
+    /// Reports a change of a key whose node neither appears nor vanishes.
+    pub(crate) fn report_changed(&mut self, key: &Key) {
+        if let Some(events) = self.node_events.as_mut().filter(|_| is_node_path(key)) {
+            events.push((key.clone(), NodeEventKind::Changed));
         }
-        as_directory = true;
+    }
+
+    /// A delete of a subtree removes a key before its children. Its node must not be reported as changed for that.
+    pub(crate) fn drop_changes_of_vanished_nodes(&mut self) {
+        let Some(events) = self.node_events.as_mut().filter(|events| events.len() > 1) else { return };
+        let deleted = events.iter().filter(|(_, kind)| *kind == NodeEventKind::Deleted);
+        let deleted: BTreeSet<Key> = deleted.map(|(path, _)| path.clone()).collect();
+        events.retain(|(path, kind)| *kind != NodeEventKind::Changed || !deleted.contains(path));
     }
 }
 

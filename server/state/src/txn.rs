@@ -62,6 +62,7 @@ impl<S: Read> Draft<'_, S> {
             self.head = head;
             self.changes.clear();
             self.lease_changes.clear();
+            self.node_events.iter_mut().for_each(Vec::clear);
         } else {
             self.store.commit();
         }

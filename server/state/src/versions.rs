@@ -12,12 +12,14 @@
 //! | 2 | [`Command::Scrub`] |
 //! | 3 | [`Command::Accounts`], and with it [`Principal::ApiToken`](crate::command::Principal::ApiToken) |
 //! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
+//! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 
 use crate::accounts::{AccountChange, ApiToken};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
+use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 4;
+pub const STATE_VERSION: u32 = 5;
 
 /// The version of a new store.
 pub const FIRST: u32 = 1;
@@ -34,6 +36,9 @@ pub(crate) const FIRST_PASSWORD_BY_ROOT: u32 = 4;
 /// The first version whose members all accept sessions that their use prolongs. Apply does not see sessions.
 pub const PROLONGED_SESSIONS: u32 = 4;
 
+/// The first version with nodes and claimed leases.
+pub const NODES: u32 = 5;
+
 /// The lowest version that has all parts of a command.
 pub fn since(command: &Command) -> u32 {
     match command {
@@ -49,6 +54,35 @@ pub fn since(command: &Command) -> u32 {
         Command::Scrub => 2,
         Command::Accounts(change) => of_change(change),
         Command::Refused(_) => ORIGINS,
+        Command::Nodes(Nodes { root: _, session: _, identities: _, steps }) => {
+            steps.iter().map(of_step).max().unwrap_or(NODES)
+        }
+        Command::LeaseClaim(
+            LeaseClaim::Grant { lease: _, ttl_ms: _, secret: _ }
+            | LeaseClaim::Resume { from: _, secret: _ }
+            | LeaseClaim::Revoke(_),
+        ) => NODES,
+    }
+}
+
+fn of_step(step: &Step) -> u32 {
+    match step {
+        Step::Create(Create { path: _, has_bad_name: _, sequential: _, kind: _, data: _, access: _ })
+        | Step::Set { path: _, data: _, version: _ }
+        | Step::Delete { path: _, version: _ }
+        | Step::Check { path: _, version: _ }
+        | Step::SetAccess { path: _, access: _, version: _ }
+        | Step::Import(Import {
+            path: _,
+            data: _,
+            access: _,
+            version: _,
+            access_version: _,
+            created_ms: _,
+            modified_ms: _,
+            children_created: _,
+        })
+        | Step::Fail(_) => NODES,
     }
 }
 

@@ -19,6 +19,7 @@ use crate::digest::{self, DigestMark};
 use crate::draft::Stop;
 use crate::flaw::Flaw;
 use crate::history::{self, NEWEST};
+use crate::nodes::ClaimRecord;
 use crate::outcome::{Change, ChangeKind, Fault, KeyValue, Meta, RangeDone, Rejection, RevisionChanges, TxnDone};
 use crate::read_cache::{ReadCache, StoreAnswer};
 use crate::store::{Cursor, Read, StoreError, visit_prefix};
@@ -57,7 +58,7 @@ impl From<crate::codec::DecodeError> for ReadError {
 pub struct View<R> {
     pub(crate) read: R,
     pub(crate) head: records::Head,
-    read_cache: Option<ReadCache>,
+    pub(crate) read_cache: Option<ReadCache>,
     /// Answers from the store, collected for a read cache. `None`: they are not collected.
     found: Option<RefCell<Vec<StoreAnswer>>>,
 }
@@ -77,6 +78,8 @@ pub struct LeaseRecord {
     pub granted_revision: Revision,
     /// The lease was made for one key by a put with a TTL. It ends when that key gets another owner.
     pub own_key: bool,
+    /// Only a claimed lease has a secret and a holder.
+    pub claim: Option<ClaimRecord>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -252,7 +255,7 @@ impl<R: Read> View<R> {
         Ok(done)
     }
 
-    fn remember<I: IntoIterator<Item = StoreAnswer>>(&self, found: impl FnOnce() -> I) {
+    pub(crate) fn remember<I: IntoIterator<Item = StoreAnswer>>(&self, found: impl FnOnce() -> I) {
         if let Some(remembered) = &self.found {
             remembered.borrow_mut().extend(found());
         }
@@ -278,11 +281,14 @@ impl<R: Read> View<R> {
             let kv = history::newest(&self.read, path.as_key())?;
             stat.meta = kv.map(|kv| (kv.meta, u64::try_from(kv.value.len()).unwrap_or(u64::MAX)));
         }
-        stat.directory = crate::tree::directory(&self.read, path)?.map(|record| Directory {
-            children: record.children,
-            children_revision: record.children_revision,
-            next_sequence: record.next_sequence,
-        });
+        // A record that only counts the former children of a node is no directory.
+        let directory = crate::tree::directory(&self.read, path)?;
+        stat.directory =
+            directory.filter(|record| record.children > 0 || record.next_sequence > 0).map(|record| Directory {
+                children: record.children,
+                children_revision: record.children_revision,
+                next_sequence: record.next_sequence,
+            });
         Ok(stat)
     }
 

@@ -9,6 +9,9 @@
 //! | records of a service's instance, such as its maintenance | the same right on the instance |
 //! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
 //! | grant of a lease | a user |
+//! | a step on a node | read on the path and all below it; a change also needs write on the path |
+//! | creation of a node | also read on the parent and all below it, unless it is the root |
+//! | import of a node | the role `root` |
 //! | compaction, scrub | [`Right::Cluster`] |
 //! | changes of accounts | the role `root`, but users who have a password may replace it |
 //!
@@ -28,6 +31,7 @@ use crate::codec::keys;
 use crate::command::{Command, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
 use crate::draft::{Draft, Stop};
 use crate::flaw::Flaw;
+use crate::nodes::{self, Create, LeaseClaim, Step};
 use crate::outcome::AccessError;
 use crate::store::{Cursor, Read};
 use crate::{history, scan, versions};
@@ -74,7 +78,9 @@ impl<R: Read> Check<'_, R> {
             Command::Delete(delete) => self.delete(delete),
             Command::Txn(txn) => self.txn(txn),
             Command::CopyTree(copy) => self.copy_tree(copy),
-            Command::LeaseGrant { .. } | Command::Refused(_) => Ok(()),
+            Command::Nodes(nodes) => nodes.steps.iter().try_for_each(|step| self.step(&nodes.root, step)),
+            Command::LeaseGrant { .. } | Command::LeaseClaim(LeaseClaim::Grant { .. }) | Command::Refused(_) => Ok(()),
+            Command::LeaseClaim(claim) => self.lease(claim.lease(), Access::Write),
             Command::LeaseRevoke { leases, cause: LeaseEnd::Asked } => {
                 leases.iter().try_for_each(|lease| self.lease(*lease, Access::Write))
             }
@@ -176,6 +182,33 @@ impl<R: Read> Check<'_, R> {
             }
         }
         Ok(())
+    }
+
+    /// An ephemeral node needs no right on its lease, because the session has proved its secret.
+    fn step(&self, root: &Key, step: &Step) -> Result<(), Stop> {
+        match step {
+            Step::Create(create) => self.create(root, create),
+            Step::Set { path, .. } | Step::Delete { path, .. } | Step::SetAccess { path, .. } => {
+                self.keys(Access::Write, &Span::Key(path.clone()))?;
+                self.keys(Access::Read, &nodes::read_span(path))
+            }
+            Step::Check { path, .. } => self.keys(Access::Read, &nodes::read_span(path)),
+            Step::Import(_) if !self.rights.everything => self.refuse(&"import nodes; only the role root can"),
+            Step::Import(_) | Step::Fail(_) => Ok(()),
+        }
+    }
+
+    fn create(&self, root: &Key, create: &Create) -> Result<(), Stop> {
+        let parent = nodes::parent_of(root, &create.path);
+        if create.sequential {
+            // Apply chooses the name.
+            self.keys(Access::ReadWrite, &Span::below(parent.as_bytes()))?;
+        } else {
+            self.keys(Access::Write, &Span::Key(create.path.clone()))?;
+            self.keys(Access::Read, &nodes::read_span(&create.path))?;
+        }
+        // The answer tells whether the parent exists.
+        if parent == *root { Ok(()) } else { self.keys(Access::Read, &nodes::read_span(&parent)) }
     }
 
     fn copy_tree(&self, copy: &CopyTree) -> Result<(), Stop> {

@@ -36,6 +36,7 @@ use crate::command::Span;
 use crate::history::Bounds;
 
 pub use rights::Decision;
+pub(crate) use rights::Rights;
 pub(crate) use table::Accounts;
 pub use view::Verdict;
 

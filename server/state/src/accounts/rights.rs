@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_proto::Key;
 
 use super::{Access, FIRST_KEY, Right, Role, is_empty, text};
 use crate::command::{Principal, Span};
@@ -119,6 +120,14 @@ fn moved((start, end): &Bounds, from: &[u8], to: &[u8]) -> Option<Bounds> {
 }
 
 impl Rights {
+    pub(crate) fn has_everything(&self) -> bool {
+        self.everything
+    }
+
+    pub(crate) fn may_write(&self, key: &Key) -> bool {
+        self.reach(Access::Write, key.as_bytes()) != Reach::Nowhere
+    }
+
     pub(super) fn allow(&self, access: Access, span: &Span) -> bool {
         match (access, span) {
             _ if self.everything => true,

@@ -40,6 +40,11 @@ impl<R: Read> View<R> {
         self.check(who, |check| check.keys(Access::Read, span))
     }
 
+    /// Whether access lists do not bind a principal: access control is enabled, and it has the role `root`.
+    pub fn passes_access_lists(&self, who: &Principal) -> Result<bool, Fault> {
+        Ok(self.head.auth.enabled && Stop::split(self.rights(who))?.is_ok_and(|rights| rights.everything))
+    }
+
     /// Whether a principal has a right.
     pub fn may(&self, who: &Principal, right: &Right) -> Verdict {
         self.check(who, |check| check.right(right))

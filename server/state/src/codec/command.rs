@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quorate_proto::{ClientId, Revision};
 
 use super::accounts::{read_api_token_id, read_change};
+use super::nodes::{read_lease_claim, read_nodes};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
     Batch, Command, Compare, CopyTree, Delete, Envelope, Expect, Fingerprint, LeaseEnd, Owner, Principal, Put,
@@ -110,6 +111,8 @@ impl Writer {
             Command::Scrub => self.byte(11),
             Command::Accounts(change) => self.byte(12).account_change(change),
             Command::Refused(Fingerprint { kind, hash }) => self.byte(13).byte(*kind).fixed(*hash),
+            Command::Nodes(nodes) => self.byte(14).nodes(nodes),
+            Command::LeaseClaim(claim) => self.byte(15).lease_claim(claim),
         }
     }
 
@@ -130,7 +133,7 @@ impl Writer {
     }
 
     /// Bit 0 is the first flag.
-    fn flags(&mut self, flags: &[bool]) -> &mut Self {
+    pub(super) fn flags(&mut self, flags: &[bool]) -> &mut Self {
         self.byte(flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag)))
     }
 
@@ -250,6 +253,8 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         11 => Command::Scrub,
         12 => Command::Accounts(reader.copying(read_change)?),
         13 => Command::Refused(Fingerprint { kind: reader.byte()?, hash: reader.fixed()? }),
+        14 => Command::Nodes(read_nodes(reader)?),
+        15 => Command::LeaseClaim(read_lease_claim(reader)?),
         found => return Err(DecodeError::UnknownKind { what: "a command", found }),
     })
 }
@@ -273,7 +278,7 @@ fn read_asked(reader: &mut Reader<'_>) -> Result<Revision, DecodeError> {
     reader.i64().map(Revision)
 }
 
-fn read_flags<const N: usize>(reader: &mut Reader<'_>) -> Result<[bool; N], DecodeError> {
+pub(super) fn read_flags<const N: usize>(reader: &mut Reader<'_>) -> Result<[bool; N], DecodeError> {
     let bits = reader.byte()?;
     if u32::from(bits) >> N != 0 {
         return Err(DecodeError::Invalid("a set of flags"));

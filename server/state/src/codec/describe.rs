@@ -3,12 +3,13 @@
 //! Invariants:
 //! - Any bytes give a line. If they cannot be decoded, the line says why.
 //!
-//! Example: `d /a = DirectoryRecord { children: 1, children_revision: Revision(2), next_sequence: 0 }`.
+//! Example: `d /a = DirectoryRecord { children: 1, children_revision: Revision(2), next_sequence: 0, created: 1 }`.
 
 use bytes::Bytes;
 
 use super::keys::{self, table};
 use super::{DecodeError, accounts, records};
+use crate::nodes::records::NodeRecord;
 
 /// A stored key and its value, in one line.
 pub fn describe(key: &[u8], value: &[u8]) -> String {
@@ -51,6 +52,8 @@ fn readable_key(key: &[u8]) -> Result<String, DecodeError> {
             let (directory, name) = keys::split_child(key)?;
             format!("e {} {}", text(&directory), text(name))
         }
+        table::NODE => format!("n {}", text(rest)),
+        table::REMOVABLE => format!("x {}", text(rest)),
         table::LEASE => format!("l {}", keys::split_lease(key)?),
         table::ATTACHED => {
             let user = rest.get(8..).ok_or(DecodeError::Truncated)?;
@@ -82,7 +85,8 @@ fn describe_value(key: &[u8], value: &[u8]) -> Result<String, DecodeError> {
         Some(&table::DIRECTORY) => format!("{:?}", records::DirectoryRecord::decode(value)?),
         Some(&table::CHILD) => format!("{:?}", records::ChildBits::decode(value)?),
         Some(&table::LEASE) => format!("{:?}", records::read_lease(value)?),
-        Some(&table::ATTACHED) if value.is_empty() => String::new(),
+        Some(&table::NODE) => format!("{:?}", NodeRecord::decode(value)?),
+        Some(&(table::ATTACHED | table::REMOVABLE)) if value.is_empty() => String::new(),
         Some(&table::USER) => format!("{:?}", accounts::read_user(value)?),
         Some(&table::ROLE) => format!("{:?}", accounts::read_role(value)?),
         Some(&table::API_TOKEN) => format!("{:?}", accounts::read_api_token(value)?),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_proto::{Key, Path};
 
 use super::*;
+use crate::nodes::records::NodeRecord;
 use crate::testing::fuzz::{MemoryLimit, fuzz, fuzz_within};
 
 fn measure(run: &mut dyn FnMut()) -> u64 {
@@ -68,6 +69,9 @@ fn stored_keys_and_values() {
         }
         if let Ok(record) = records::DirectoryRecord::decode(value) {
             assert_eq!(records::DirectoryRecord::decode(&record.encode()), Ok(record));
+        }
+        if let Ok(record) = NodeRecord::decode(value) {
+            assert_eq!(NodeRecord::decode(&record.encode()), Ok(record));
         }
         if let Ok(lease) = records::read_lease(value) {
             assert_eq!(records::read_lease(&records::lease(&lease)), Ok(lease));

@@ -23,6 +23,10 @@ pub(crate) mod table {
     pub(crate) const DIRECTORY: u8 = b'd';
     /// What each child of a directory is, by directory and name.
     pub(crate) const CHILD: u8 = b'e';
+    /// The record of each node that differs from the default, by path.
+    pub(crate) const NODE: u8 = b'n';
+    /// The paths of the nodes that have a removal rule.
+    pub(crate) const REMOVABLE: u8 = b'x';
     /// Leases.
     pub(crate) const LEASE: u8 = b'l';
     /// The keys of each lease.
@@ -150,6 +154,14 @@ pub(crate) fn directory(path: &[u8]) -> Vec<u8> {
     with_prefix(table::DIRECTORY, path)
 }
 
+pub(crate) fn node(path: &[u8]) -> Vec<u8> {
+    with_prefix(table::NODE, path)
+}
+
+pub(crate) fn removable(path: &[u8]) -> Vec<u8> {
+    with_prefix(table::REMOVABLE, path)
+}
+
 pub(crate) fn child(directory: &[u8], name: &[u8]) -> Vec<u8> {
     let mut key = escaped(table::CHILD, directory, [0, 1], name.len());
     key.extend_from_slice(name);
@@ -271,6 +283,7 @@ mod tests {
         assert_eq!(record(Revision(2), 3), *b"r\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03");
         assert_eq!(child(b"/a", b"b"), *b"e/a\0\x01b");
         assert_eq!(directory(b"/"), *b"d/");
+        assert_eq!((node(b"/a"), removable(b"/a")), (b"n/a".to_vec(), b"x/a".to_vec()));
         assert_eq!(attached(LeaseId::new(1).unwrap(), b"k"), *b"a\x80\0\0\0\0\0\0\x01k");
         assert_eq!((user("a"), role("a")), (b"ua".to_vec(), b"ga".to_vec()));
         assert_eq!(api_token(ApiTokenId::new(1).unwrap()), *b"t\0\0\0\0\0\0\0\x01");

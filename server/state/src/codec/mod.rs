@@ -8,6 +8,7 @@ pub(crate) mod accounts;
 mod command;
 mod describe;
 pub(crate) mod keys;
+mod nodes;
 mod outcome;
 pub(crate) mod records;
 pub(crate) mod varint;

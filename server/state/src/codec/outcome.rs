@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::accounts::read_access_error;
+use super::nodes::{read_step_done, read_step_failure};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::outcome::{DeleteDone, Done, KeyValue, Meta, Outcome, PutDone, RangeDone, Rejection, TxnDone, TxnResult};
 
@@ -47,6 +48,8 @@ impl Writer {
             Done::Scrub => self.byte(10),
             Done::Accounts => self.byte(11),
             Done::Earlier => self.byte(12),
+            Done::Nodes(steps) => self.byte(13).list(steps, Self::step_done),
+            Done::LeaseClaim { holder } => self.byte(14).u64(*holder),
         }
     }
 
@@ -101,6 +104,8 @@ impl Writer {
             Rejection::Invalid(reason) => self.byte(0x8c).bytes(reason.as_bytes()),
             Rejection::Access(error) => self.byte(0x8d).access_error(error),
             Rejection::RequestOfOther => self.byte(0x8e),
+            Rejection::Step { index, reason } => self.byte(0x8f).count(*index).step_failure(*reason),
+            Rejection::LeaseClaimed { lease } => self.byte(0x90).some_lease(*lease),
         }
     }
 }
@@ -128,6 +133,8 @@ fn read_done(reader: &mut Reader<'_>, kind: u8) -> Result<Done, DecodeError> {
         10 => Done::Scrub,
         11 => Done::Accounts,
         12 => Done::Earlier,
+        13 => Done::Nodes(reader.list(read_step_done)?),
+        14 => Done::LeaseClaim { holder: reader.u64()? },
         found => return Err(DecodeError::UnknownKind { what: "an outcome", found }),
     })
 }
@@ -198,6 +205,11 @@ fn read_rejection(reader: &mut Reader<'_>, kind: u8) -> Result<Rejection, Decode
         0x8c => Rejection::Invalid(reader.string()?),
         0x8d => Rejection::Access(read_access_error(reader)?),
         0x8e => Rejection::RequestOfOther,
+        0x8f => Rejection::Step {
+            index: usize::try_from(reader.u64()?).map_err(|_| DecodeError::Invalid("the index of a step"))?,
+            reason: read_step_failure(reader)?,
+        },
+        0x90 => Rejection::LeaseClaimed { lease: reader.some_lease()? },
         found => return Err(DecodeError::UnknownKind { what: "a rejection", found }),
     })
 }

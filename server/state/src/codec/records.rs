@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_proto::{ClientId, Key, Revision};
 
 use super::accounts::read_auth_status;
+use super::nodes::read_claim_record;
 use super::outcome::read_meta;
 use super::varint::{DecodeError, Reader, Writer};
 use crate::accounts::AuthStatus;
@@ -19,6 +20,9 @@ const FORMAT: u8 = 1;
 
 /// The format of a head whose store has had users. It also has the state of access control.
 const HEAD_FORMAT: u8 = 2;
+
+/// From state version 5 on: the format of a directory that has lost children, and of a claimed lease.
+const NODES_FORMAT: u8 = 2;
 
 /// The format of the whole store. A program that does not know it refuses to open the store.
 pub(crate) const STORE_FORMAT: u32 = 1;
@@ -74,41 +78,57 @@ pub(crate) struct DirectoryRecord {
     pub(crate) children_revision: Revision,
     /// 0 until the first sequential put.
     pub(crate) next_sequence: u64,
+    /// The number of all children that the node has ever had. It is at least `children`.
+    pub(crate) created: u64,
 }
 
 impl DirectoryRecord {
+    /// Whether the record says more than a missing one.
+    pub(crate) fn is_needed(self) -> bool {
+        self.created > 0 || self.next_sequence > 0
+    }
+
     pub(crate) fn encode(self) -> Vec<u8> {
-        Writer::with_capacity(16)
-            .byte(FORMAT)
-            .u64(self.children)
-            .revision(self.children_revision)
-            .u64(self.next_sequence)
-            .finish()
+        let has_lost_children = self.created != self.children;
+        let mut out = Writer::with_capacity(24);
+        out.byte(if has_lost_children { NODES_FORMAT } else { FORMAT });
+        out.u64(self.children).revision(self.children_revision).u64(self.next_sequence);
+        if has_lost_children { out.u64(self.created).finish() } else { out.finish() }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        Reader::new(bytes).record("d", FORMAT, |reader| {
-            Ok(Self { children: reader.u64()?, children_revision: reader.revision()?, next_sequence: reader.u64()? })
+        let has_lost_children = bytes.first() == Some(&NODES_FORMAT);
+        Reader::new(bytes).record("d", if has_lost_children { NODES_FORMAT } else { FORMAT }, |reader| {
+            let (children, children_revision, next_sequence) = (reader.u64()?, reader.revision()?, reader.u64()?);
+            let created = if has_lost_children { reader.u64()? } else { children };
+            Ok(Self { children, children_revision, next_sequence, created })
         })
     }
 }
 
-/// Value of `e`. At least one is true.
+/// Value of `e`. At least one of the first two is true. The others are only true for a key, from state version 5 on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the bits of one stored byte")]
 pub(crate) struct ChildBits {
     pub(crate) is_key: bool,
     pub(crate) is_directory: bool,
+    /// The key has a record in `n`.
+    pub(crate) has_record: bool,
+    /// The key is no directory now, but its record in `d` counts former children.
+    pub(crate) had_children: bool,
 }
 
 impl ChildBits {
     pub(crate) fn encode(self) -> Vec<u8> {
-        vec![FORMAT, u8::from(self.is_key) | u8::from(self.is_directory) << 1]
+        let bits = [self.is_key, self.is_directory, self.has_record, self.had_children];
+        Writer::with_capacity(2).byte(FORMAT).flags(&bits).finish()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let bits = Reader::new(bytes).record("e", FORMAT, Reader::byte)?;
+        let [is_key, is_directory, has_record, had_children] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
         match bits {
-            1..=3 => Ok(Self { is_key: bits & 1 != 0, is_directory: bits & 2 != 0 }),
+            1..=3 | 5 | 7 | 9 | 13 => Ok(Self { is_key, is_directory, has_record, had_children }),
             found => Err(DecodeError::UnknownKind { what: "e", found }),
         }
     }
@@ -116,22 +136,27 @@ impl ChildBits {
 
 /// Value of `l`.
 pub(crate) fn lease(record: &LeaseRecord) -> Vec<u8> {
-    Writer::with_capacity(16)
-        .byte(FORMAT)
+    let mut out = Writer::with_capacity(16);
+    out.byte(if record.claim.is_some() { NODES_FORMAT } else { FORMAT })
         .u64(record.ttl_ms)
         .option(record.remaining_ms, Writer::u64)
         .revision(record.granted_revision)
-        .boolean(record.own_key)
-        .finish()
+        .boolean(record.own_key);
+    match record.claim {
+        Some(claim) => out.claim_record(claim).finish(),
+        None => out.finish(),
+    }
 }
 
 pub(crate) fn read_lease(bytes: &[u8]) -> Result<LeaseRecord, DecodeError> {
-    Reader::new(bytes).record("l", FORMAT, |reader| {
+    let is_claimed = bytes.first() == Some(&NODES_FORMAT);
+    Reader::new(bytes).record("l", if is_claimed { NODES_FORMAT } else { FORMAT }, |reader| {
         Ok(LeaseRecord {
             ttl_ms: reader.u64()?,
             remaining_ms: reader.option(Reader::u64)?,
             granted_revision: reader.revision()?,
             own_key: reader.boolean()?,
+            claim: is_claimed.then(|| read_claim_record(reader)).transpose()?,
         })
     })
 }

@@ -10,9 +10,14 @@ use super::*;
 use crate::accounts::*;
 use crate::apply::{LogPosition, Machine, Payload};
 use crate::command::*;
+use crate::nodes::records::NodeRecord;
+use crate::nodes::{
+    AccessEntry, AccessList, Claim, ClaimRecord, Create, Identity, Import, LeaseClaim, LeaseSecret, NodeKind, NodeStat,
+    Nodes, Step, StepDone, StepFailure,
+};
 use crate::outcome::*;
 use crate::store::MemoryStore;
-use crate::testing::{dump, histories};
+use crate::testing::{dump, histories, node_histories};
 use crate::view::LeaseRecord;
 
 fn key(text: &str) -> Key {
@@ -308,10 +313,12 @@ fn golden_records() {
     assert_eq!(hex(&records::current(&meta())), "0105030307d20f02");
     assert_eq!(hex(&records::version(&meta(), b"v")), "010005030307d20f0276");
     assert_eq!(hex(&records::tombstone()), "0101");
-    let record = records::DirectoryRecord { children: 300, children_revision: Revision(5), next_sequence: 1 };
+    let record =
+        records::DirectoryRecord { children: 300, children_revision: Revision(5), next_sequence: 1, created: 300 };
     assert_eq!(hex(&record.encode()), "01ac020501");
-    assert_eq!(hex(&records::ChildBits { is_key: true, is_directory: true }.encode()), "0103");
-    let record = LeaseRecord { ttl_ms: 500, remaining_ms: Some(300), granted_revision: Revision(4), own_key: true };
+    assert_eq!(hex(&records::ChildBits { is_key: true, is_directory: true, ..Default::default() }.encode()), "0103");
+    let record =
+        LeaseRecord { ttl_ms: 500, remaining_ms: Some(300), granted_revision: Revision(4), own_key: true, claim: None };
     assert_eq!(hex(&records::lease(&record)), "01f40301ac020401");
     let change = records::ChangeEntry { kind: records::ChangeTag::LeaseEnded, key: key("k"), previous: Revision(2) };
     let answer = Bytes::from_static(&[1, 1, 5, 0, 0]);
@@ -348,6 +355,100 @@ fn golden_records() {
     assert_eq!(hex(&purged.encode()), "010501040302");
     assert_eq!(records::Purged::decode(&purged.encode()).unwrap(), purged);
     assert_eq!(hex(&records::number(300)), "01ac02");
+}
+
+fn access_list() -> AccessList {
+    AccessList::new(vec![AccessEntry { permissions: 3, scheme: "s".into(), id: "i".into() }])
+}
+
+#[test]
+fn golden_commands_on_nodes() {
+    let (path, data) = (|| key("/a"), || Some(Bytes::from("v")));
+    let create = |kind| Step::Create(Create { kind, ..Create::new(path(), None) });
+    let flagged = Create { sequential: true, access: access_list(), ..Create::new(path(), data()) };
+    let import = Import {
+        path: path(),
+        data: data(),
+        access: AccessList::open(),
+        version: 1,
+        access_version: -1,
+        created_ms: 2,
+        modified_ms: 3,
+        children_created: 300,
+    };
+    for (step, bytes) in [
+        (Step::Create(flagged), "01 022f61 02 00 010176 0101 06 0173 0169"),
+        (Step::Create(Create { has_bad_name: true, ..Create::new(path(), None) }), "01 022f61 01 00 00 00"),
+        (create(NodeKind::Ephemeral), "01 022f61 00 01 00 00"),
+        (create(NodeKind::Container), "01 022f61 00 02 00 00"),
+        (create(NodeKind::Ttl { ttl_ms: 300 }), "01 022f61 00 03ac02 00 00"),
+        (Step::Set { path: path(), data: data(), version: Some(-2) }, "02 022f61 010176 0103"),
+        (Step::Delete { path: path(), version: None }, "03 022f61 00"),
+        (Step::Check { path: path(), version: Some(1) }, "04 022f61 0102"),
+        (Step::SetAccess { path: path(), access: AccessList::open(), version: None }, "05 022f61 00 00"),
+        (Step::Import(import), "06 022f61 010176 00 02 01 04 06 ac02"),
+        (Step::Fail(StepFailure::NoNode), "07 02"),
+    ] {
+        let nodes = Nodes { root: key("/"), session: None, identities: Vec::new(), steps: vec![step] };
+        golden_command(Command::Nodes(nodes), &format!("0e 012f 00 00 01 {bytes}").replace(' ', ""));
+    }
+    let (claim, secret) = (Claim { lease: lease(5), holder: 2 }, LeaseSecret([7; 32]));
+    let identities = vec![Identity { scheme: "s".into(), id: "i".into() }];
+    let nodes = Nodes { root: path(), session: Some(claim), identities, steps: Vec::new() };
+    golden_command(Command::Nodes(nodes), "0e022f61010502010173016900");
+    let hash = "07".repeat(32);
+    let grant = LeaseClaim::Grant { lease: lease(5), ttl_ms: 500, secret };
+    golden_command(Command::LeaseClaim(grant), &format!("0f0105f40320{hash}"));
+    golden_command(Command::LeaseClaim(LeaseClaim::Resume { from: claim, secret }), &format!("0f02050220{hash}"));
+    golden_command(Command::LeaseClaim(LeaseClaim::Revoke(claim)), "0f030502");
+}
+
+#[test]
+fn golden_outcomes_of_nodes() {
+    use StepFailure::*;
+    let stat = NodeStat {
+        create_revision: Revision(2),
+        mod_revision: Revision(4),
+        created_ms: 1000,
+        modified_ms: 1001,
+        version: 1,
+        children_version: 3,
+        access_version: -1,
+        lease: Some(lease(7)),
+        data_bytes: 300,
+        children: 1,
+        children_revision: Revision(5),
+    };
+    let bytes = "04 04 01 d20f 02 02 06 01 07 ac02 01";
+    let steps = vec![StepDone::Created { path: key("/a"), stat }, StepDone::Changed(stat), StepDone::Passed];
+    golden_outcome(Ok(Done::Nodes(steps)), &format!("0d03 01022f61{bytes} 02{bytes} 03").replace(' ', ""));
+    golden_outcome(Ok(Done::LeaseClaim { holder: 2 }), "0e02");
+    golden_outcome(Err(Rejection::LeaseClaimed { lease: lease(1) }), "9001");
+    let reasons =
+        [BadArgument, InvalidAccessList, NoNode, NotAllowed, BadVersion, NodeExists, NotEmpty, EphemeralParent];
+    for (number, reason) in reasons.into_iter().enumerate() {
+        golden_outcome(Err(Rejection::Step { index: 300, reason }), &format!("8fac020{number}"));
+    }
+}
+
+#[test]
+fn golden_records_of_nodes() {
+    let record =
+        records::DirectoryRecord { children: 1, children_revision: Revision(5), next_sequence: 0, created: 300 };
+    assert_eq!(hex(&record.encode()), "02010500ac02");
+    assert_eq!(
+        records::DirectoryRecord::decode(&[1, 3, 5, 0]).unwrap().created,
+        3,
+        "format 1 counts the present children"
+    );
+    let bits = records::ChildBits { is_key: true, is_directory: false, has_record: true, had_children: true };
+    assert_eq!(hex(&bits.encode()), "010d");
+    let removal = NodeKind::Ttl { ttl_ms: 300 };
+    let record = NodeRecord { access: access_list(), access_version: 1, removal, null_at: Revision(5) };
+    assert_eq!(hex(&record.encode()), "01 0101060173 0169 02 03ac02 05".replace(' ', ""));
+    let claim = Some(ClaimRecord { secret: LeaseSecret([7; 32]), holder: 2 });
+    let record = LeaseRecord { ttl_ms: 500, remaining_ms: None, granted_revision: Revision(4), own_key: false, claim };
+    assert_eq!(hex(&records::lease(&record)), format!("02f40300040020{}02", "07".repeat(32)));
 }
 
 #[test]
@@ -420,7 +521,7 @@ proptest! {
 
     #[test]
     fn what_is_encoded_comes_back_and_what_is_damaged_is_refused(
-        history in histories(6), at in any::<usize>(), with in any::<u8>(),
+        history in prop_oneof![histories(6), node_histories(6)], at in any::<usize>(), with in any::<u8>(),
     ) {
         let mut machine = Machine::open(MemoryStore::new()).unwrap();
         for entry in &history.entries {
@@ -457,7 +558,7 @@ proptest! {
     #[test]
     fn garbage_is_refused_without_a_panic(
         garbage in prop::collection::vec(any::<u8>(), 0..60),
-        table in prop::sample::select(b"chrdelasugtk\0\xff".to_vec()),
+        table in prop::sample::select(b"chrdelasugtknx\0\xff".to_vec()),
     ) {
         let mut stored = vec![table];
         stored.extend_from_slice(&garbage);

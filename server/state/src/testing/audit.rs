@@ -10,12 +10,15 @@ use quorate_proto::Key;
 use super::check::dump;
 use super::model::directories;
 use crate::codec::{keys, records};
+use crate::nodes::NodeKind;
+use crate::nodes::records::NodeRecord;
 use crate::outcome::Meta;
 use crate::store::Read;
 use crate::view;
 
 pub fn audit<R: Read>(read: &R) {
     let head = view::head(read).expect("a head");
+    audit_nodes(read, head.state_version);
     let (mut current, mut newest) = (BTreeMap::<Key, Meta>::new(), BTreeMap::<Key, Option<Meta>>::new());
     let (mut children, mut counts) = (BTreeSet::new(), BTreeMap::new());
     let (mut attached, mut leases) = (BTreeSet::new(), BTreeSet::new());
@@ -34,7 +37,7 @@ pub fn audit<R: Read>(read: &R) {
             }
             b'd' => {
                 let record = records::DirectoryRecord::decode(&value).expect("d");
-                assert!(record.children > 0 || record.next_sequence > 0, "an empty directory record");
+                assert!(record.is_needed() && record.created >= record.children, "an empty directory record");
                 counts.insert(stored[1..].to_vec(), record.children);
             }
             b'e' => {
@@ -46,9 +49,7 @@ pub fn audit<R: Read>(read: &R) {
                 let lease = keys::split_lease(&stored).expect("a");
                 attached.insert((lease, Key::new(stored[9..].to_vec()).expect("a key")));
             }
-            b'l' => {
-                leases.insert(keys::split_lease(&stored).expect("l"));
-            }
+            b'l' => leases.extend([keys::split_lease(&stored).expect("l")]),
             b'r' => {
                 let (first, index) = keys::split_record(&stored).expect("r");
                 let record = records::ChangeRecord::decode(&value).expect("r");
@@ -56,7 +57,7 @@ pub fn audit<R: Read>(read: &R) {
                 assert!(last <= head.revision.0 && index <= head.applied.expect("applied").index, "r of the future");
             }
             // The machine opens them and compares them with the model.
-            b's' | b'u' | b'g' | b't' | b'k' => {}
+            b's' | b'u' | b'g' | b't' | b'k' | b'n' | b'x' => {}
             table => panic!("an unknown table {table}"),
         }
     }
@@ -76,4 +77,37 @@ pub fn audit<R: Read>(read: &R) {
     counts.retain(|_, children| *children > 0);
     let wanted = tree.into_iter().map(|(dir, names)| (dir, names.len() as u64)).collect();
     assert_eq!(counts, wanted, "d and e disagree");
+}
+
+/// The bits in `e` must tell of exactly the records of nodes, and older state versions must have none of them.
+fn audit_nodes<R: Read>(read: &R, state_version: u32) {
+    let (mut found, mut wanted) = (BTreeSet::new(), BTreeSet::new());
+    for (stored, value) in dump(read) {
+        let is_top = &stored[1..] == b"/";
+        match stored[0] {
+            b'e' => {
+                let (dir, name) = keys::split_child(&stored).expect("e");
+                let path = [dir.strip_suffix(b"/").unwrap_or(&dir), b"/", name].concat();
+                let bits = records::ChildBits::decode(&value).expect("e");
+                wanted.extend(bits.has_record.then(|| keys::node(&path)));
+                wanted.extend(bits.had_children.then(|| keys::directory(&path)));
+            }
+            b'd' => {
+                let record = records::DirectoryRecord::decode(&value).expect("d");
+                assert!(state_version >= 5 || value[0] == 1, "a new format of d in an old version");
+                found.extend((record.children == 0 && record.created > 0 && !is_top).then_some(stored));
+            }
+            b'n' => {
+                let record = NodeRecord::decode(&value).expect("n");
+                assert!(record != NodeRecord::default(), "a default node record");
+                assert!(read.get(&keys::current(&stored[1..])).expect("c").is_some(), "a node record without a key");
+                wanted.extend((record.removal != NodeKind::Persistent).then(|| keys::removable(&stored[1..])));
+                found.extend((!is_top).then_some(stored));
+            }
+            b'x' => found.extend([stored]),
+            _ => {}
+        }
+    }
+    assert_eq!(found, wanted, "e, d, n and x disagree");
+    assert!(state_version >= 5 || found.is_empty(), "records of nodes in an old version");
 }

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use quorate_proto::{Key, Path, Revision};
 
 use super::audit::audit;
+use super::check_nodes::{asked_paths, compare_nodes, compare_tree};
 use super::model::Model;
 use super::model::directories;
-use super::model_work::range;
+use super::model_nodes::Tree;
+use super::model_range::range;
 use super::{History, open_with_window};
 use crate::apply::{Applied, Machine};
 use crate::command::{RangeQuery, Span};
@@ -36,11 +38,11 @@ pub fn dump<R: Read>(read: &R) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 #[track_caller]
 #[expect(clippy::needless_pass_by_value, reason = "its callers read better so")]
-fn same<T: PartialEq + Debug>(what: &str, found: T, wanted: T) {
+pub(super) fn same<T: PartialEq + Debug>(what: &str, found: T, wanted: T) {
     assert!(found == wanted, "{what}\n   found {found:?}\n  wanted {wanted:?}");
 }
 
-/// Removes the reasons of rejections, which the model does not have.
+/// Removes the reasons of rejections and the hints for the read cache, which the model does not have.
 fn without_reasons(applied: Applied) -> Applied {
     let reduce = |outcome: Outcome| Outcome {
         result: outcome.result.map_err(|rejection| match rejection {
@@ -54,13 +56,18 @@ fn without_reasons(applied: Applied) -> Applied {
         }),
         ..outcome
     };
-    Applied { outcomes: applied.outcomes.into_iter().map(reduce).collect(), ..applied }
+    Applied {
+        outcomes: applied.outcomes.into_iter().map(reduce).collect(),
+        changed_node_records: Vec::new(),
+        ..applied
+    }
 }
 
-/// Runs a history on `store` in groups, with purges, and on a store in memory entry by entry, without purges. Compares
-/// both with the model and with each other.
+/// Runs a history on `store` in groups, with purges, and on a store in memory entry by entry, without purges and node
+/// events. Compares both with the model and with each other.
 pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S) {
     let mut grouped = open_with_window(&store, window_indexes, usize::MAX).expect("an empty store opens");
+    grouped.report_node_events(true);
     let single_store = MemoryStore::new();
     let mut single = open_with_window(&single_store, window_indexes, usize::MAX).expect("an empty store opens");
     let mut model = Model::new(window_indexes);
@@ -75,7 +82,7 @@ pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S)
         for (entry, applied) in group.iter().zip(applied) {
             let wanted = model.apply(entry);
             let alone = single.apply(std::slice::from_ref(entry)).expect("a healthy store").remove(0);
-            same("applied alone or in a group", &alone, &applied);
+            same("applied alone or in a group", alone, Applied { node_events: Vec::new(), ..applied.clone() });
             same("applied", without_reasons(applied), wanted);
         }
         check_pages(&counting(&store, &counts), &model, number);
@@ -131,12 +138,14 @@ fn check_rebased(store: &MemoryStore, model: &Model) {
     let Ok(rebased) = rebase(store, &options) else { panic!("a store with entries cannot be rebased") };
     let revision = Revision(model.state.revision.0 + 1000);
     same("rebased to", rebased.revision, revision);
+    let tree = Tree::of(&model.state);
     for _ in 0..3 {
         audit(store);
         let view = View::new(store.snapshot()).expect("a view");
         same("revision and mark", (view.revision(), view.compact_revision()), (revision, revision));
         compare_keys(&view, None, &model.state.keys);
         compare_keys(&view, Some(revision), &model.state.keys);
+        compare_nodes(&view, &tree);
         model.state.accounts.compare(&view, model.state.stamp_ms, &[everything()]);
         same("changes", view.changes(revision, 1, |_| true).expect("changes").next, revision.next());
         let leases = view.leases(None, usize::MAX).expect("leases");
@@ -175,6 +184,10 @@ fn check_read_cache<S: Store>(read_cache: &mut ReadCache, store: &S, model: &Mod
         view.get(key, None).expect("a get");
     }
     view.get(&Key::new(format!("/a/{number}")).expect("a key"), None).expect("a get");
+    let tree = Tree::of(&model.state);
+    for path in asked_paths(&tree).iter().skip(number % 2).step_by(2) {
+        view.node(path).expect("a node");
+    }
     let found = view.found();
     if number % 4 == 1 {
         // These answers belong to another state.
@@ -189,6 +202,7 @@ fn check_read_cache<S: Store>(read_cache: &mut ReadCache, store: &S, model: &Mod
     read_cache.audit();
     let view = View::of_read_cache(read_cache.clone(), store.snapshot());
     compare_keys(&view, None, &model.state.keys);
+    compare_nodes(&view, &tree);
     let asked: Vec<_> = asked.into_iter().map(|query| query.span).collect();
     model.state.accounts.compare(&view, model.state.stamp_ms, &asked);
 }
@@ -287,6 +301,7 @@ pub fn compare_views<R: Read>(view: &View<R>, model: &Model) {
     for dir in model.all_directories() {
         compare_stat(view, model, &dir);
     }
+    compare_tree(view, state);
 }
 
 fn compare_keys<R: Read>(view: &View<R>, at: Option<Revision>, keys: &BTreeMap<Key, KeyValue>) {
@@ -370,6 +385,6 @@ fn compare_stat<R: Read>(view: &View<R>, model: &Model, dir: &[u8]) {
     });
     let stat = view.stat(dir).expect("a stat");
     same(&format!("directory {}", dir.escape_ascii()), stat.directory, wanted);
-    let kv = Key::new(dir.to_vec()).ok().and_then(|key| state.keys.get(&key));
+    let kv = Path::new(dir.to_vec()).ok().and_then(|path| state.keys.get(path.as_key()));
     same("stat", stat.meta, kv.map(|kv| (kv.meta, kv.value.len() as u64)));
 }

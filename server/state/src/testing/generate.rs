@@ -6,6 +6,7 @@ use proptest::option;
 use proptest::prelude::*;
 use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, MemberId, Path, Revision};
 
+use super::generate_nodes;
 use crate::accounts::{Access, AccountChange, ApiToken, Right, SecretHash};
 use crate::apply::{Entry, LogPosition, Payload};
 use crate::command::{
@@ -22,6 +23,19 @@ pub struct History {
 }
 
 impl History {
+    /// Inserts an entry with commands of the cluster before the entry at `at`, or before the last one.
+    fn with_entry(mut self, at: usize, commands: Vec<Command>) -> Self {
+        let envelope = |command| Envelope { request: None, principal: Principal::Cluster, command };
+        let payload = Payload::Batch(Batch { stamp_ms: 0, commands: commands.into_iter().map(envelope).collect() });
+        let at = at.min(self.entries.len() - 1);
+        let position = self.entries[at].position;
+        for entry in &mut self.entries[at..] {
+            entry.position.index += 1;
+        }
+        self.entries.insert(at, Entry { position, payload });
+        self
+    }
+
     pub fn grouped(&self) -> Vec<&[Entry]> {
         let mut rest = &self.entries[..];
         let mut lengths = self.groups.iter().copied().chain([1]).cycle();
@@ -37,15 +51,15 @@ impl History {
 }
 
 /// Nested paths with common prefixes, keys with zero bytes, and keys that are almost paths.
-const KEYS: [&[u8]; 18] = [
+const KEYS: [&[u8]; 19] = [
     b"/a", b"/a/b", b"/a/b/c", b"/a/b/d", b"/a/c", b"/a-x", b"/a/b-x", b"/a/b!", b"/b", b"/b/a", b"/c/d/e", b"/a0",
-    b"k", b"k\0", b"k\0\x01", b"\xff", b"/a//b", b"/a/",
+    b"k", b"k\0", b"k\0\x01", b"\xff", b"/a//b", b"/a/", b"/",
 ];
 
 /// The paths among the keys, and some more.
 const PATHS: [&str; 10] = ["/a", "/a/b", "/a/b/c", "/a/c", "/b", "/c", "/c/d", "/d", "/d/e", "/a-x"];
 
-fn key() -> impl Strategy<Value = Key> {
+pub(super) fn key() -> impl Strategy<Value = Key> {
     (0..KEYS.len()).prop_map(|which| Key::new(KEYS[which]).expect("a key"))
 }
 
@@ -53,7 +67,7 @@ fn path() -> impl Strategy<Value = Path> {
     (0..PATHS.len()).prop_map(|which| Path::new(PATHS[which]).expect("a path"))
 }
 
-fn value() -> impl Strategy<Value = Bytes> {
+pub(super) fn value() -> impl Strategy<Value = Bytes> {
     (0u8..4).prop_map(|byte| Bytes::from(vec![byte; usize::from(byte)]))
 }
 
@@ -209,9 +223,9 @@ fn txn() -> impl Strategy<Value = Txn> {
 fn command() -> impl Strategy<Value = Command> {
     let cause = any::<bool>().prop_map(|asked| if asked { LeaseEnd::Asked } else { LeaseEnd::Expired });
     prop_oneof![
-        10 => put().prop_map(Command::Put),
+        10 => put().prop_map(Command::Put).boxed(),
         4 => delete().prop_map(Command::Delete),
-        6 => txn().prop_map(Command::Txn),
+        6 => txn().prop_map(Command::Txn).boxed(),
         3 => (path(), path(), any::<bool>(), any::<bool>(), prop_oneof![3 => Just(100u64), 1 => 0u64..3]).prop_map(
             |(from, to, keep_leases, remove_source, limit)| Command::CopyTree(CopyTree {
                 from,
@@ -226,9 +240,10 @@ fn command() -> impl Strategy<Value = Command> {
         1 => vec((lease(), option::of(0u64..9000)), 0..3).prop_map(Command::LeaseCheckpoint),
         2 => (revision(), any::<bool>())
             .prop_map(|(revision, only_forward)| Command::Compact { revision, only_forward }),
-        1 => (0u32..5).prop_map(Command::SetStateVersion),
+        1 => (0u32..6).prop_map(Command::SetStateVersion),
         1 => Just(Command::Scrub),
-        6 => account_change().prop_map(Command::Accounts),
+        6 => account_change().prop_map(Command::Accounts).boxed(),
+        2 => generate_nodes::command(),
     ]
 }
 
@@ -295,8 +310,8 @@ fn request() -> impl Strategy<Value = RequestId> {
     })
 }
 
-fn payload() -> impl Strategy<Value = Payload> {
-    let envelope = (option::weighted(0.3, request()), principal(), command())
+fn payload(commands: impl Strategy<Value = Command> + 'static) -> impl Strategy<Value = Payload> {
+    let envelope = (option::weighted(0.3, request()), principal(), commands)
         .prop_map(|(request, principal, command)| Envelope { request, principal, command });
     prop_oneof![
         1 => Just(Payload::Blank),
@@ -307,7 +322,14 @@ fn payload() -> impl Strategy<Value = Payload> {
 }
 
 pub fn histories(entries_max: usize) -> impl Strategy<Value = History> {
-    let entry = (prop::bool::weighted(0.1), payload());
+    histories_of(command(), entries_max)
+}
+
+fn histories_of(
+    commands: impl Strategy<Value = Command> + 'static,
+    entries_max: usize,
+) -> impl Strategy<Value = History> {
+    let entry = (prop::bool::weighted(0.1), payload(commands.boxed()).boxed());
     let first = Payload::Membership(Bytes::from_static(b"first"));
     (0u64..2, vec(entry, 1..=entries_max), vec(1usize..4, 1..4)).prop_map(move |(first_index, mut payloads, groups)| {
         if first_index == 0 {
@@ -324,6 +346,34 @@ pub fn histories(entries_max: usize) -> impl Strategy<Value = History> {
 
 /// Histories with access control from the first entry on. The user `a` may use `/a` and the keys below it.
 pub fn guarded_histories(entries_max: usize) -> impl Strategy<Value = History> {
+    histories(entries_max).prop_map(|history| history.with_entry(0, guard()))
+}
+
+/// Histories in which most commands are on nodes. State version 5 begins early, and some have access control.
+pub fn node_histories(entries_max: usize) -> impl Strategy<Value = History> {
+    let commands = prop_oneof![2 => generate_nodes::command(), 1 => command()];
+    let begins_at = prop_oneof![3 => Just(0), 1 => 1usize..6];
+    (histories_of(commands, entries_max), begins_at, prop::bool::weighted(0.3)).prop_map(|(history, at, is_guarded)| {
+        let history = history.with_entry(at, vec![Command::SetStateVersion(5), generate_nodes::first_session()]);
+        if !is_guarded {
+            return history;
+        }
+        // The user `b` may write below `/a`, but not `/a` itself. So `/a` stays an implied node for it.
+        let name = || "b".to_owned();
+        let grant = |span, access| AccountChange::RoleGrant { name: name(), right: Right::Keys { span, access } };
+        let changes = [
+            AccountChange::RoleAdd { name: name() },
+            grant(Span::below(b"/"), Access::Read),
+            grant(Span::below(b"/a"), Access::Write),
+            AccountChange::UserAdd { name: name(), password: None },
+            AccountChange::UserGrantRole { name: name(), role: name() },
+        ];
+        history.with_entry(0, guard().into_iter().chain(changes.map(Command::Accounts)).collect())
+    })
+}
+
+/// The commands that enable access control.
+fn guard() -> Vec<Command> {
     let (name, root) = (|| "a".to_owned(), || "root".to_owned());
     let subtree = Span::Subtree(Path::new("/a").expect("a path"));
     let changes = [
@@ -335,15 +385,5 @@ pub fn guarded_histories(entries_max: usize) -> impl Strategy<Value = History> {
         AccountChange::UserGrantRole { name: root(), role: root() },
         AccountChange::Enable,
     ];
-    let commands = std::iter::once(Command::SetStateVersion(4)).chain(changes.map(Command::Accounts));
-    let envelope = |command| Envelope { request: None, principal: Principal::Nobody, command };
-    let first = Payload::Batch(Batch { stamp_ms: 0, commands: commands.map(envelope).collect() });
-    histories(entries_max).prop_map(move |mut history| {
-        let position = history.entries[0].position;
-        for entry in &mut history.entries {
-            entry.position.index += 1;
-        }
-        history.entries.insert(0, Entry { position, payload: first.clone() });
-        history
-    })
+    std::iter::once(Command::SetStateVersion(4)).chain(changes.map(Command::Accounts)).collect()
 }

@@ -7,16 +7,20 @@
 
 mod audit;
 mod check;
+mod check_nodes;
 mod crash;
 pub mod fuzz;
 mod generate;
+mod generate_nodes;
 mod model;
 mod model_accounts;
+mod model_nodes;
+mod model_range;
 mod model_work;
 
 pub use check::{check_history, dump};
 pub use crash::CrashStore;
-pub use generate::{History, guarded_histories, histories};
+pub use generate::{History, guarded_histories, histories, node_histories};
 
 use crate::apply::Machine;
 use crate::outcome::Fault;

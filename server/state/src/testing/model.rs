@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::{ClientId, Key, LeaseId, Path, Revision};
 
 use super::model_accounts::Accounts;
+use super::model_nodes::Extra;
 use super::model_work::Work;
 use crate::apply::{Applied, Entry, Payload};
 use crate::command::{Command, Envelope, Fingerprint, Principal, RequestId};
+use crate::nodes::NodeEvent;
 use crate::outcome::{Change, Changes, Done, KeyValue, Outcome, Rejection, RevisionChanges, TxnDone, TxnResult};
 use crate::view::LeaseRecord;
 
@@ -20,6 +22,9 @@ pub struct State {
     pub sequences: BTreeMap<Vec<u8>, u64>,
     /// The revision at which a child of a directory was last created or deleted.
     pub children_revisions: BTreeMap<Vec<u8>, Revision>,
+    /// The number of children that each node has ever had.
+    pub created: BTreeMap<Vec<u8>, u64>,
+    pub extras: BTreeMap<Key, Extra>,
     pub revision: Revision,
     pub stamp_ms: i64,
     pub compacted: Revision,
@@ -109,7 +114,7 @@ impl Model {
         let (has_origin, sender) = (self.state.version >= 4, self.sender(&envelope.principal));
         let mut work = Work::new(&self.state, &self.past);
         let result = work.decide(&envelope.principal, &envelope.command);
-        let Work { state, changes, lease_changes, .. } = work;
+        let Work { state, changes, lease_changes, events, .. } = work;
         if result.is_ok() {
             applied.leases.extend(lease_changes);
             self.state = state;
@@ -120,6 +125,8 @@ impl Model {
                 self.changes.insert(revision, changes.clone());
                 applied.changes.revisions.push(RevisionChanges { revision, changes });
             }
+            let revision = self.state.revision;
+            applied.node_events.extend(events.into_iter().map(|(path, kind)| NodeEvent { revision, path, kind }));
         }
         let outcome = Outcome { revision: self.state.revision, replayed: false, result };
         let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());

@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::{ApiTokenId, LeaseId, Path};
+use quorate_proto::{ApiTokenId, Key, LeaseId, Path};
 
 use super::model::State;
-use super::model_work::covers;
+use super::model_nodes::parent;
+use super::model_range::covers;
 use crate::accounts::{Access, AccountChange, AuthStatus, Right};
 use crate::command::{Command, Delete, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
+use crate::nodes::{LeaseClaim, Step, read_span};
 use crate::outcome::{AccessError, Rejection};
 use crate::store::Read;
 use crate::view::View;
@@ -71,6 +73,20 @@ impl Needs {
             _ if !delete.must_be_empty => {}
             Span::Key(key) => self.read_tree(key.as_bytes()),
             span => self.keys.push((Access::Read, span.clone())),
+        }
+    }
+
+    fn step(&mut self, root: &Key, step: &Step) {
+        let Some(path) = step.path().filter(|_| !matches!(step, Step::Import(_))) else { return };
+        let parent = parent(root, path);
+        if matches!(step, Step::Create(create) if create.sequential) {
+            self.keys.extend([Access::Read, Access::Write].map(|access| (access, Span::below(parent.as_bytes()))));
+        } else {
+            self.keys.push((Access::Read, read_span(path)));
+            self.keys.extend((!matches!(step, Step::Check { .. })).then(|| (Access::Write, Span::Key(path.clone()))));
+        }
+        if matches!(step, Step::Create(_)) && parent != *root {
+            self.keys.push((Access::Read, read_span(&parent)));
         }
     }
 
@@ -158,6 +174,20 @@ impl Accounts {
         Ok((!roles.contains("root")).then_some(rights))
     }
 
+    /// Whether a principal passes all access lists, and which keys it may write.
+    pub(super) fn on_nodes(
+        &self,
+        who: &Principal,
+        now_ms: i64,
+    ) -> Result<(bool, impl Fn(&Key) -> bool + use<>), Rejection> {
+        let rights = if self.auth.enabled { self.rights(who, now_ms)? } else { None };
+        let is_root = self.auth.enabled && rights.is_none();
+        let may_write = move |key: &Key| {
+            rights.as_ref().is_none_or(|rights| allows(rights, Access::Write, &Span::Key(key.clone())))
+        };
+        Ok((is_root, may_write))
+    }
+
     pub(super) fn authorise(&self, who: &Principal, state: &State, command: &Command) -> Result<(), Rejection> {
         if !self.auth.enabled {
             return Ok(());
@@ -182,7 +212,12 @@ impl Accounts {
                 needs.keys.extend([(Access::Read, from.clone()), (Access::Write, to)]);
                 needs.keys.extend(copy.remove_source.then_some((Access::Write, from)));
             }
-            Command::LeaseGrant { .. } | Command::Refused(_) => {}
+            Command::Nodes(nodes) => {
+                nodes.steps.iter().for_each(|step| needs.step(&nodes.root, step));
+                allowed = !nodes.steps.iter().any(|step| matches!(step, Step::Import(_)));
+            }
+            Command::LeaseGrant { .. } | Command::Refused(_) | Command::LeaseClaim(LeaseClaim::Grant { .. }) => {}
+            Command::LeaseClaim(claim) => needs.leases.extend([claim.lease()]),
             Command::LeaseRevoke { leases, .. } => needs.leases.extend(leases),
             Command::Compact { .. } | Command::Scrub => {
                 allowed = rights.as_ref().is_none_or(|rights| rights.contains(&Right::Cluster));

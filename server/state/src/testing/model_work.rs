@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use quorate_proto::{Key, LeaseId, Path, Revision};
 
 use super::model::{State, directories};
+use super::model_nodes::node_paths;
+use super::model_range::{covers, range};
 use crate::command::{
-    Command, Compare, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, RangeQuery, Refine, Relation, SortBy,
-    Span, Target, Txn, TxnOp,
+    Command, Compare, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, Relation, Span, Target, Txn, TxnOp,
 };
+use crate::nodes::NodeEventKind;
 use crate::outcome::{
-    Change, ChangeKind, DeleteDone, Done, KeyValue, LeaseChange, Meta, PutDone, RangeDone, Rejection, TxnDone,
-    TxnResult,
+    Change, ChangeKind, DeleteDone, Done, KeyValue, LeaseChange, Meta, PutDone, Rejection, TxnDone, TxnResult,
 };
 use crate::view::LeaseRecord;
 
@@ -25,6 +26,7 @@ pub(super) struct Work<'p> {
     before: State,
     pub(super) changes: Vec<Change>,
     pub(super) lease_changes: Vec<LeaseChange>,
+    pub(super) events: Vec<(Key, NodeEventKind)>,
     in_txn: bool,
     puts: Vec<Key>,
     deleted: Vec<Span>,
@@ -39,92 +41,32 @@ fn invalid<T>() -> Result<T, Rejection> {
     Err(Rejection::Invalid(String::new()))
 }
 
-pub(super) fn covers(span: &Span, key: &[u8]) -> bool {
-    match span {
-        Span::Key(only) => only.as_bytes() == key,
-        Span::Range { start, end } => &start[..] <= key && end.as_ref().is_none_or(|end| key < &end[..]),
-        Span::Subtree(path) => key.strip_prefix(path.as_bytes()).is_some_and(|rest| rest.is_empty() || rest[0] == b'/'),
-    }
-}
-
-pub(super) fn range(keys: &BTreeMap<Key, KeyValue>, query: &RangeQuery) -> RangeDone {
-    let mut all: Vec<_> = keys.values().filter(|kv| covers(&query.span, kv.key.as_bytes())).cloned().collect();
-    let total = all.len() as u64;
-    if query.count_only {
-        return RangeDone { count: total, ..RangeDone::default() };
-    }
-    if query.refine != Refine::default() {
-        return refined(all, query);
-    }
-    if query.descending {
-        all.reverse();
-    }
-    let mut done = RangeDone::default();
-    let mut bytes = 0;
-    for mut kv in all {
-        if query.keys_only {
-            kv.value.clear();
-        }
-        bytes += kv.key.as_bytes().len() + kv.value.len();
-        let over = query.bytes_max.is_some_and(|max| bytes > max) && !done.kvs.is_empty();
-        if over || query.limit == Some(done.kvs.len()) {
-            done.more = true;
-            break;
-        }
-        done.kvs.push(kv);
-    }
-    done.count = if query.count_all { total } else { done.kvs.len() as u64 };
-    done
-}
-
-/// Like etcd: filters, then sorts, then cuts to the limit.
-fn refined(mut all: Vec<KeyValue>, query: &RangeQuery) -> RangeDone {
-    let (refine, count) = (query.refine, all.len() as u64);
-    let limit = query.limit.unwrap_or(usize::MAX - 1);
-    if refine.window_first {
-        all.truncate(limit + 1);
-    }
-    for (of, min, max) in [
-        ((|kv| kv.meta.mod_revision) as fn(&KeyValue) -> Revision, refine.mod_min, refine.mod_max),
-        (|kv| kv.meta.create_revision, refine.create_min, refine.create_max),
-    ] {
-        all.retain(|kv| min.is_none_or(|min| of(kv) >= min) && max.is_none_or(|max| of(kv) <= max));
-    }
-    let place = |kv: &KeyValue| match refine.sort {
-        None => (0, kv.key.to_bytes()),
-        Some(SortBy::Version) => (kv.meta.version, bytes::Bytes::new()),
-        Some(SortBy::CreateRevision) => (kv.meta.create_revision.0, bytes::Bytes::new()),
-        Some(SortBy::ModRevision) => (kv.meta.mod_revision.0, bytes::Bytes::new()),
-        Some(SortBy::Value) => (0, kv.value.clone()),
-    };
-    if query.descending {
-        all.sort_by_key(|kv| std::cmp::Reverse(place(kv)));
-    } else {
-        all.sort_by_key(place);
-    }
-    let more = all.len() > limit;
-    all.truncate(limit);
-    for kv in &mut all {
-        if query.keys_only {
-            kv.value.clear();
-        }
-    }
-    RangeDone { kvs: all, more, count }
-}
-
 impl<'p> Work<'p> {
     pub(super) fn new(state: &State, past: &'p BTreeMap<Revision, BTreeMap<Key, KeyValue>>) -> Self {
-        let (changes, lease_changes, puts, deleted) = Default::default();
+        let (changes, lease_changes, events, puts, deleted) = Default::default();
         let (state, before) = (state.clone(), state.clone());
-        Self { past, state, before, changes, lease_changes, in_txn: false, puts, deleted }
+        Self { past, state, before, changes, lease_changes, events, in_txn: false, puts, deleted }
     }
 
-    fn now(&self) -> Revision {
+    pub(super) fn now(&self) -> Revision {
         self.before.revision.next()
     }
 
     pub(super) fn decide(&mut self, who: &Principal, command: &Command) -> Result<Done, Rejection> {
+        if matches!(command, Command::Nodes(_) | Command::LeaseClaim(_)) && self.state.version < 5 {
+            return invalid();
+        }
         self.before.accounts.authorise(who, &self.before, command)?;
+        let done = self.carry_out(who, command)?;
+        if !matches!(command, Command::Nodes(_)) {
+            let all = self.events.clone();
+            let vanishes = |path: &Key| all.contains(&(path.clone(), NodeEventKind::Deleted));
+            self.events.retain(|(path, kind)| *kind != NodeEventKind::Changed || !vanishes(path));
+        }
+        Ok(done)
+    }
+
+    fn carry_out(&mut self, who: &Principal, command: &Command) -> Result<Done, Rejection> {
         Ok(match command {
             Command::Put(put) => Done::Put(self.put(put)?),
             Command::Delete(delete) => Done::Delete(self.delete(delete)?),
@@ -168,6 +110,11 @@ impl<'p> Work<'p> {
             }
             Command::Scrub if self.state.version < 2 => return Err(Rejection::Invalid(String::new())),
             Command::Scrub => Done::Scrub,
+            Command::Nodes(nodes) => {
+                let (is_root, may_write) = self.before.accounts.on_nodes(who, self.before.stamp_ms)?;
+                Done::Nodes(self.nodes(nodes, is_root, &may_write)?)
+            }
+            Command::LeaseClaim(claim) => self.lease_claim(claim)?,
             Command::Refused(_) if self.state.version < 4 => return Err(Rejection::Invalid(String::new())),
             Command::Refused(_) => return Err(crate::outcome::AccessError::Denied(String::new()).into()),
             Command::Accounts(_) if self.state.version < 3 => return Err(Rejection::Invalid(String::new())),
@@ -247,23 +194,35 @@ impl<'p> Work<'p> {
         Ok(PutDone { key, lease, previous: before.filter(|_| put.return_previous) })
     }
 
-    /// All changes of keys are made here. `None` deletes the key.
+    /// Writes the next version of a key. `None` deletes the key.
     fn set(&mut self, key: &Key, new: Option<(bytes::Bytes, Option<LeaseId>)>, lease_ended: bool, own_ends: bool) {
+        let (before, now, stamp) = (self.state.keys.get(key), self.now(), self.state.stamp_ms);
+        let meta = |lease| Meta {
+            create_revision: before.map_or(now, |kv| kv.meta.create_revision),
+            mod_revision: now,
+            version: before.map_or(1, |kv| kv.meta.version + 1),
+            lease,
+            created_ms: before.map_or(stamp, |kv| kv.meta.created_ms),
+            modified_ms: stamp,
+        };
+        let new = new.map(|(value, lease)| (value, meta(lease)));
+        self.set_version(key, new, lease_ended, own_ends);
+    }
+
+    /// All changes of keys are made here.
+    pub(super) fn set_version(
+        &mut self,
+        key: &Key,
+        new: Option<(bytes::Bytes, Meta)>,
+        lease_ended: bool,
+        own_ends: bool,
+    ) {
         let before = self.state.keys.get(key).cloned();
-        let directories_before = directories(self.state.keys.keys());
+        let (directories_before, nodes_before) = (directories(self.state.keys.keys()), node_paths(&self.state));
         let previous = before.as_ref().map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
         let lease_before = before.as_ref().and_then(|kv| kv.meta.lease);
-        let lease = new.as_ref().and_then(|(_, lease)| *lease);
-        let kind = if let Some((value, lease)) = new {
-            let (now, stamp) = (self.now(), self.state.stamp_ms);
-            let meta = Meta {
-                create_revision: before.as_ref().map_or(now, |kv| kv.meta.create_revision),
-                mod_revision: now,
-                version: before.as_ref().map_or(1, |kv| kv.meta.version + 1),
-                lease,
-                created_ms: before.as_ref().map_or(stamp, |kv| kv.meta.created_ms),
-                modified_ms: stamp,
-            };
+        let lease = new.as_ref().and_then(|(_, meta)| meta.lease);
+        let kind = if let Some((value, meta)) = new {
             self.state.keys.insert(key.clone(), KeyValue { key: key.clone(), value: value.clone(), meta });
             ChangeKind::Put { meta, value }
         } else {
@@ -285,6 +244,7 @@ impl<'p> Work<'p> {
                 self.state.children_revisions.insert(dir.clone(), self.now());
             }
         }
+        self.follow_nodes(key, &nodes_before);
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<DeleteDone, Rejection> {
@@ -329,7 +289,7 @@ impl<'p> Work<'p> {
         self.puts.iter().filter(|key| covers(span, key.as_bytes())).min().cloned()
     }
 
-    fn grant(&mut self, lease: LeaseId, ttl_ms: u64, own_key: bool) -> Result<(), Rejection> {
+    pub(super) fn grant(&mut self, lease: LeaseId, ttl_ms: u64, own_key: bool) -> Result<(), Rejection> {
         if !(500..=315_360_000_000).contains(&ttl_ms) {
             return invalid();
         }
@@ -337,12 +297,14 @@ impl<'p> Work<'p> {
             return Err(Rejection::LeaseExists { lease });
         }
         let granted_revision = self.before.revision;
-        self.state.leases.insert(lease, LeaseRecord { ttl_ms, remaining_ms: None, granted_revision, own_key });
+        self.state
+            .leases
+            .insert(lease, LeaseRecord { ttl_ms, remaining_ms: None, granted_revision, own_key, claim: None });
         self.lease_changes.push(LeaseChange::Granted { lease, ttl_ms });
         Ok(())
     }
 
-    fn revoke(&mut self, leases: &[LeaseId], cause: LeaseEnd) -> Result<u64, Rejection> {
+    pub(super) fn revoke(&mut self, leases: &[LeaseId], cause: LeaseEnd) -> Result<u64, Rejection> {
         let mut deleted = 0;
         for lease in leases {
             if !self.state.leases.contains_key(lease) {
@@ -379,13 +341,18 @@ impl<'p> Work<'p> {
         if source.is_empty() {
             return Err(Rejection::KeyNotFound { key: from });
         }
+        let target_of = |kv: &KeyValue| {
+            Key::new([to.as_bytes(), &kv.key.as_bytes()[from.as_bytes().len()..]].concat()).expect("a key")
+        };
         for kv in &source {
-            let target = [to.as_bytes(), &kv.key.as_bytes()[from.as_bytes().len()..]].concat();
             let lease = kv.meta.lease.filter(|_| copy.keep_leases);
-            self.set(&Key::new(target).expect("a key"), Some((kv.value.clone(), lease)), false, true);
+            self.set(&target_of(kv), Some((kv.value.clone(), lease)), false, true);
             if let Some(record) = lease.filter(|_| !copy.remove_source).and_then(|id| self.state.leases.get_mut(&id)) {
                 record.own_key = false;
             }
+        }
+        for kv in &source {
+            self.copy_node(&kv.key, &target_of(kv));
         }
         for kv in source.iter().filter(|_| copy.remove_source) {
             self.set(&kv.key, None, false, !copy.keep_leases);

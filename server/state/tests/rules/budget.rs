@@ -7,7 +7,9 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 use quorate_state::accounts::{Access, AccountChange, ROOT, Right};
 use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::command::*;
+use quorate_state::nodes::{Claim, Create, LeaseClaim, LeaseSecret, Nodes, Step};
 use quorate_state::range_counts::RangeCounts;
+use quorate_state::read_cache::ReadCache;
 use quorate_state::store::{Cursor, MemoryCursor, MemoryStore, Read, Store, StoreError, WriteBatch};
 use quorate_state::view::View;
 
@@ -120,6 +122,57 @@ fn a_new_child_of_a_directory_touches_that_directory_alone() {
     assert_eq!(store.counted(), [3, 0, 1, 4 + 2]);
     machine.apply(&[puts(3, &["/a/b/e"], None)]).unwrap();
     assert_eq!(store.counted(), [2, 0, 1, 4 + 2], "the cache has the directory");
+}
+
+#[test]
+fn plain_keys_cost_the_same_with_nodes() {
+    let counted = |version| {
+        let store = Counting::default();
+        let delete = |key: &str| Command::Delete(Delete::new(Span::Key(put(key).key)));
+        let entries = [
+            entry(1, None, [Command::SetStateVersion(version)].into_iter()),
+            puts(2, &["/keep", "/a/b/c", "/a/b/d", "plain"], None),
+            puts(3, &["/a/b/c", "/a/b/e"], None),
+            entry(4, None, ["/a/b/c", "/a/b/d", "/a/b/e", "plain"].map(delete).into_iter()),
+        ];
+        entries.map(|entry| {
+            opened(&store).apply(&[entry]).unwrap();
+            store.counted()
+        })
+    };
+    assert_eq!(counted(5), counted(4));
+}
+
+#[test]
+fn a_session_reads_its_lease_and_a_parent_once_and_a_cached_node_needs_no_store() {
+    let store = Counting::default();
+    let (lease, key) = (LeaseId::new(1).unwrap(), |path: &str| put(path).key);
+    let nodes = |index, step| {
+        let session = Some(Claim { lease, holder: Claim::FIRST_HOLDER });
+        let nodes = Nodes { root: key("/"), session, identities: Vec::new(), steps: vec![step] };
+        entry(index, None, [Command::Nodes(nodes)].into_iter())
+    };
+    let create = |index, path| nodes(index, Step::Create(Create::new(key(path), Some(Bytes::new()))));
+    let grant = Command::LeaseClaim(LeaseClaim::Grant { lease, ttl_ms: 5000, secret: LeaseSecret([0; 32]) });
+    let first = entry(1, None, [Command::SetStateVersion(5), grant].into_iter());
+    Machine::open(&store).unwrap().apply(&[first, create(2, "/a"), create(3, "/a/b")]).unwrap();
+    let mut machine = opened(&store);
+    machine.apply(&[create(4, "/a/c")]).unwrap();
+    store.counted();
+    machine.apply(&[create(5, "/a/d")]).unwrap();
+    assert_eq!(store.counted(), [2, 0, 1, 4 + 2], "as much as a put of a new key");
+
+    let mut read_cache = ReadCache::new(&machine, 1 << 20);
+    let view = View::new(&store).unwrap().remembering();
+    view.node(&key("/a/d")).unwrap();
+    read_cache.learn(view.found());
+    store.counted();
+    let set = Step::Set { path: key("/a/d"), data: Some(Bytes::from("new")), version: None };
+    let applied = machine.apply(&[nodes(6, set)]).unwrap();
+    assert_eq!(store.counted(), [0, 0, 1, 4], "as much as an overwrite");
+    read_cache.follow(&machine, &applied);
+    let node = View::of_read_cache(read_cache, &store).node(&key("/a/d")).unwrap().unwrap();
+    assert_eq!((node.data.unwrap(), store.counted()), (Bytes::from("new"), [0; 4]));
 }
 
 #[test]

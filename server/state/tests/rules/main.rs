@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods, reason = "a test")]
 
 mod budget;
+mod limits;
 mod properties;
 mod scripts;
 mod tidy;

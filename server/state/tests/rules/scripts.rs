@@ -1,9 +1,11 @@
 //! Runs the scripts in `server/state/scripts`. Each shows one rule of the machine by commands and their output.
 //!
 //! A script has comments (`#`), coverage marks that it must hit (`mark: name`), and commands (`> command`) with the
-//! expected output below. `> wrote <command>` shows every key that the command wrote. `parse.rs` lists the commands.
+//! expected output below. `> wrote <command>` shows every key that the command wrote. `parse.rs` and `nodes.rs` list the
+//! commands.
 //! With `QUORATE_REWRITE_SCRIPTS=1` the expected output is replaced by the current one.
 
+mod nodes;
 mod parse;
 mod print;
 mod run;
@@ -68,6 +70,8 @@ macro_rules! marks {
 }
 
 marks! {
+    access_list_refuses, copy_keeps_created, created_ends_with_its_node, implied_node_becomes_a_key, lease_has_another_holder,
+    node_record_ends_with_its_key, resume_with_another_secret,
     access_denied, api_token_has_ended, lease_with_foreign_keys, principal_is_old,
     checkpoint_passes_over_missing_lease, command_above_version, compact_below_mark, compact_in_future, copy_destination_exists,
     copy_of_nothing, copy_overlap, count_by_an_earlier_start, change_records_are_purged, dedup_acknowledged, dedup_expired, dedup_forgets, dedup_replayed, dedup_reused,

@@ -211,7 +211,11 @@ impl From<Rejection> for EtcdError {
             Rejection::Compacted { .. } => COMPACTED,
             // These ids were created by this member. It is unknown whether an earlier attempt was applied.
             Rejection::RequestExpired | Rejection::RequestIdReused | Rejection::RequestOfOther => TIMED_OUT,
-            Rejection::NotAPath { .. } | Rejection::Overlap { .. } | Rejection::Invalid(_) => Self::invalid(rejection),
+            Rejection::NotAPath { .. }
+            | Rejection::Overlap { .. }
+            | Rejection::Step { .. }
+            | Rejection::LeaseClaimed { .. }
+            | Rejection::Invalid(_) => Self::invalid(rejection),
             Rejection::Access(error) => error.into(),
         }
     }

@@ -77,7 +77,7 @@ fn expect(word: &str) -> Option<Expect> {
     }
 }
 
-fn options(words: &mut Words) -> Vec<String> {
+pub fn options(words: &mut Words) -> Vec<String> {
     let mut found = Vec::new();
     while let Some(word) = words.next_if(|word| ![";", "else", ")"].contains(&word.as_str())) {
         found.push(word);
@@ -311,7 +311,7 @@ fn account_change(object: &str, words: &mut Words) -> AccountChange {
 pub fn command(words: &mut Words) -> Option<Command> {
     let name = words.peek()?.clone();
     let known = "put delete delete-tree delete-range txn copy move grant revoke expire checkpoint compact version scrub \
-                 refused auth user role token session-key";
+                 refused auth user role token session-key nodes claim";
     if !known.split(' ').any(|known| known == name) {
         return None;
     }
@@ -350,6 +350,8 @@ pub fn command(words: &mut Words) -> Option<Command> {
         },
         "version" => Command::SetStateVersion(number(&words.next().unwrap())),
         "scrub" => Command::Scrub,
+        "nodes" => Command::Nodes(super::nodes::command(words)),
+        "claim" => Command::LeaseClaim(super::nodes::lease_claim(words)),
         "refused" => Command::Refused(Fingerprint::of(&command(words)?)),
         "auth" | "user" | "role" | "token" | "session-key" => Command::Accounts(account_change(&name, words)),
         _ => {

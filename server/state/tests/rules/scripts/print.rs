@@ -37,6 +37,7 @@ pub fn applied(applied: &Applied) -> String {
     for change in &applied.leases {
         match change {
             LeaseChange::Granted { lease, ttl_ms } => writeln!(out, "lease {} granted, {ttl_ms} ms", lease.get()),
+            LeaseChange::Claimed { lease, holder } => writeln!(out, "lease {} has the holder {holder}", lease.get()),
             LeaseChange::Ended { lease } => writeln!(out, "lease {} ended", lease.get()),
             LeaseChange::Checkpointed { lease, remaining_ms: Some(ms) } => {
                 writeln!(out, "lease {} has {ms} ms left", lease.get())
@@ -46,6 +47,9 @@ pub fn applied(applied: &Applied) -> String {
             }
         }
         .unwrap();
+    }
+    for event in &applied.node_events {
+        writeln!(out, "event at {}: {:?} {}", event.revision, event.kind, text(event.path.as_bytes())).unwrap();
     }
     if let Some(mark) = applied.compacted {
         writeln!(out, "compacted to {mark}").unwrap();
@@ -78,6 +82,8 @@ fn done(done: &Done) -> String {
         Done::Earlier => "took effect earlier".into(),
         Done::Scrub => "to be scrubbed".into(),
         Done::Accounts => "changed".into(),
+        Done::Nodes(_) => "all steps".into(),
+        Done::LeaseClaim { holder } => format!("holder {holder}"),
     }
 }
 
@@ -91,6 +97,11 @@ fn details(done: &Done, out: &mut String) {
         Done::Put(put) => previous(put.previous.as_slice(), 1, out),
         Done::Delete(delete) => previous(&delete.previous, 1, out),
         Done::Txn(txn) => results(txn, 1, out),
+        Done::Nodes(steps) => {
+            for step in steps {
+                writeln!(out, "  {}", super::nodes::step_done(step)).unwrap();
+            }
+        }
         _ => {}
     }
 }

@@ -94,6 +94,7 @@ impl Session {
         let mut out = String::new();
         match name {
             "stamp" => self.stamp_ms = number(&words.next().unwrap()),
+            "events" => self.machine.report_node_events(true),
             "reopen" => self.reopen(),
             "refresh" => self.counts.refresh(&self.store).unwrap(),
             "window" => {
@@ -175,6 +176,7 @@ impl Session {
                 writeln!(out, "{:016x} at index {}", mark.digest, mark.index).unwrap();
             }
             "may" | "may-renew" | "may-see" | "lists" | "can" | "shown" => out = rights(&view, name, words)?,
+            "node" | "due" | "may-read-node" => return super::nodes::read(&view, name, words),
             "list" => return list(&view, words),
             "stat" => out = stat(&view, &bytes(&words.next().unwrap()))?,
             "leases" => {

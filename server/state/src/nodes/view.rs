@@ -1,0 +1,129 @@
+//! Reads of nodes.
+//!
+//! Invariants:
+//! - These reads check no rights and no access lists. The API checks [`read_span`](super::read_span) in the same view, and
+//!   compares [`Node::access`] with the identities of its caller unless `View::passes_access_lists`.
+//! - A key that is no path names a missing node. A root below `/` may be missing too: the API shows `Node::default()` then.
+//! - [`View::node`] needs no cursor, and a read cache keeps its answer.
+
+use bytes::Bytes;
+use quorate_proto::{Key, Revision};
+
+use super::records::{self, NodeRecords};
+use super::{Node, NodeKind, TOP};
+use crate::codec::keys;
+use crate::codec::records::DirectoryRecord;
+use crate::command::{Command, Delete, Expect, Span};
+use crate::history;
+use crate::outcome::{Fault, KeyValue};
+use crate::read_cache::StoreAnswer;
+use crate::store::{Read, visit_prefix};
+use crate::view::{ReadError, View};
+
+/// One page of the search for nodes that are due for removal.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct DueNodes {
+    /// One `Delete` for each node. It is rejected if the node has changed or has got a child since, which is no error.
+    pub deletes: Vec<Command>,
+    /// The `after` of the next page. `None`: this page is the last one.
+    pub next: Option<Key>,
+}
+
+impl<R: Read> View<R> {
+    /// The index of the last applied log entry, or 0.
+    pub fn log_index(&self) -> u64 {
+        self.head.applied.map_or(0, |position| position.index)
+    }
+
+    /// A node with its data and its access list.
+    pub fn node(&self, path: &Key) -> Result<Option<Node>, ReadError> {
+        let cached = self.read_cache.as_ref().and_then(|read_cache| read_cache.node(path.as_bytes()));
+        if let Some((kv, records)) = cached {
+            return Ok(node_of(path, kv, records));
+        }
+        let Some((is_key, records)) = records::read(&self.read, path)? else { return Ok(None) };
+        let kv = if is_key { history::newest(&self.read, path)? } else { None };
+        let node = node_of(path, kv.as_ref(), &records);
+        self.remember(|| [StoreAnswer::of_node(self.head, path, kv.as_ref(), records)]);
+        Ok(node)
+    }
+
+    /// The names of all children in byte order. A missing node has none. `None`: the names take more than `bytes_max`,
+    /// with 4 bytes for the length of each.
+    ///
+    /// It needs a cursor, so a caller who knows that the node has no children should not ask.
+    pub fn node_children(&self, path: &Key, bytes_max: usize) -> Result<Option<Vec<Bytes>>, ReadError> {
+        let (prefix, mut names, mut bytes) = (keys::child(path.as_bytes(), b""), Vec::new(), 0);
+        visit_prefix(&self.read, &prefix, &prefix, |stored, _| {
+            let name = &stored[prefix.len()..];
+            bytes += size_of::<u32>() + name.len();
+            names.push(Bytes::copy_from_slice(name));
+            Ok(bytes <= bytes_max)
+        })?;
+        Ok((bytes <= bytes_max).then_some(names))
+    }
+
+    /// The number of all nodes below a node, with implied ones. It reads one record for each directory among them.
+    pub fn node_descendants(&self, path: &Key) -> Result<u64, ReadError> {
+        if !records::is_node_path(path) {
+            return Ok(0);
+        }
+        // The record of `/` has the prefix itself.
+        let own = if path.as_bytes() == TOP { None } else { crate::tree::directory(&self.read, path.as_bytes())? };
+        let mut count = own.map_or(0, |record| record.children);
+        let prefix = keys::directory(&history::below(path.as_bytes()).0);
+        visit_prefix(&self.read, &prefix, &prefix, |_, value| {
+            count += DirectoryRecord::decode(value)?.children;
+            Ok(true)
+        })?;
+        Ok(count)
+    }
+
+    /// Looks at up to `limit` containers and nodes with a time to live after the path `after`, and returns the due ones.
+    /// `now_ms` is the wall clock of the leader.
+    pub fn due_nodes(&self, now_ms: i64, after: Option<&Key>, limit: usize) -> Result<DueNodes, Fault> {
+        let table = [keys::table::REMOVABLE];
+        let start = after.map_or_else(|| table.to_vec(), |after| Key::after(&keys::removable(after.as_bytes())));
+        let (limit, mut paths) = (limit.max(1), Vec::new());
+        visit_prefix(&self.read, &start, &table, |stored, _| {
+            paths.push(history::key_of(Bytes::copy_from_slice(&stored[1..]))?);
+            Ok(paths.len() < limit)
+        })?;
+        let next = paths.last().filter(|_| paths.len() == limit).cloned();
+        let mut deletes = Vec::new();
+        for path in paths {
+            if let Some(mod_revision) = self.due_revision(&path, now_ms)? {
+                let expect = Expect::ModRevision(mod_revision);
+                deletes.push(Command::Delete(Delete { expect, must_be_empty: true, ..Delete::new(Span::Key(path)) }));
+            }
+        }
+        Ok(DueNodes { deletes, next })
+    }
+
+    /// The mod revision of a node with a removal rule, if the node is due.
+    fn due_revision(&self, path: &Key, now_ms: i64) -> Result<Option<Revision>, Fault> {
+        let records = records::read(&self.read, path)?.map(|(_, records)| records).unwrap_or_default();
+        if records.directory.children > 0 {
+            return Ok(None);
+        }
+        let meta = history::current(&self.read, path.as_bytes())?;
+        let meta = meta.ok_or_else(|| Fault::Corrupt(format!("{path} has a removal rule, but is no key")))?;
+        let is_due = match records.node.removal {
+            NodeKind::Container => records.directory.created > 0,
+            NodeKind::Ttl { ttl_ms } => {
+                u64::try_from(now_ms.saturating_sub(meta.modified_ms)).is_ok_and(|age_ms| age_ms > ttl_ms)
+            }
+            NodeKind::Persistent | NodeKind::Ephemeral => false,
+        };
+        Ok(is_due.then_some(meta.mod_revision))
+    }
+}
+
+fn node_of(path: &Key, kv: Option<&KeyValue>, records: &NodeRecords) -> Option<Node> {
+    if kv.is_none() && records.directory.children == 0 && path.as_bytes() != TOP {
+        return None;
+    }
+    let (meta, value) = (kv.map(|kv| &kv.meta), kv.map(|kv| kv.value.clone()).unwrap_or_default());
+    let stat = records.stat(meta, value.len());
+    Some(Node { stat, data: (!records.node.is_null(meta)).then_some(value), access: records.node.access.clone() })
+}
