@@ -48,6 +48,9 @@ impl Comparison {
             self.translate_reply(requests.next(), expected, got)?;
         }
         for (session, (expected, got)) in expected.iter_mut().zip(&mut got).enumerate() {
+            if session == step.session && step.requests().len() > 1 {
+                self.allow_early_events(expected, got);
+            }
             if step.requests().contains(&Request::CloseSession) {
                 self.sort_events(expected, got);
             }
@@ -163,6 +166,15 @@ impl Comparison {
             got.push(seen);
         }
         Ok(())
+    }
+
+    /// The events of a multi without a revision may overtake the replies to earlier writes of its burst.
+    fn allow_early_events(&self, expected: &mut [Seen], got: &mut [Seen]) {
+        if expected.iter().any(|seen| matches!(seen, Seen::Event(event) if self.history.is_transient(event.zxid))) {
+            for frames in [expected, got] {
+                frames.sort_by_key(|seen| !matches!(seen, Seen::Event(_)));
+            }
+        }
     }
 
     /// Sorts the events between two replies by their paths.

@@ -253,6 +253,8 @@ impl Generator {
         let op = self.pick(&[CreateOp::Create, CreateOp::Create2]);
         let ttl = CreateOp::Ttl { ttl_ms: self.pick(&[3_600_000, 3_600_000, TTL_MS_MAX, TTL_MS_MAX + 1, 0, -1]) };
         let prefix = if self.one_in(8) { self.path() } else { below(self.pick(&PREFIXES)) };
+        // A number after the base itself would come from the root, which all sequences share.
+        let prefix = if prefix == BASE { below("/") } else { prefix };
         let (op, mode, path) = match self.random.random_range(0..40) {
             0..14 => (op, 0, self.path()),
             14..20 => (op, 1, self.path()),

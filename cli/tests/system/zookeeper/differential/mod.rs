@@ -65,13 +65,13 @@ const FALSIFICATIONS: [Falsification; 7] = [
     ("times in µs", |frames| each_stat(frames, |stat| stat.mtime *= 1_000)),
     ("an mtime that stays", |frames| each_stat(frames, |stat| stat.mtime = stat.ctime)),
     ("one owner of all ephemeral nodes", |frames| {
-        each_stat(frames, |stat| stat.ephemeral_owner = stat.ephemeral_owner.min(1))
+        each_stat(frames, |stat| stat.ephemeral_owner = stat.ephemeral_owner.min(1));
     }),
     ("events after replies", |frames| {
-        frames.sort_by_key(|seen| matches!(seen, Seen::Event(_) | Seen::Synced | Seen::Closed))
+        frames.sort_by_key(|seen| matches!(seen, Seen::Event(_) | Seen::Synced | Seen::Closed));
     }),
     ("lost events", |frames| {
-        frames.retain(|seen| !matches!(seen, Seen::Event(event) if event.kind == EventType::Deleted))
+        frames.retain(|seen| !matches!(seen, Seen::Event(event) if event.kind == EventType::Deleted));
     }),
 ];
 

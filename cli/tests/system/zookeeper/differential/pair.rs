@@ -142,7 +142,7 @@ impl Tally {
                     self.seen.extend(results.iter().filter_map(|result| match result {
                         ItemResult::Failed(code) => Some(format!("{op}: {code}")),
                         _ => None,
-                    }))
+                    }));
                 }
                 _ => {}
             }
