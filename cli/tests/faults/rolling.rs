@@ -11,8 +11,9 @@ use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
-use quorate_tests::turn;
 use quorate_tests::wait::until;
+use quorate_tests::{turn, zookeeper};
+use quorate_zookeeper_wire::ClientError;
 
 use crate::histories::{Run, start};
 
@@ -55,7 +56,10 @@ async fn a_rolling_upgrade_fails_no_retryable_request() {
         if !knows_accounts(&program) {
             accounts_need_all_members(&cluster.places[second].client).await;
         }
+        zookeeper_port_needs_all_members(&run, &cluster, first).await;
         upgrade(&run, &mut cluster, old_leader).await;
+        cluster.wait_for_zookeeper().await;
+        zookeeper::session(cluster.zookeeper(first)).await.unwrap();
         end(run, &cluster).await;
     }
 }
@@ -120,6 +124,13 @@ async fn accounts_need_all_members(new_member: &str) {
     assert_eq!(refused.reason(), Some(Reason::StateVersion), "{refused}");
 }
 
+/// One member cannot read nodes. So even a new leader closes each connection, and never tells a client "expired".
+async fn zookeeper_port_needs_all_members(run: &Run, cluster: &Cluster, new_member: usize) {
+    lead(run, cluster, new_member).await;
+    let refused = zookeeper::session(cluster.zookeeper(new_member)).await.err();
+    assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
+}
+
 async fn restart(run: &Run, cluster: &mut Cluster, member: usize) {
     let arguments = cluster.arguments(member);
     restart_with(run, cluster, member, &arguments).await;
@@ -135,6 +146,7 @@ async fn restart_with(run: &Run, cluster: &mut Cluster, member: usize, arguments
 
 async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize) {
     cluster.places[member].program = binary();
+    cluster.places[member].open_zookeeper_port();
     restart(run, cluster, member).await;
 }
 

@@ -1,13 +1,15 @@
-//! Data directories and snapshots of released versions can be opened, and accept writes.
+//! Data directories and snapshots of released versions can be opened, and accept writes. ZooKeeper's clients can use them too.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::Revision;
-use quorate_tests::cluster::Cluster;
+use quorate::{LeaseId, Revision};
+use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::until;
+use quorate_tests::zookeeper;
+use quorate_zookeeper_wire::{ClientError, Create, Mode, Request, Response, Stat};
 use serde_json::Value;
 
 use super::releases;
@@ -59,6 +61,34 @@ fn contains(now: &Value, released: &Value) -> bool {
     }
 }
 
+/// The released keys are nodes. Their directories had no counter of created children, so it starts at the present ones.
+async fn nodes_are_read_and_extended(cluster: &Cluster) {
+    cluster.wait_for_zookeeper().await;
+    let native = cluster.client().await;
+    let mut session = zookeeper::session(cluster.zookeeper(0)).await.unwrap();
+    let mut call = async |request: Request| session.call(&request).await.unwrap().result.unwrap();
+    for path in ["/config/versioned", "/workers/7"] {
+        let kv = native.get(path).await.unwrap().kv.unwrap();
+        let read = call(Request::GetData { path: path.to_owned(), watch: false }).await;
+        let Response::Data { data, stat } = read else { panic!("{read:?}") };
+        assert_eq!((data, i64::from(stat.version)), (Some(kv.value), kv.version - 1));
+        assert_eq!((stat.czxid, stat.mzxid), (kv.create_revision.get(), kv.mod_revision.get()));
+        assert_eq!(stat.ephemeral_owner, kv.lease.map_or(0, LeaseId::get));
+    }
+    let config = Request::Exists { path: "/config".to_owned(), watch: false };
+    let Stat { num_children: children, cversion, .. } = *call(config.clone()).await.stat().unwrap();
+    assert!(children > 0 && cversion == children, "{children} children, cversion {cversion}");
+    for number in [children, children + 1] {
+        let created = call(Request::Create(Create::new("/config/n-", Some("new".into()), Mode::Sequential))).await;
+        let Response::Created { path, .. } = created else { panic!("{created:?}") };
+        assert_eq!(path, format!("/config/n-{number:010}"));
+        assert_eq!(native.get(path.clone()).await.unwrap().into_value().unwrap(), "new");
+        call(Request::Delete { path, version: 0 }).await;
+    }
+    let stat = *call(config).await.stat().unwrap();
+    assert_eq!((stat.num_children, stat.cversion), (children, children + 4));
+}
+
 async fn writes_succeed(cluster: &Cluster) {
     let client = cluster.client().await;
     let before = client.get("/config/versioned").await.unwrap().kv.unwrap();
@@ -82,8 +112,10 @@ async fn a_released_member_opens() {
         std::fs::rename(data.join("one/n1"), &cluster.places[0].data).unwrap();
         // The name is part of the directory.
         cluster.places[0].name = "quorate".to_owned();
+        cluster.places[0].open_zookeeper_port();
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "one");
+        nodes_are_read_and_extended(&cluster).await;
         writes_succeed(&cluster).await;
         cluster.stop(0);
         cluster.run_all().await;
@@ -95,6 +127,7 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
     for release in releases() {
         let mut cluster = Cluster::prepare(3, &[]);
         let data = unpack(&release, cluster.dir());
+        cluster.places.iter_mut().for_each(Place::open_zookeeper_port);
         for (i, place) in cluster.places.iter_mut().enumerate() {
             std::fs::rename(data.join("three").join(&place.name), &place.data).unwrap();
             // The members know each other by these addresses.
@@ -105,8 +138,15 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
                 until("a free port", || async { TcpListener::bind(address) }).await;
             }
         }
+        cluster.run(0);
+        cluster.run(1);
+        // The third member may still have the released program, which cannot read nodes.
+        cluster.wait_for_leader().await;
+        let refused = zookeeper::session(cluster.zookeeper(0)).await.err();
+        assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "three");
+        nodes_are_read_and_extended(&cluster).await;
         writes_succeed(&cluster).await;
     }
 }
@@ -124,8 +164,10 @@ async fn a_released_snapshot_is_restored() {
             .output()
             .unwrap();
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        cluster.places[0].open_zookeeper_port();
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "one");
+        nodes_are_read_and_extended(&cluster).await;
         writes_succeed(&cluster).await;
     }
 }
