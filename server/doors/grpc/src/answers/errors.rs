@@ -202,7 +202,9 @@ impl From<ConsensusError> for Refusal {
 impl From<Rejection> for Refusal {
     fn from(rejection: Rejection) -> Self {
         let (code, kind) = match &rejection {
-            Rejection::Precondition { .. } => (Code::FailedPrecondition, Kind::Precondition),
+            Rejection::Precondition { .. } | Rejection::Step { .. } | Rejection::LeaseClaimed { .. } => {
+                (Code::FailedPrecondition, Kind::Precondition)
+            }
             Rejection::KeyNotFound { .. } => (Code::NotFound, Kind::KeyNotFound),
             Rejection::LeaseNotFound { .. } => (Code::NotFound, Kind::LeaseNotFound),
             Rejection::LeaseExists { .. } => (Code::AlreadyExists, Kind::LeaseExists),
