@@ -257,7 +257,7 @@ const FOUND: [(Bug, By); 46] = [
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::HastyLeader), By::Seed(1)),
-    (Bug::Inside(Flaw::GrantsToDead), By::Seed(8)),
+    (Bug::Inside(Flaw::GrantsToDead), By::Scenario(Scenario::Evicted)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
     (Bug::Inside(Flaw::RunUnordered), By::Scenario(Scenario::Pipelined)),
     (Bug::Inside(Flaw::ReplyBeforeEvent), By::Scenario(Scenario::Pipelined)),

@@ -13,6 +13,7 @@ mod deposed;
 mod discarded;
 mod distant;
 mod edge;
+mod evicted;
 mod joined;
 mod late;
 mod noted;
@@ -57,6 +58,7 @@ pub enum Scenario {
     Noted,
     Late,
     Unconfirmed,
+    Evicted,
     Edge,
     Joined,
     Credited,
@@ -72,7 +74,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -80,6 +82,7 @@ impl Scenario {
         Self::Noted,
         Self::Late,
         Self::Unconfirmed,
+        Self::Evicted,
         Self::Edge,
         Self::Joined,
         Self::Credited,
@@ -115,6 +118,7 @@ impl Scenario {
             Self::Noted => noted::run(world).await,
             Self::Late => late::run(world).await,
             Self::Unconfirmed => unconfirmed::run(world).await,
+            Self::Evicted => evicted::run(world).await,
             Self::Edge => edge::run(world, &mut watches).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,

@@ -44,6 +44,12 @@ impl Contender {
         ask(PATIENCE, grant, |request| async move { leases.grant(request).await }).await.is_ok()
     }
 
+    pub async fn ends_session(&self) -> bool {
+        let revoke = v1::RevokeRequest { id: None, lease_id: self.lease() };
+        let mut leases = v1::lease_client::LeaseClient::new(self.client.channel());
+        ask(PATIENCE, revoke, |request| async move { leases.revoke(request).await }).await.is_ok()
+    }
+
     /// One attempt. With `breaks`, dropping it breaks the connection.
     pub async fn ask(&self, breaks: bool) -> Option<Grant> {
         let request = v1::AcquireRequest {

@@ -1,5 +1,6 @@
 //! A session's write is held up on its way to a member. The session resumes at another member and reads. Then the write
 //! arrives, and must not take effect: Curator's locks decide by such a read whether they have a node.
+//! At last the client is silent until its session has expired.
 
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use crate::zookeeper::{self, SessionClient};
 const CLIENT: u64 = 1081;
 /// Longer than the retransmission of the write, and its commit.
 const ARRIVAL: Duration = Duration::from_secs(1);
+/// Much longer than the timeout of the session. The member closes the connection before.
+const SILENCE: Duration = Duration::from_secs(20);
 
 pub async fn run(world: &mut World) {
     zookeeper::prepare(world).await;
@@ -45,5 +48,10 @@ pub async fn run(world: &mut World) {
     session.send(Call::Sync);
     session.send(list());
     session.await_replies().await;
+    session.listen(SILENCE).await;
+    session.connect(first).await;
     session.finish();
+    if !world.client_context.recorder.sessions().iter().all(|session| session.expired.is_some()) {
+        stuck(world, "the silent session is not told that it has expired");
+    }
 }
