@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::catch_up::{Chunk, History};
 use super::hub::Hub;
 use super::interest::{Interest, Scope};
-use super::notice::{OnContactLoss, WatchNotice, WatchOver, WatchSpec};
+use super::notice::{MatchedRevision, OnContactLoss, WatchNotice, WatchOver, WatchSpec};
 use super::session::WatchSession;
 use super::watcher::{Mailbox, PENDING_MAX, Watcher};
 
@@ -667,7 +667,7 @@ async fn a_watch_without_puts_gets_a_key_that_was_created_again_as_a_delete() {
         session.create(1, deletes);
         created(&mut session).await;
         let WatchNotice::Events { items, .. } = next(&mut session).await else { panic!("no events") };
-        let seen: Vec<_> = items.iter().flat_map(|item| item.matching()).cloned().collect();
+        let seen: Vec<_> = items.iter().flat_map(MatchedRevision::matching).cloned().collect();
         let (kind, key) = (ChangeKind::Delete { lease_ended: false }, Key::new("/k/1").unwrap());
         assert_eq!((items[0].item.revision.get(), seen), (13, vec![Change { kind, key, previous: Revision(12) }]));
     }

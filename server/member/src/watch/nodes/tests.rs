@@ -20,8 +20,11 @@ fn entry(log_index: u64, events: &[(i64, NodeEventKind, &str)]) -> Applied {
 
 fn watcher(index: &Arc<NodeIndex>, exact: &[&str], recursive: &[&str]) -> NodeWatcher {
     let mut watcher = Arc::clone(index).watcher();
-    exact.iter().for_each(|path| watcher.add(path.as_bytes(), false));
-    recursive.iter().for_each(|path| watcher.add(path.as_bytes(), true));
+    for (paths, recursive) in [(exact, false), (recursive, true)] {
+        for path in paths {
+            watcher.add(path.as_bytes(), recursive);
+        }
+    }
     watcher
 }
 
