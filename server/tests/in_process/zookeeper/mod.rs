@@ -37,7 +37,7 @@ use crate::test_server::TestServer;
 /// Longer than a test, so that no client needs pings.
 const TIMEOUT_MS: i32 = 300_000;
 /// A test fails if the door is silent for this long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 
 /// A session on one connection.
 pub struct Session<S = TcpStream>(Client<S>);
