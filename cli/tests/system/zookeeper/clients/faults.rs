@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use quorate::{Client, ClientBuilder, MemberId, Txn};
+use quorate::{Client, ClientBuilder, LeaseId, MemberId, Txn};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::foreign;
 use quorate_tests::wait::{PATIENCE, until};
@@ -222,7 +222,7 @@ impl Clients {
         assert_eq!(self.present_sessions().await, self.sessions);
         for (program, session) in self.programs().zip(&self.sessions) {
             let node = native.get(format!("/members/{}", program.name)).await.unwrap().kv;
-            assert_eq!(node.and_then(|node| node.lease).map(|lease| lease.get()), Some(*session), "{}", program.name);
+            assert_eq!(node.and_then(|node| node.lease).map(LeaseId::get), Some(*session), "{}", program.name);
         }
     }
 

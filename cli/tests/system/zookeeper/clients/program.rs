@@ -72,7 +72,7 @@ impl Program {
         match tokio::time::timeout(PATIENCE, self.lines.next_line()).await {
             Ok(Ok(Some(line))) => line,
             Ok(ended) => panic!("{} has ended at `{awaited}`: {ended:?}", self.name),
-            Err(_) => panic!("{} hangs at `{awaited}`", self.name),
+            Err(elapsed) => panic!("{} hangs at `{awaited}`: {elapsed}", self.name),
         }
     }
 
