@@ -62,10 +62,10 @@ impl Side {
                         .await?;
                 }
             }
-            Ok(())
+            // Callers at the leader finish long before the others, and their idle sessions would expire.
+            with_timeout(session.close()).await
         });
-        try_join_all(callers).await?;
-        close(&pool).await
+        try_join_all(callers).await.map(drop)
     }
 
     /// Opens one session for each caller. Each session sees all earlier writes.
