@@ -9,6 +9,7 @@
 //!   would break this, because two restores could take the same step.
 //! - All history is compacted, so a read at an old revision of a client is refused and not answered wrongly.
 //! - Leases have their full time again. The applied position stays. All changes are in one atomic write.
+//! - No claimed lease can be resumed. Its client has seen changes that may be gone now, and only an expiry tells it so.
 //! - Users, roles and API tokens stay. The sessions of the old cluster are void, because their public keys are deleted.
 
 use bytes::Bytes;
@@ -105,13 +106,13 @@ pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, F
     Ok(Rebased { revision: head.revision, applied, leases })
 }
 
-/// Gives all leases their full time. Returns how many there are.
+/// Gives all leases their full time, and removes their claims. Returns how many there are.
 fn refresh_leases<S: Store>(store: &S, batch: &mut WriteBatch) -> Result<u64, Fault> {
     let (table, mut leases) = ([keys::table::LEASE], 0);
     visit_prefix(store, &table, &table, |key, value| {
         let record = records::read_lease(value)?;
-        if record.remaining_ms.is_some() {
-            batch.put(key, records::lease(&LeaseRecord { remaining_ms: None, ..record }));
+        if record.remaining_ms.is_some() || record.claim.is_some() {
+            batch.put(key, records::lease(&LeaseRecord { remaining_ms: None, claim: None, ..record }));
         }
         leases += 1;
         Ok(true)

@@ -15,7 +15,7 @@ use crate::codec::keys;
 use crate::codec::records::DirectoryRecord;
 use crate::command::{Command, Delete, Expect, Span};
 use crate::history;
-use crate::outcome::{Fault, KeyValue};
+use crate::outcome::{Fault, KeyValue, Meta};
 use crate::read_cache::StoreAnswer;
 use crate::store::{Read, visit_prefix};
 use crate::view::{ReadError, View};
@@ -46,6 +46,18 @@ impl<R: Read> View<R> {
         let node = node_of(path, kv.as_ref(), &records);
         self.remember(|| [StoreAnswer::of_node(self.head, path, kv.as_ref(), records)]);
         Ok(node)
+    }
+
+    /// A node as if its data were empty. So the read costs little, however large the data is.
+    pub fn node_without_data(&self, path: &Key) -> Result<Option<Node>, ReadError> {
+        let of = |meta: Option<Meta>, records: &NodeRecords| {
+            node_of(path, meta.map(|meta| KeyValue { key: path.clone(), value: Bytes::new(), meta }).as_ref(), records)
+        };
+        if let Some((kv, records)) = self.read_cache.as_ref().and_then(|read_cache| read_cache.node(path.as_bytes())) {
+            return Ok(of(kv.map(|kv| kv.meta), records));
+        }
+        let Some((is_key, records)) = records::read(&self.read, path)? else { return Ok(None) };
+        Ok(of(if is_key { history::current(&self.read, path.as_bytes())? } else { None }, &records))
     }
 
     /// The names of all children in byte order. A missing node has none. `None`: the names take more than `bytes_max`,

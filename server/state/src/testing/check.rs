@@ -150,6 +150,7 @@ fn check_rebased(store: &MemoryStore, model: &Model) {
         same("changes", view.changes(revision, 1, |_| true).expect("changes").next, revision.next());
         let leases = view.leases(None, usize::MAX).expect("leases");
         assert!(leases.iter().all(|(_, lease)| lease.remaining_ms.is_none()), "a lease has not its full time");
+        assert!(leases.iter().all(|(_, lease)| lease.claim.is_none()), "a lease can be resumed");
         purge_step(store).expect("a healthy store");
     }
     let machine = Machine::open(store.clone()).expect("the store opens");

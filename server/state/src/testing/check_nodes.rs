@@ -30,6 +30,11 @@ pub(super) fn compare_tree<R: Read>(view: &View<R>, state: &State) {
     let tree = Tree::of(state);
     compare_nodes(view, &tree);
     for path in asked_paths(&tree) {
+        let emptied = tree.node(&path).map(|mut node| {
+            (node.stat.data_bytes, node.data) = (0, node.data.map(|_| bytes::Bytes::new()));
+            node
+        });
+        same(&format!("node {path} without data"), view.node_without_data(&path).expect("a node"), emptied);
         let names = tree.children(&path);
         let bytes: usize = names.iter().map(|name| 4 + name.len()).sum();
         same(&format!("children of {path}"), view.node_children(&path, bytes).expect("names"), Some(names));
