@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_state::codec::{decode_envelope, encode_envelope};
 use quorate_state::command::{Command, Envelope, TxnOp};
-use quorate_state::nodes::{LeaseClaim, Step};
+use quorate_state::nodes::Step;
 use quorate_state::versions::since;
 
 /// A command in the encoding of the log. Cheap to clone.
@@ -64,18 +64,16 @@ impl EncodedCommand {
 }
 
 /// Whether a command may make the store larger. When disk space is short, only the other commands are accepted. Changes
-/// of accounts are small, and an administrator must always be able to take rights away.
+/// of accounts are small, and an administrator must always be able to take rights away. So is a claimed lease, without
+/// which its client could neither read nor delete.
 fn grows(command: &Command) -> bool {
     match command {
-        Command::Put(_)
-        | Command::CopyTree(_)
-        | Command::LeaseGrant { .. }
-        | Command::LeaseClaim(LeaseClaim::Grant { .. }) => true,
+        Command::Put(_) | Command::CopyTree(_) | Command::LeaseGrant { .. } => true,
         Command::Nodes(nodes) => nodes.steps.iter().any(step_grows),
         Command::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(op_grows),
         Command::Delete(_)
         | Command::LeaseRevoke { .. }
-        | Command::LeaseClaim(LeaseClaim::Resume { .. } | LeaseClaim::Revoke(_))
+        | Command::LeaseClaim(_)
         | Command::LeaseCheckpoint(_)
         | Command::Compact { .. }
         | Command::SetStateVersion(_)
