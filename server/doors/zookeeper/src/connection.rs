@@ -40,6 +40,8 @@ use crate::writes::{Translator, is_write};
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Until then, its frames may have this size.
 const STRANGER_BYTES_MAX: usize = 64 << 10;
+/// While a client does not take its replies, this many bytes of its further requests are received.
+const WAITING_BYTES_MAX: usize = 32 << 20;
 /// A run has at most this many writes, so that their replies do not wait for many more.
 const RUN_WRITES_MAX: usize = 512;
 
@@ -332,8 +334,14 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         Ok(())
     }
 
+    /// Sends all frames. Requests that arrive meanwhile must wait, but they keep the session alive.
     async fn flush(&mut self) -> Result<(), Hangup> {
-        self.socket.flush(self.session.timeout()).await
+        let input_bytes_max = if self.session.is_taken() { WAITING_BYTES_MAX } else { 0 };
+        while !self.socket.send(input_bytes_max, self.session.timeout()).await? {
+            // Boxed, so that the future of each request does not grow.
+            Box::pin(self.session.renew(self.logins.call())).await?;
+        }
+        Ok(())
     }
 }
 

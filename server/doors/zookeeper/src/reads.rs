@@ -3,7 +3,7 @@
 //! Invariants:
 //! - All answers of one request, and the checks of its roles and ACLs, come from one view.
 //! - A node is read only if the caller's roles allow it. The built-in nodes need only a login.
-//! - The data and the names of one reply have at most [`REPLY_BYTES_MAX`] bytes.
+//! - A request reads no more data and names once it has read [`REPLY_BYTES_MAX`] bytes of them.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) struct NodeReader {
 /// What a request wants to know of one node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Query {
-    /// The `Stat`, whatever the ACL says. Watches need only the caller's roles.
+    /// The `Stat` without the length of the data, whatever the ACL says. Watches need only the caller's roles.
     Watch,
     Exists,
     Data,
@@ -105,11 +105,17 @@ impl NodeReader {
 impl NodeLookup<'_, '_> {
     fn answer(&self, target: &NodeTarget, query: Query) -> Result<Result<Response, ErrorCode>, ReadError> {
         let is_root = target.key == *self.reader.root.key();
-        let node = match target.built_in {
-            Some(built_in) => Some(built_in.node()),
-            None => self.view.node(&target.key)?.or_else(|| is_root.then(Node::default)),
+        let node = match (target.built_in, query) {
+            (Some(built_in), _) => Some(built_in.node()),
+            (None, Query::Watch | Query::Children { with_stat: false } | Query::Descendants) => {
+                self.view.node_without_data(&target.key)?
+            }
+            (None, _) if self.bytes_left.get() == 0 => return Ok(Err(ErrorCode::BadArguments)),
+            (None, _) => self.view.node(&target.key)?,
         };
-        let Some(node) = node else { return Ok(Err(ErrorCode::NoNode)) };
+        let Some(node) = node.or_else(|| is_root.then(Node::default)) else { return Ok(Err(ErrorCode::NoNode)) };
+        // Data that the ACL withholds was read too.
+        let has_room = self.spend(node.data.as_ref().map_or(0, Bytes::len));
         let needed = if query == Query::Acl { permission::READ | permission::ADMIN } else { permission::READ };
         if query != Query::Watch && !self.allows(&node, needed) {
             return Ok(Err(ErrorCode::NoAuth));
@@ -117,10 +123,7 @@ impl NodeLookup<'_, '_> {
         let stat = stat(&node.stat, is_root);
         let response = match query {
             Query::Watch | Query::Exists => Some(Response::Stat(stat)),
-            Query::Data => {
-                let bytes = node.data.as_ref().map_or(0, Bytes::len);
-                self.spend(bytes).then_some(Response::Data { data: node.data, stat })
-            }
+            Query::Data => has_room.then_some(Response::Data { data: node.data, stat }),
             Query::Acl => Some(Response::Acl {
                 acl: acl::shown(node.access.entries(), self.allows(&node, permission::ADMIN)),
                 stat,

@@ -1,11 +1,15 @@
 //! The frames of one connection, with a buffer in each direction.
 //!
 //! Invariants:
-//! - The input grows only with bytes that have arrived. It is filled only while it has no whole frame.
-//! - A client that does not read its replies blocks only its own connection, and only for a stated time.
+//! - The input grows only with bytes that have arrived. It is filled only while it has no whole frame, or while the output
+//!   is blocked.
+//! - A client that does not read its replies blocks only its own connection.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -19,7 +23,7 @@ use crate::words::WordFacts;
 
 /// A handshake has 45 bytes, and a few more with another password.
 const OPENING_BYTES_MAX: usize = 1 << 10;
-/// An idle connection keeps little memory. The size of a read doubles while the client fills it.
+/// An idle connection keeps little memory. The size of a read grows while the client fills it.
 const READ_BYTES_MIN: usize = 2 << 10;
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Replies are sent once they have this size, even if more requests wait.
@@ -29,18 +33,28 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
+#[expect(clippy::struct_excessive_bools, reason = "two independent facts about each direction")]
 pub(crate) struct FrameSocket<'d, S> {
     stream: S,
     input: BytesMut,
     output: BytesMut,
     read_bytes: usize,
+    /// A large buffer is given back once it is empty.
+    has_large_input: bool,
+    has_large_output: bool,
+    /// The client sends no more bytes.
+    has_ended: bool,
+    /// No frame waits in `output`, or in a buffer of the stream.
+    is_sent: bool,
     facts: &'d WordFacts,
 }
 
 impl<'d, S: Stream> FrameSocket<'d, S> {
     pub fn new(stream: S, facts: &'d WordFacts) -> Self {
         facts.connections.fetch_add(1, Relaxed);
-        Self { stream, input: BytesMut::new(), output: BytesMut::new(), read_bytes: READ_BYTES_MIN, facts }
+        let (input, output, has_large_input, has_large_output, has_ended) = Default::default();
+        let (read_bytes, is_sent) = (READ_BYTES_MIN, true);
+        Self { stream, input, output, read_bytes, has_large_input, has_large_output, has_ended, is_sent, facts }
     }
 
     pub async fn opening(&mut self) -> Result<Opening, Hangup> {
@@ -59,21 +73,30 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
 
     /// Waits for more bytes. Safe to cancel.
     pub async fn fill(&mut self) -> Result<(), Hangup> {
+        poll_fn(|cx| self.poll_fill(cx)).await?;
+        if self.has_ended { Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) } else { Ok(()) }
+    }
+
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.input.is_empty() && std::mem::take(&mut self.has_large_input) {
+            self.input = BytesMut::new();
+        }
         // Small requests fill the rest of the buffer before it is replaced.
-        let wanted = if self.read_bytes == READ_BYTES_MIN { READ_BYTES_MIN / 4 } else { self.read_bytes };
-        if self.input.capacity() - self.input.len() < wanted {
+        if self.input.capacity() - self.input.len() < self.read_bytes / 4 {
             self.input.reserve(self.read_bytes);
         }
         let room = self.input.capacity() - self.input.len();
-        let read = self.stream.read_buf(&mut self.input).await?;
-        self.read_bytes =
-            if read == room { (2 * self.read_bytes).min(READ_BYTES_MAX) } else { read.max(READ_BYTES_MIN) };
-        if read == 0 { Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) } else { Ok(()) }
+        let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
+        self.read_bytes = if read == room { 4 * read } else { read }.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        self.has_large_input |= self.input.len() > READ_BYTES_MIN;
+        self.has_ended = read == 0;
+        Poll::Ready(Ok(()))
     }
 
     /// The buffer to which the caller appends one frame.
     pub fn frame(&mut self) -> &mut BytesMut {
         self.facts.sent.fetch_add(1, Relaxed);
+        self.is_sent = false;
         &mut self.output
     }
 
@@ -81,21 +104,30 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
         self.output.len() >= OUTPUT_BYTES_MAX
     }
 
-    /// Sends all frames. If the client has not taken them within `patience`, the connection must end.
-    pub async fn flush(&mut self, patience: Duration) -> Result<(), Hangup> {
-        if self.output.is_empty() {
-            return Ok(());
+    /// Sends frames until all are sent, which gives true, or until the client has sent more bytes. Some clients read no
+    /// reply while their write blocks. So the input grows meanwhile, up to `input_bytes_max`.
+    pub async fn send(&mut self, input_bytes_max: usize, patience: Duration) -> Result<bool, Hangup> {
+        if self.is_sent {
+            return Ok(true);
         }
-        let is_large = self.output.len() > READ_BYTES_MIN;
-        let sent = async {
-            self.stream.write_all_buf(&mut self.output).await?;
-            self.stream.flush().await
-        };
-        timeout(patience, sent).await.map_err(|_| Hangup::Because("the client does not read its replies"))??;
-        if is_large {
+        let sent = poll_fn(|cx| match self.poll_send(cx) {
+            Poll::Pending if self.input.len() < input_bytes_max && !self.has_ended => {
+                self.poll_fill(cx).map_ok(|()| false)
+            }
+            sent => sent.map_ok(|()| true),
+        });
+        Ok(timeout(patience, sent).await.map_err(|_| Hangup::Because("the client does not read its replies"))??)
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.has_large_output |= self.output.len() > READ_BYTES_MIN;
+        ready!(pin!(self.stream.write_all_buf(&mut self.output)).poll(cx))?;
+        if std::mem::take(&mut self.has_large_output) {
             self.output = BytesMut::new();
         }
-        Ok(())
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.is_sent = true;
+        Poll::Ready(Ok(()))
     }
 
     /// Sends the last frames. A socket that closed with unread bytes would be reset, and the client might miss them.

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use quorate_tests::wait::until;
-use quorate_zookeeper_wire::{Op, REQUEST_BYTES_MAX};
+use quorate_zookeeper_wire::{ItemResult, Op, REQUEST_BYTES_MAX, ReadItem, Watches};
 
 use super::*;
 
@@ -134,5 +134,60 @@ async fn a_client_that_never_reads_holds_up_only_itself() {
 
     drop(deaf);
     until_monitored(&port, "zk_outstanding_requests", 0).await;
+    server.stop().await;
+}
+
+/// The door once stopped reading while its client was behind. Pings then renewed nothing, and a client that reads no reply
+/// during a write, as kazoo does, was stuck.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_is_behind_with_its_replies_can_write_and_keeps_its_session() {
+    /// Far more megabytes than the buffers of a socket hold.
+    const LARGE: i32 = 24;
+    let server = TestServer::single().await;
+    let port = open(&server).await;
+    let mut bystander = Session::new(&port).await;
+    let megabyte = Bytes::from(vec![7; 1_000_000]);
+    bystander.ok(Request::Create(Create::new("/big", Some(megabyte.clone()), Mode::Persistent))).await;
+
+    let mut requests = BytesMut::new();
+    ConnectRequest::new_session(3_000).encode(&mut requests);
+    ephemeral("/behind").encode(1, &mut requests);
+    (0..LARGE).for_each(|xid| get("/big").encode(xid, &mut requests));
+    (0..LARGE).for_each(|xid| set("/big", megabyte.clone()).encode(xid, &mut requests));
+    let mut behind = TcpStream::connect(port.address()).await.unwrap();
+    timeout(PATIENCE, behind.write_all(&requests)).await.expect("the door reads on").unwrap();
+
+    // A younger session with a longer timeout ends by silence, while the first one only pings.
+    let mut silent = Session::connect(port.address(), &ConnectRequest::new_session(4_000)).await.unwrap();
+    silent.ok(ephemeral("/silent")).await;
+    let (mut ping, mut pace) = (BytesMut::new(), tokio::time::interval(Duration::from_millis(100)));
+    Request::Ping.encode(-2, &mut ping);
+    while bystander.ask(get("/silent")).await.is_ok() {
+        behind.write_all(&ping).await.unwrap();
+        pace.tick().await;
+    }
+    bystander.ok(get("/behind")).await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_request_cannot_read_a_large_node_without_end() {
+    /// Their data would have 50 GB.
+    const READS: usize = 50_000;
+    let server = TestServer::single().await;
+    let port = open(&server).await;
+    let mut session = Session::new(&port).await;
+    session.ok(Request::Create(Create::new("/big", Some(vec![7; 1_000_000].into()), Mode::Persistent))).await;
+
+    let reads = Request::MultiRead(vec![ReadItem::GetData { path: "/big".into() }; READS]);
+    let Response::Multi(results) = session.ok(reads).await else { panic!("no results") };
+    let answered = results.iter().take_while(|result| matches!(result, ItemResult::Data { .. })).count();
+    assert_eq!((answered, results.len()), (33, READS));
+    assert!(results[answered..].iter().all(|result| *result == ItemResult::Failed(ErrorCode::BadArguments)));
+
+    let data = vec!["/big".to_owned(); READS];
+    session.ok(Request::SetWatches(Watches { zxid: i64::MAX, data, ..Watches::default() })).await;
+    session.ok(set("/big", "small")).await;
+    assert_eq!(session.events().await, [(EventType::DataChanged, "/big".to_owned())]);
     server.stop().await;
 }

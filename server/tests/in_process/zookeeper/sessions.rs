@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_state::command::Delete;
 use quorate_tests::wait::until;
 use quorate_zookeeper_wire::Watches;
 
@@ -149,4 +150,42 @@ async fn a_session_and_its_nodes_survive_a_rolling_restart() {
     }
     session.ok(set("/lock", "still held")).await;
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_session_can_read_and_delete_while_the_disk_is_full() {
+    let server = TestServer::single().await;
+    let port = open(&server).await;
+    put(&server, "/old", "data").await;
+    server.consensus.disk().pretend(Some(0));
+    let mut session = Session::new(&port).await;
+    assert_eq!(session.ask(create("/new")).await, Err(ErrorCode::QuotaExceeded));
+    session.ok(get("/old")).await;
+    session.ok(delete("/old")).await;
+    server.stop().await;
+}
+
+/// A node that has lost its key has no zxid that would tell of the change.
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_watches_report_keys_that_another_door_has_deleted() {
+    let server = TestServer::single().await;
+    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
+    let port = open_with(&server, Some(Path::new("/zk").unwrap()), SaslUsers::default());
+    for key in ["/zk/a", "/zk/a/b"] {
+        put(&server, key, "data").await;
+    }
+    let mut session = Session::new(&port).await;
+    let unchanged = Watches { data: vec!["/zookeeper/config".into()], ..Watches::default() };
+    let data = Watches { data: vec!["/a".into()], ..Watches::default() };
+    let child = Watches { child: vec!["/".into()], ..Watches::default() };
+    for (deleted, watches, kind, path) in
+        [("/zk/a", data, EventType::DataChanged, "/a"), ("/zk/a/b", child, EventType::ChildrenChanged, "/")]
+    {
+        let zxid = server.member.revision().get();
+        run(&server, Command::Delete(Delete::new(Span::Key(Key::new(deleted).unwrap())))).await;
+        session.ok(Request::SetWatches(Watches { zxid, ..unchanged.clone() })).await;
+        session.ok(Request::SetWatches(Watches { zxid, ..watches })).await;
+        assert_eq!(session.events().await, [(kind, path.to_owned())]);
+    }
+    server.stop().await;
 }

@@ -154,7 +154,11 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
         end_with_first_refusal(call, &found);
         let mut settled = Vec::new();
         for ((target, path, list), found) in listed.into_iter().zip(found) {
-            let missed = found.as_ref().ok().and_then(|found| list.missed(found.as_ref().ok(), zxid));
+            // A node without a key has no zxid for its data, and none for its children once they are gone.
+            let can_lose_key = target.as_ref().is_some_and(|it| it.built_in.is_none() && it.key.as_bytes() != b"/");
+            let is_newer =
+                |changed| if changed == 0 && can_lose_key { at.revision.get() > zxid } else { changed > zxid };
+            let missed = found.as_ref().ok().and_then(|found| list.missed(found.as_ref().ok(), is_newer));
             missed.inspect(|kind| Event::encode_parts(-1, *kind, &path, self.socket.frame()));
             settled.extend(target.map(|target| (target, list.kind(), found.is_ok() && missed.is_none())));
         }
@@ -202,12 +206,12 @@ impl RestoredList {
         }
     }
 
-    /// The event that a watch has missed since `zxid`. `node` is the answer to [`Query::Watch`].
-    fn missed(self, node: Option<&Response>, zxid: i64) -> Option<EventType> {
+    /// The event that a watch has missed. `node` is the answer to [`Query::Watch`].
+    fn missed(self, node: Option<&Response>, is_newer: impl Fn(i64) -> bool) -> Option<EventType> {
         match (self, node.and_then(Response::stat)) {
             (Self::Data | Self::Child, None) => Some(EventType::Deleted),
-            (Self::Data, Some(stat)) if stat.mzxid > zxid => Some(EventType::DataChanged),
-            (Self::Child, Some(stat)) if stat.pzxid > zxid => Some(EventType::ChildrenChanged),
+            (Self::Data, Some(stat)) if is_newer(stat.mzxid) => Some(EventType::DataChanged),
+            (Self::Child, Some(stat)) if is_newer(stat.pzxid) => Some(EventType::ChildrenChanged),
             (Self::Exist, Some(_)) => Some(EventType::Created),
             _ => None,
         }
