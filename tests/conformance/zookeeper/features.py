@@ -113,12 +113,11 @@ def sasl_acl(hosts: str, user: str, password: str) -> None:
 
     client = KazooClient(hosts, timeout=PATIENCE, sasl_options=sasl(user, "wrong"))
     states: queue.Queue[str] = queue.Queue()
-    client.add_listener(states.put)
+    # Only the listener sees this state for sure, because kazoo goes on to CLOSED when its thread ends.
+    client.add_listener(lambda _: states.put(client.client_state))
     client.start_async()
-    while states.get(timeout=PATIENCE) != "LOST":
+    while states.get(timeout=PATIENCE) != "AUTH_FAILED":
         pass
-    with raises(exceptions.AuthFailedError):
-        client.get("/by-sasl")
     client.stop()
 
 
