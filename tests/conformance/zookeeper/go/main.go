@@ -144,7 +144,12 @@ func (c *contender) stat(path string) (stat *zk.Stat) {
 
 func (c *contender) modes() string {
 	healthy := zk.FLWRuok(c.servers, time.Minute)
-	all, _ := zk.FLWSrvr(c.servers, time.Minute)
+	all, parsed := zk.FLWSrvr(c.servers, time.Minute)
+	// A member that has not heard of the new leader yet says that it is not serving.
+	for deadline := time.Now().Add(30 * time.Second); !parsed && time.Now().Before(deadline); {
+		time.Sleep(20 * time.Millisecond)
+		all, parsed = zk.FLWSrvr(c.servers, time.Minute)
+	}
 	var modes []string
 	for i, stats := range all {
 		must(stats.Error)
