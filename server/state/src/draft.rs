@@ -376,6 +376,9 @@ impl<'s, S: Read> Draft<'s, S> {
             return Err(Fault::NewerFormat { found: version, known: STATE_VERSION }.into());
         }
         if version > self.head.state_version {
+            if (self.head.state_version + 1..=version).contains(&versions::HOLDS) {
+                self.store.put(keys::HOLDS_SINCE.to_vec(), records::number(self.head.revision.0.cast_unsigned()));
+            }
             self.head.state_version = version;
             self.raised_version = Some(version);
         }

@@ -72,6 +72,18 @@ pub(crate) fn below(path: &[u8]) -> Bounds {
     ([path, b"/"].concat().into(), Some([path, b"0"].concat().into()))
 }
 
+/// The keys of the bounds that begin with `from`, with `to` in its place. Both end with a `/`.
+pub(crate) fn moved((start, end): &Bounds, from: &[u8], to: &[u8]) -> Option<Bounds> {
+    let ((first, after), (new_first, new_after)) = (below(from), below(to));
+    let key = |key: &Bytes| Some(Bytes::from([to, key.strip_prefix(from)?].concat()));
+    let start = if *start <= first { new_first } else { key(start)? };
+    let end = match end {
+        Some(end) if Some(end) < after.as_ref() => Some(key(end)?),
+        _ => new_after,
+    };
+    end.as_ref().is_none_or(|end| start < *end).then_some((start, end))
+}
+
 /// The ranges of keys in a span, in order.
 pub(crate) fn bounds_of(span: &Span) -> Vec<Bounds> {
     let only = |key: &Key| (key.to_bytes(), Some(Key::after(key.as_bytes()).into()));

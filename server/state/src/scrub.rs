@@ -10,6 +10,7 @@
 //! - The hash is the xxh3-64 of the tables in the order `h c d e l a r`, then the head. From state version 3 on, the
 //!   tables `u g t k` follow `r`, as they are stored. From version 5 on, `n x` follow in the same way, and `d e l` have
 //!   their new fields. After each table come its letter and its number of entries.
+//!   From version 6 on, the revision at which that version began follows the head.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
@@ -53,6 +54,9 @@ impl<R: Read> View<R> {
             && (self.head.state_version < versions::ACCOUNTS || walk.as_stored(&ACCOUNT_TABLES)?)
             && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?);
         walk.hash.head(&self.head);
+        if self.head.state_version >= versions::HOLDS {
+            walk.hash.numbers([self.holds_since()?.0]);
+        }
         Ok(all.then(|| DigestMark { index: self.digest().index, digest: walk.hash.0.digest() }))
     }
 
@@ -148,6 +152,10 @@ fn directory(hash: &mut Hash, key: &[u8], value: &[u8], has_nodes: bool) -> Resu
     hash.numbers([record.children.cast_signed(), record.children_revision.0, record.next_sequence.cast_signed()]);
     if has_nodes {
         hash.numbers([record.created.cast_signed()]);
+    }
+    // The field of state version 6 leaves the hash of an older record as it was.
+    if record.listing_revision > Revision::ZERO {
+        hash.numbers([record.listing_revision.0]);
     }
     Ok(())
 }

@@ -7,6 +7,8 @@
 //! - From state version 5 on, `d dir` also counts all children that the node has ever had. For that it stays while `dir` is a
 //!   key or `/`. The count returns to 0 when the node ends. Before version 5, it equals the number of children.
 //! - A key that is not a path has no entries. An overwrite changes neither table.
+//! - From state version 6 on, `d dir` also has the revision at which a child changed its kind, or at which a key that is
+//!   no path came or went in its [`home`]. `children_revision` stays as it is, because clients see it.
 //!
 //! Example: after puts of `/a/b/c` and `/a`: `e / a` = key and directory, `e /a b` = directory, `e /a/b c` = key;
 //! `d /`, `d /a`, `d /a/b` have one child each.
@@ -41,12 +43,27 @@ pub(crate) fn has_children<R: Read>(read: &R, path: &[u8]) -> Result<bool, Fault
     Ok(directory(read, path)?.is_some_and(|record| record.children > 0))
 }
 
+/// The nearest directory with children at or above the last `/` of a key, else the root. Returns its path and its record.
+pub(crate) fn home<'k, R: Read>(read: &R, key: &'k [u8]) -> Result<(&'k [u8], DirectoryRecord), Fault> {
+    let mut path = key;
+    while let Some(slash) = path.iter().rposition(|byte| *byte == b'/').filter(|slash| *slash > 0) {
+        path = &path[..slash];
+        // No directory ends with a slash, except the root.
+        if !path.ends_with(b"/")
+            && let Some(record) = directory(read, path)?.filter(|record| record.children > 0)
+        {
+            return Ok((path, record));
+        }
+    }
+    Ok((TOP, directory(read, TOP)?.unwrap_or_default()))
+}
+
 impl<S: Read> Draft<'_, S> {
     /// Adds a new key to its directory, and creates parent directories as needed.
     pub(crate) fn enter_tree(&mut self, key: &Key) -> Result<(), Fault> {
         let Some(mut path) = Path::of(key) else {
             self.report_changed(key);
-            return Ok(());
+            return self.note_in_home(key);
         };
         let (mut as_directory, first_event) = (false, self.node_events.as_ref().map_or(0, Vec::len));
         loop {
@@ -63,7 +80,7 @@ impl<S: Read> Draft<'_, S> {
                 if !as_directory {
                     self.report_changed(key);
                 }
-                return Ok(());
+                return self.note_in_home(path.as_key());
             }
             if let Some(events) = &mut self.node_events {
                 events.insert(first_event, (path.as_key().clone(), NodeEventKind::Created));
@@ -71,7 +88,7 @@ impl<S: Read> Draft<'_, S> {
             let mut record = directory(&self.store, parent)?.unwrap_or_default();
             record.children += 1;
             record.created = record.created.saturating_add(1);
-            record.children_revision = self.revision();
+            (record.children_revision, record.listing_revision) = (self.revision(), Revision::ZERO);
             self.store.put(keys::directory(parent), record.encode());
             match parent_path(&path)? {
                 Some(above) if record.children == 1 => {
@@ -89,6 +106,7 @@ impl<S: Read> Draft<'_, S> {
         let has_nodes = self.head.state_version >= versions::NODES;
         let Some(mut path) = Path::of(key) else {
             self.report_changed(key);
+            self.note_in_home(key)?;
             return if has_nodes && key.as_bytes() == TOP { self.drop_node_record(TOP) } else { Ok(()) };
         };
         // The record of `path`, if that has just lost its last child.
@@ -102,7 +120,7 @@ impl<S: Read> Draft<'_, S> {
                 if emptied.is_none() {
                     self.report_changed(key);
                 }
-                return Ok(());
+                return self.note_in_home(path.as_key());
             }
             self.store.delete(keys::child(parent, name));
             if let Some(events) = &mut self.node_events {
@@ -113,6 +131,7 @@ impl<S: Read> Draft<'_, S> {
             record.children =
                 left.ok_or_else(|| Fault::Corrupt(format!("{path} was the child of an empty directory")))?;
             record.children_revision = if Flaw::StaleDirectory.is_planted() { Revision::ZERO } else { self.revision() };
+            record.listing_revision = Revision::ZERO;
             if !has_nodes {
                 record.created = record.children;
             }
@@ -151,6 +170,19 @@ impl<S: Read> Draft<'_, S> {
             self.set_directory(path.as_bytes(), DirectoryRecord { created: 0, ..record });
         }
         Ok(bits)
+    }
+
+    /// Notes a change of a listing that neither adds nor removes a child.
+    fn note_in_home(&mut self, key: &Key) -> Result<(), Fault> {
+        if self.head.state_version < versions::HOLDS || !key.as_bytes().starts_with(TOP) {
+            return Ok(());
+        }
+        let (path, record) = home(&self.store, key.as_bytes())?;
+        if record.last_change() < self.revision() {
+            cov_mark::hit!(listing_changes);
+            self.set_directory(path, DirectoryRecord { listing_revision: self.revision(), ..record });
+        }
+        Ok(())
     }
 
     fn set_directory(&mut self, path: &[u8], record: DirectoryRecord) {

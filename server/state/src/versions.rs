@@ -13,13 +13,14 @@
 //! | 3 | [`Command::Accounts`], and with it [`Principal::ApiToken`](crate::command::Principal::ApiToken) |
 //! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
+//! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
 
 use crate::accounts::{AccountChange, ApiToken};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 5;
+pub const STATE_VERSION: u32 = 6;
 
 /// The version of a new store.
 pub const FIRST: u32 = 1;
@@ -38,6 +39,9 @@ pub const PROLONGED_SESSIONS: u32 = 4;
 
 /// The first version with nodes and claimed leases.
 pub const NODES: u32 = 5;
+
+/// The first version with the revisions of prefixes, the records of held keys, and named health checks.
+pub const HOLDS: u32 = 6;
 
 /// The lowest version that has all parts of a command.
 pub fn since(command: &Command) -> u32 {

@@ -7,6 +7,8 @@
 //! | both branches of a transaction, and nested ones | as if all of them ran |
 //! | a lease that a key gets, a lease that is revoked or renewed | write on all keys of the lease |
 //! | records of a service's instance, such as its maintenance | the same right on the instance |
+//! | `flags` and `held` records of a key | the same right on the key. A grant on the record itself only reads it |
+//! | put or delete of a session record | the role `root`. The record does not count among the keys of its lease |
 //! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
 //! | grant of a lease | a user |
 //! | a step on a node | read on the path and all below it; a change also needs write on the path |
@@ -34,7 +36,7 @@ use crate::flaw::Flaw;
 use crate::nodes::{self, Create, LeaseClaim, Step};
 use crate::outcome::AccessError;
 use crate::store::{Cursor, Read};
-use crate::{history, scan, versions};
+use crate::{history, holds, scan, versions};
 
 /// Checks commands and reads of one principal.
 pub(crate) struct Check<'c, R> {
@@ -50,7 +52,7 @@ impl<S: Read> Draft<'_, S> {
         if !self.head.auth.enabled || Flaw::ChecksRightsEarly.is_planted() {
             return Ok(());
         }
-        let mut rights = self.accounts.rights(who, self.head.stamp_ms)?;
+        let mut rights = self.accounts.rights(who, self.head.stamp_ms)?.at_version(self.head.state_version);
         rights.own_password |= self.head.state_version < versions::FIRST_PASSWORD_BY_ROOT;
         Check { store: Some(&self.store), who, rights: &rights }.command(command)
     }
@@ -97,7 +99,14 @@ impl<R: Read> Check<'_, R> {
         if self.rights.allow(access, span) {
             return Ok(());
         }
-        self.lacks(&Right::Keys { span: span.clone(), access })
+        let span = match span {
+            Span::Key(key) if self.rights.has_holds && access != Access::Read && holds::is_session(key.as_bytes()) => {
+                return self.refuse(&"change the record of a session; only the role root can");
+            }
+            Span::Key(key) if self.rights.has_holds => holds::key_of(key).map_or_else(|| span.clone(), Span::Key),
+            _ => span.clone(),
+        };
+        self.lacks(&Right::Keys { span, access })
     }
 
     pub(super) fn right(&self, right: &Right) -> Result<(), Stop> {
@@ -115,7 +124,15 @@ impl<R: Read> Check<'_, R> {
         let mut cursor = store.cursor(true);
         cursor.seek(&prefix);
         while let Some((stored, _)) = cursor.entry().filter(|(stored, _)| stored.starts_with(&prefix)) {
-            match self.rights.reach(access, &stored[prefix.len()..]) {
+            let key = &stored[prefix.len()..];
+            let reach = match access {
+                Access::Read => self.rights.reach(access, key),
+                Access::Write | Access::ReadWrite => self.rights.reach_of_changes(key),
+            };
+            match reach {
+                Reach::Nowhere if self.rights.has_holds && holds::is_session(key) => {
+                    cursor.seek(&keys::attached(lease, holds::SESSIONS_END.as_bytes()));
+                }
                 Reach::Nowhere => {
                     cov_mark::hit!(lease_with_foreign_keys);
                     return self.refuse(&format!("{access} all keys of the lease {lease}"));
@@ -150,6 +167,7 @@ impl<R: Read> Check<'_, R> {
 
     fn delete(&self, delete: &Delete) -> Result<(), Stop> {
         self.keys(Access::Write, &delete.span)?;
+        self.records_in(&delete.span)?;
         if delete.return_previous || delete.expect != Expect::Anything {
             self.keys(Access::Read, &delete.span)?;
         }
@@ -161,6 +179,32 @@ impl<R: Read> Check<'_, R> {
             span if delete.must_be_empty => self.keys(Access::Read, span),
             _ => Ok(()),
         }
+    }
+
+    /// A grant on a wide range may delete it, unless the range has records that the sender may not change.
+    fn records_in(&self, span: &Span) -> Result<(), Stop> {
+        let (Some(store), Span::Range { start, end }, true) = (self.store, span, self.rights.has_holds) else {
+            return Ok(());
+        };
+        for (first, after) in holds::all_records() {
+            let (mut from, upto) = (first.max(start.clone()), end.clone().filter(|end| *end < after).unwrap_or(after));
+            while from < upto {
+                let mut reach = Reach::End;
+                scan::scan_current(store, &(from, Some(upto.clone())), false, |key, _| {
+                    reach = self.rights.reach_of_changes(key);
+                    Ok(false)
+                })?;
+                from = match reach {
+                    Reach::Nowhere => {
+                        cov_mark::hit!(range_with_foreign_records);
+                        return self.refuse(&"delete a range with the records of other keys or of sessions");
+                    }
+                    Reach::Upto(next) => next.clone(),
+                    Reach::End => break,
+                };
+            }
+        }
+        Ok(())
     }
 
     fn txn(&self, txn: &Txn) -> Result<(), Stop> {

@@ -6,6 +6,8 @@
 //! - A right on one key never allows a range from that key on.
 //! - A range without keys needs the right on its first key, so that a principal without rights gets no answer at all.
 //! - A right on an instance of a service includes the records that discovery keeps beside the instance.
+//! - From state version 6 on, a right on a key includes its records of [`holds`]. Only that right lets a principal change
+//!   them, because the leader releases or deletes the key as they say.
 //!
 //! Example: a right on all keys below `/services/web` also covers `quorate.maintenance/web/a` and `quorate.ttl/web/a/0`.
 
@@ -17,18 +19,21 @@ use quorate_proto::Key;
 use super::{Access, FIRST_KEY, Right, Role, is_empty, text};
 use crate::command::{Principal, Span};
 use crate::history::{self, Bounds};
+use crate::{holds, versions};
 
 /// The instances of all services, and the records beside them.
 const INSTANCES: &[u8] = b"/services/";
 const RECORDS: [&[u8]; 2] = [b"quorate.maintenance/", b"quorate.ttl/"];
 
 /// What a principal may do, at one auth revision.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Rights {
     /// The principal has the role `root`, or is the cluster itself.
     pub(super) everything: bool,
     /// The principal is a user who may replace its password.
     pub(super) own_password: bool,
+    /// The state version in force has the records of [`holds`].
+    pub(super) has_holds: bool,
     pub(super) roles: Vec<Arc<KnownRole>>,
 }
 
@@ -39,6 +44,10 @@ pub(crate) struct KnownRole {
     pub(super) role: Role,
     readable: Ranges,
     writable: Ranges,
+    /// The `flags` and `held` records of the readable keys.
+    readable_records: Ranges,
+    /// The writable keys that are no records of [`holds`], and their `flags` and `held` records.
+    changeable: Ranges,
 }
 
 /// Ranges of keys in order. They do not touch each other.
@@ -65,15 +74,16 @@ pub struct Decision {
 
 impl KnownRole {
     pub(super) fn new(name: &str, role: Role) -> Self {
-        let ranges = |wanted| Ranges::of(&role.rights, wanted);
+        let ranges = |wanted| Ranges::of(role.rights.iter().flat_map(|right| bounds_with(right, wanted)).collect());
         let (readable, writable) = (ranges(Access::Read), ranges(Access::Write));
-        Self { name: name.to_owned(), role, readable, writable }
+        let readable_records = Ranges::of(held_records(&readable.0));
+        let changeable = Ranges::of([without_records(writable.0.clone()), held_records(&writable.0)].concat());
+        Self { name: name.to_owned(), role, readable, writable, readable_records, changeable }
     }
 }
 
 impl Ranges {
-    fn of(rights: &[Right], wanted: Access) -> Self {
-        let mut granted: Vec<Bounds> = rights.iter().flat_map(|right| bounds_with(right, wanted)).collect();
+    fn of(mut granted: Vec<Bounds>) -> Self {
         granted.sort_unstable();
         let mut ranges: Vec<Bounds> = Vec::new();
         for (start, end) in granted {
@@ -89,9 +99,13 @@ impl Ranges {
         Self(ranges)
     }
 
-    fn around(&self, key: &[u8]) -> Option<&Bounds> {
+    fn reach(&self, key: &[u8]) -> Reach<'_> {
         let after = self.0.partition_point(|(start, _)| &start[..] <= key);
-        self.0[..after].last().filter(|bounds| history::is_within(bounds, key))
+        match self.0[..after].last().filter(|bounds| history::is_within(bounds, key)) {
+            None => Reach::Nowhere,
+            Some((_, None)) => Reach::End,
+            Some((_, Some(end))) => Reach::Upto(end),
+        }
     }
 }
 
@@ -101,37 +115,48 @@ fn bounds_with(right: &Right, wanted: Access) -> Vec<Bounds> {
         Right::Keys { span, access } if access.includes(wanted) => history::bounds_of(span),
         _ => return Vec::new(),
     };
-    let records: Vec<Bounds> =
-        keys.iter().flat_map(|keys| RECORDS.iter().filter_map(|records| moved(keys, INSTANCES, records))).collect();
+    let records_of = |keys| RECORDS.iter().filter_map(move |records| history::moved(keys, INSTANCES, records));
+    let records: Vec<Bounds> = keys.iter().flat_map(records_of).collect();
     keys.extend(records);
     keys
 }
 
-/// The keys that begin with `from`, with `to` in its place. Both end with a `/`.
-fn moved((start, end): &Bounds, from: &[u8], to: &[u8]) -> Option<Bounds> {
-    let ((first, after), (new_first, new_after)) = (history::below(from), history::below(to));
-    let key = |key: &Bytes| Some(Bytes::from([to, key.strip_prefix(from)?].concat()));
-    let start = if *start <= first { new_first } else { key(start)? };
-    let end = match end {
-        Some(end) if Some(end) < after.as_ref() => Some(key(end)?),
-        _ => new_after,
-    };
-    Some((start, end)).filter(|keys| !is_empty(keys))
+/// The `flags` and `held` records of ranges of keys.
+fn held_records(keys: &[Bounds]) -> Vec<Bounds> {
+    keys.iter().flat_map(|keys| holds::OF_KEYS.iter().filter_map(|prefix| holds::records_of(prefix, keys))).collect()
+}
+
+/// Ranges without the records of [`holds`].
+fn without_records(mut ranges: Vec<Bounds>) -> Vec<Bounds> {
+    for (first, after) in holds::all_records() {
+        let around = |(start, end): Bounds| {
+            let before = end.clone().filter(|end| *end < first).unwrap_or_else(|| first.clone());
+            [(start.clone(), Some(before)), (start.max(after.clone()), end)]
+        };
+        ranges = ranges.into_iter().flat_map(around).filter(|bounds| !is_empty(bounds)).collect();
+    }
+    ranges
 }
 
 impl Rights {
+    /// Applies the rules of a state version.
+    pub(super) fn at_version(self, state_version: u32) -> Self {
+        Self { has_holds: state_version >= versions::HOLDS, ..self }
+    }
+
     pub(crate) fn has_everything(&self) -> bool {
         self.everything
     }
 
     pub(crate) fn may_write(&self, key: &Key) -> bool {
-        self.reach(Access::Write, key.as_bytes()) != Reach::Nowhere
+        self.reach_of_changes(key.as_bytes()) != Reach::Nowhere
     }
 
     pub(super) fn allow(&self, access: Access, span: &Span) -> bool {
         match (access, span) {
             _ if self.everything => true,
             (Access::ReadWrite, _) => self.allow(Access::Read, span) && self.allow(Access::Write, span),
+            (Access::Write, Span::Key(key)) => self.may_write(key),
             (_, Span::Key(key)) => self.reach(access, key.as_bytes()) != Reach::Nowhere,
             _ => history::bounds_of(span).iter().all(|bounds| self.cover(access, bounds)),
         }
@@ -155,7 +180,15 @@ impl Rights {
         if self.everything {
             return Reach::End;
         }
-        self.roles.iter().map(|role| role.reach(access, at)).max().unwrap_or(Reach::Nowhere)
+        self.roles.iter().map(|role| role.reach(access, at, self.has_holds)).max().unwrap_or(Reach::Nowhere)
+    }
+
+    /// The same for keys that really change. A grant that only happens to cover a record of [`holds`] does not count.
+    pub(super) fn reach_of_changes(&self, at: &[u8]) -> Reach<'_> {
+        if self.everything || !self.has_holds {
+            return self.reach(Access::Write, at);
+        }
+        self.roles.iter().map(|role| role.changeable.reach(at)).max().unwrap_or(Reach::Nowhere)
     }
 
     /// Whether a role has [`Right::Cluster`] or [`Right::Snapshot`].
@@ -187,7 +220,15 @@ impl Rights {
             let mut granted = Vec::new();
             for role in &self.roles {
                 for right in role.role.shown() {
-                    granted.extend(bounds_with(&right, access).into_iter().map(|bounds| (role.may(&right), bounds)));
+                    let mut keys = bounds_with(&right, access);
+                    if self.has_holds {
+                        let records = held_records(&keys);
+                        if access == Access::Write && matches!(span, Span::Key(_)) {
+                            keys = without_records(keys);
+                        }
+                        keys.extend(records);
+                    }
+                    granted.extend(keys.into_iter().map(|bounds| (role.may(&right), bounds)));
                 }
             }
             for (start, end) in history::bounds_of(span) {
@@ -217,13 +258,12 @@ impl KnownRole {
         format!("the role {} may {right}", self.name)
     }
 
-    fn reach(&self, access: Access, at: &[u8]) -> Reach<'_> {
-        let ranges = if access == Access::Read { &self.readable } else { &self.writable };
-        match ranges.around(at) {
-            None => Reach::Nowhere,
-            Some((_, None)) => Reach::End,
-            Some((_, Some(end))) => Reach::Upto(end),
-        }
+    fn reach(&self, access: Access, at: &[u8], has_holds: bool) -> Reach<'_> {
+        let (granted, with_records) = match access {
+            Access::Read => (&self.readable, &self.readable_records),
+            Access::Write | Access::ReadWrite => (&self.writable, &self.changeable),
+        };
+        if has_holds { granted.reach(at).max(with_records.reach(at)) } else { granted.reach(at) }
     }
 }
 

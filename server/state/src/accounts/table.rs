@@ -118,7 +118,7 @@ impl Accounts {
     pub(crate) fn rights(&self, who: &Principal, now_ms: i64) -> Result<Rights, AccessError> {
         match who {
             Principal::Nobody => Err(AccessError::NoUser),
-            Principal::Cluster => Ok(Rights { everything: true, own_password: false, roles: Vec::new() }),
+            Principal::Cluster => Ok(Rights { everything: true, ..Rights::default() }),
             Principal::User { name, auth_revision } => {
                 let Some(user) = self.user(name) else {
                     return Err(AccessError::Denied(format!("the user {name} does not exist")));
@@ -144,8 +144,8 @@ impl Accounts {
         let everything = roles.clone().any(|role| role == ROOT);
         Rights {
             everything,
-            own_password: false,
             roles: roles.filter_map(|role| self.roles.get(role.as_str()).cloned()).collect(),
+            ..Rights::default()
         }
     }
 }

@@ -35,7 +35,7 @@ fn role(rights: Vec<(Span, Access)>) -> Role {
 
 fn rights(roles: Vec<Role>) -> Rights {
     let roles = roles.into_iter().map(|role| KnownRole::new("r", role).into()).collect();
-    Rights { everything: false, own_password: false, roles }
+    Rights { roles, ..Rights::default() }
 }
 
 #[test]

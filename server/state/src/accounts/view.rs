@@ -22,6 +22,7 @@ use crate::draft::Stop;
 use crate::outcome::{AccessError, Fault, Rejection};
 use crate::store::{Read, visit_prefix};
 use crate::view::View;
+use crate::{holds, versions};
 
 /// The inner result says whether something is allowed.
 pub type Verdict = Result<Result<(), Rejection>, Fault>;
@@ -64,7 +65,7 @@ impl<R: Read> View<R> {
             Some(accounts) => accounts.known_role(name),
             None => stored_role(&self.read, name)?.map(|role| Arc::new(KnownRole::new(name, role))),
         };
-        let rights = Rights { everything: false, own_password: false, roles: Vec::from_iter(role) };
+        let rights = Rights { roles: Vec::from_iter(role), ..Rights::default() }.at_version(self.head.state_version);
         if rights.allow(Access::Read, span) {
             return Ok(Ok(()));
         }
@@ -83,13 +84,13 @@ impl<R: Read> View<R> {
     }
 
     /// Whether a list of leases shows this one to a principal. No right on keys protects a lease without keys, so only
-    /// its random id does.
+    /// its random id does. The record of a session is no such key.
     pub fn lists_lease(&self, who: &Principal, lease: LeaseId) -> Result<bool, Fault> {
         let (prefix, mut has_keys) = (keys::attached(lease, b""), false);
         if self.head.auth.enabled {
-            visit_prefix(&self.read, &prefix, &prefix, |_, _| {
-                has_keys = true;
-                Ok(false)
+            visit_prefix(&self.read, &prefix, &prefix, |stored, _| {
+                has_keys = self.head.state_version < versions::HOLDS || !holds::is_session(&stored[prefix.len()..]);
+                Ok(!has_keys)
             })?;
         }
         let verdict = if has_keys { self.may_see_lease(who, lease)? } else { self.may_change_accounts(who)? };
@@ -131,10 +132,11 @@ impl<R: Read> View<R> {
 
     fn rights(&self, who: &Principal) -> Result<Rights, Stop> {
         let (who, now_ms) = (self.renewed(who)?, self.head.stamp_ms);
-        Ok(match self.accounts() {
+        let rights = match self.accounts() {
             Some(accounts) => accounts.rights(&who, now_ms)?,
             None => Accounts::of(&self.read, &who)?.rights(&who, now_ms)?,
-        })
+        };
+        Ok(rights.at_version(self.head.state_version))
     }
 
     /// The principal of an open stream as it is now, for the next command of the stream. Its user may have other roles

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Any bytes give a line. If they cannot be decoded, the line says why.
 //!
-//! Example: `d /a = DirectoryRecord { children: 1, children_revision: Revision(2), next_sequence: 0, created: 1 }`.
+//! Example: `d /a = DirectoryRecord { children: 1, children_revision: Revision(2), … }`.
 
 use bytes::Bytes;
 

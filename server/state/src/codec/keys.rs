@@ -46,6 +46,7 @@ pub(crate) mod table {
 pub(crate) const FORMAT: &[u8] = b"sformat";
 pub(crate) const HEAD: &[u8] = b"shead";
 pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
+pub(crate) const HOLDS_SINCE: &[u8] = b"sholds";
 pub(crate) const PURGED: &[u8] = b"spurged";
 pub(crate) const DIGEST_PREFIX: &[u8] = b"sdigest/";
 /// Has the number of the scrub's definition.

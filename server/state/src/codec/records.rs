@@ -24,6 +24,9 @@ const HEAD_FORMAT: u8 = 2;
 /// From state version 5 on: the format of a directory that has lost children, and of a claimed lease.
 const NODES_FORMAT: u8 = 2;
 
+/// From state version 6 on: the format of a directory with a listing revision.
+const LISTING_FORMAT: u8 = 3;
+
 /// The format of the whole store. A program that does not know it refuses to open the store.
 pub(crate) const STORE_FORMAT: u32 = 1;
 
@@ -80,28 +83,43 @@ pub(crate) struct DirectoryRecord {
     pub(crate) next_sequence: u64,
     /// The number of all children that the node has ever had. It is at least `children`.
     pub(crate) created: u64,
+    /// The last change of the listing since `children_revision`, or zero. A child has changed its kind, or a key that is
+    /// no path has come or gone.
+    pub(crate) listing_revision: Revision,
 }
 
 impl DirectoryRecord {
     /// Whether the record says more than a missing one.
     pub(crate) fn is_needed(self) -> bool {
-        self.created > 0 || self.next_sequence > 0
+        self.created > 0 || self.next_sequence > 0 || self.listing_revision > Revision::ZERO
+    }
+
+    pub(crate) fn last_change(self) -> Revision {
+        self.children_revision.max(self.listing_revision)
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
-        let has_lost_children = self.created != self.children;
+        let format = match self.listing_revision {
+            Revision::ZERO if self.created == self.children => FORMAT,
+            Revision::ZERO => NODES_FORMAT,
+            _ => LISTING_FORMAT,
+        };
         let mut out = Writer::with_capacity(24);
-        out.byte(if has_lost_children { NODES_FORMAT } else { FORMAT });
-        out.u64(self.children).revision(self.children_revision).u64(self.next_sequence);
-        if has_lost_children { out.u64(self.created).finish() } else { out.finish() }
+        out.byte(format).u64(self.children).revision(self.children_revision).u64(self.next_sequence);
+        match format {
+            FORMAT => out.finish(),
+            NODES_FORMAT => out.u64(self.created).finish(),
+            _ => out.u64(self.created).revision(self.listing_revision).finish(),
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let has_lost_children = bytes.first() == Some(&NODES_FORMAT);
-        Reader::new(bytes).record("d", if has_lost_children { NODES_FORMAT } else { FORMAT }, |reader| {
+        let format = bytes.first().copied().filter(|format| [NODES_FORMAT, LISTING_FORMAT].contains(format));
+        Reader::new(bytes).record("d", format.unwrap_or(FORMAT), |reader| {
             let (children, children_revision, next_sequence) = (reader.u64()?, reader.revision()?, reader.u64()?);
-            let created = if has_lost_children { reader.u64()? } else { children };
-            Ok(Self { children, children_revision, next_sequence, created })
+            let created = if format.is_some() { reader.u64()? } else { children };
+            let listing_revision = if format == Some(LISTING_FORMAT) { reader.revision()? } else { Revision::ZERO };
+            Ok(Self { children, children_revision, next_sequence, created, listing_revision })
         })
     }
 }

@@ -313,8 +313,13 @@ fn golden_records() {
     assert_eq!(hex(&records::current(&meta())), "0105030307d20f02");
     assert_eq!(hex(&records::version(&meta(), b"v")), "010005030307d20f0276");
     assert_eq!(hex(&records::tombstone()), "0101");
-    let record =
-        records::DirectoryRecord { children: 300, children_revision: Revision(5), next_sequence: 1, created: 300 };
+    let record = records::DirectoryRecord {
+        children: 300,
+        children_revision: Revision(5),
+        next_sequence: 1,
+        created: 300,
+        listing_revision: Revision::ZERO,
+    };
     assert_eq!(hex(&record.encode()), "01ac020501");
     assert_eq!(hex(&records::ChildBits { is_key: true, is_directory: true, ..Default::default() }.encode()), "0103");
     let record =
@@ -433,9 +438,17 @@ fn golden_outcomes_of_nodes() {
 
 #[test]
 fn golden_records_of_nodes() {
-    let record =
-        records::DirectoryRecord { children: 1, children_revision: Revision(5), next_sequence: 0, created: 300 };
+    let record = records::DirectoryRecord {
+        children: 1,
+        children_revision: Revision(5),
+        next_sequence: 0,
+        created: 300,
+        listing_revision: Revision::ZERO,
+    };
     assert_eq!(hex(&record.encode()), "02010500ac02");
+    let listed = records::DirectoryRecord { listing_revision: Revision(7), ..record };
+    assert_eq!(hex(&listed.encode()), "03010500ac0207");
+    assert_eq!(records::DirectoryRecord::decode(&listed.encode()).unwrap(), listed);
     assert_eq!(
         records::DirectoryRecord::decode(&[1, 3, 5, 0]).unwrap().created,
         3,

@@ -15,7 +15,7 @@ use crate::codec::records::{ChildBits, DirectoryRecord};
 use crate::draft::Draft;
 use crate::outcome::{Fault, Meta};
 use crate::store::Read;
-use crate::tree;
+use crate::{tree, versions};
 
 /// Value of `n`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -128,7 +128,11 @@ impl<S: Read> Draft<'_, S> {
     pub(super) fn set_created(&mut self, key: &Key, created: u64, children_revision: Revision) -> Result<(), Fault> {
         let before = tree::directory(&self.store, key.as_bytes())?.unwrap_or_default();
         let children_revision = children_revision.max(before.children_revision);
-        let record = DirectoryRecord { children_revision, created, ..before };
+        let mut record = DirectoryRecord { children_revision, created, ..before };
+        if key.as_bytes() == TOP && self.head.state_version >= versions::HOLDS && !record.is_needed() {
+            // The revision of the root must not fall when an import resets its count.
+            record = DirectoryRecord { listing_revision: record.children_revision, ..DirectoryRecord::default() };
+        }
         if record != before && self.change_bits(key, |bits| bits.had_children = record.children == 0 && created > 0)? {
             self.write_node_part(keys::directory(key.as_bytes()), record.is_needed().then(|| record.encode()));
         }

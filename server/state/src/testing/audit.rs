@@ -95,6 +95,8 @@ fn audit_nodes<R: Read>(read: &R, state_version: u32) {
             b'd' => {
                 let record = records::DirectoryRecord::decode(&value).expect("d");
                 assert!(state_version >= 5 || value[0] == 1, "a new format of d in an old version");
+                assert!(state_version >= 6 || value[0] < 3, "a listing revision in an old version");
+                assert!(record.children > 0 || is_top || record.listing_revision.0 == 0, "a listing without children");
                 found.extend((record.children == 0 && record.created > 0 && !is_top).then_some(stored));
             }
             b'n' => {

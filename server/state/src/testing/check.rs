@@ -8,6 +8,7 @@ use quorate_proto::{Key, Path, Revision};
 
 use super::audit::audit;
 use super::check_nodes::{asked_paths, compare_nodes, compare_tree};
+use super::check_prefixes::PrefixCheck;
 use super::model::Model;
 use super::model::directories;
 use super::model_nodes::Tree;
@@ -72,7 +73,7 @@ pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S)
     let mut single = open_with_window(&single_store, window_indexes, usize::MAX).expect("an empty store opens");
     let mut model = Model::new(window_indexes);
     let mut read_caches = [READ_CACHE_BYTES, usize::MAX].map(|bytes_max| ReadCache::new(&grouped, bytes_max));
-    let counts = RangeCounts::of_any_size();
+    let (counts, mut prefixes) = (RangeCounts::of_any_size(), PrefixCheck::default());
     for (number, group) in history.grouped().into_iter().enumerate() {
         let (before, keys_before) = (counting(&store, &counts), model.state.keys.clone());
         let applied = grouped.apply(group).expect("a healthy store");
@@ -84,6 +85,7 @@ pub fn check_history<S: Store>(history: &History, window_indexes: u64, store: S)
             let alone = single.apply(std::slice::from_ref(entry)).expect("a healthy store").remove(0);
             same("applied alone or in a group", alone, Applied { node_events: Vec::new(), ..applied.clone() });
             same("applied", without_reasons(applied), wanted);
+            prefixes.follow(&View::new(single_store.snapshot()).expect("a view"), &model.state);
         }
         check_pages(&counting(&store, &counts), &model, number);
         // This view is older than the last counts.

@@ -51,9 +51,9 @@ impl History {
 }
 
 /// Nested paths with common prefixes, keys with zero bytes, and keys that are almost paths.
-const KEYS: [&[u8]; 19] = [
+const KEYS: [&[u8]; 20] = [
     b"/a", b"/a/b", b"/a/b/c", b"/a/b/d", b"/a/c", b"/a-x", b"/a/b-x", b"/a/b!", b"/b", b"/b/a", b"/c/d/e", b"/a0",
-    b"k", b"k\0", b"k\0\x01", b"\xff", b"/a//b", b"/a/", b"/",
+    b"k", b"k\0", b"k\0\x01", b"\xff", b"/a//b", b"/a/", b"/", b"/c/d/",
 ];
 
 /// The paths among the keys, and some more.
@@ -240,7 +240,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => vec((lease(), option::of(0u64..9000)), 0..3).prop_map(Command::LeaseCheckpoint),
         2 => (revision(), any::<bool>())
             .prop_map(|(revision, only_forward)| Command::Compact { revision, only_forward }),
-        1 => (0u32..6).prop_map(Command::SetStateVersion),
+        1 => (0u32..7).prop_map(Command::SetStateVersion),
         1 => Just(Command::Scrub),
         6 => account_change().prop_map(Command::Accounts).boxed(),
         2 => generate_nodes::command(),
@@ -370,6 +370,45 @@ pub fn node_histories(entries_max: usize) -> impl Strategy<Value = History> {
         ];
         history.with_entry(0, guard().into_iter().chain(changes.map(Command::Accounts)).collect())
     })
+}
+
+/// Histories in which state version 6 begins early. Half of them have access control, and commands on the records of holds.
+pub fn hold_histories(entries_max: usize) -> impl Strategy<Value = History> {
+    let raised = |(history, at): (History, usize)| {
+        history.with_entry(at, vec![Command::SetStateVersion(6), generate_nodes::first_session()])
+    };
+    let begins_at = || prop_oneof![3 => Just(0), 1 => 1usize..6];
+    let open = histories_of(prop_oneof![1 => generate_nodes::command(), 3 => command()], entries_max);
+    let on_records = histories_of(prop_oneof![4 => record_command(), 1 => command()], entries_max);
+    let guarded = (on_records, begins_at()).prop_map(raised).prop_map(|history| {
+        // The user `b` has a grant that covers all records, but none of their keys.
+        let name = || "b".to_owned();
+        let span = Span::Range { start: Bytes::from("k"), end: Some(Bytes::from("r")) };
+        let changes = [
+            AccountChange::RoleAdd { name: name() },
+            AccountChange::RoleGrant { name: name(), right: Right::Keys { span, access: Access::ReadWrite } },
+            AccountChange::UserAdd { name: name(), password: None },
+            AccountChange::UserGrantRole { name: name(), role: name() },
+        ];
+        history.with_entry(0, guard().into_iter().chain(changes.map(Command::Accounts)).collect())
+    });
+    prop_oneof![(open, begins_at()).prop_map(raised), guarded]
+}
+
+fn record_command() -> impl Strategy<Value = Command> {
+    let records = ["k", "quorate.flags/a", "quorate.flags/a/b", "quorate.held/a/", "quorate.held/a0", "quorate.held/b"];
+    let all = [&records[..], &["quorate.flags/a/", "quorate.flags/a0", "quorate.sessions/1", "r"]].concat();
+    let record = || prop::sample::select(all.clone()).prop_map(|key| Key::new(key).expect("a key"));
+    let range = (record(), record())
+        .prop_map(|(start, end)| Span::Range { start: start.into_bytes(), end: Some(end.into_bytes()) });
+    let span = prop_oneof![record().prop_map(Span::Key), range];
+    prop_oneof![
+        6 => (record(), value(), owner()).prop_map(|(key, value, owner)| Command::Put(Put::new(key, value, owner))),
+        3 => (span, any::<bool>())
+            .prop_map(|(span, return_previous)| Command::Delete(Delete { return_previous, ..Delete::new(span) })),
+        3 => lease().prop_map(|lease| Command::LeaseGrant { lease, ttl_ms: 1000 }),
+        1 => lease().prop_map(|lease| Command::LeaseRevoke { leases: vec![lease], cause: LeaseEnd::Asked }),
+    ]
 }
 
 /// The commands that enable access control.

@@ -8,6 +8,7 @@
 mod audit;
 mod check;
 mod check_nodes;
+mod check_prefixes;
 mod crash;
 pub mod fuzz;
 mod generate;
@@ -20,7 +21,7 @@ mod model_work;
 
 pub use check::{check_history, dump};
 pub use crash::CrashStore;
-pub use generate::{History, guarded_histories, histories, node_histories};
+pub use generate::{History, guarded_histories, histories, hold_histories, node_histories};
 
 use crate::apply::Machine;
 use crate::outcome::Fault;

@@ -42,6 +42,7 @@ fn invalid() -> Rejection {
 struct Needs {
     keys: Vec<(Access, Span)>,
     leases: BTreeSet<LeaseId>,
+    deleted: Vec<Span>,
 }
 
 impl Needs {
@@ -66,6 +67,7 @@ impl Needs {
 
     fn delete(&mut self, delete: &Delete) {
         self.keys.push((Access::Write, delete.span.clone()));
+        self.deleted.push(delete.span.clone());
         if delete.return_previous || delete.expect != Expect::Anything {
             self.keys.push((Access::Read, delete.span.clone()));
         }
@@ -130,6 +132,36 @@ fn allows(rights: &[Right], wanted: Access, asked: &Span) -> bool {
     }
     points.iter().all(|point| granted.iter().any(|span| covers(span, point)))
 }
+
+/// The same from state version 6 on, when a right on a key includes its records.
+fn allows_with_records(rights: &[Right], wanted: Access, asked: &Span) -> bool {
+    if let (Access::Write, Span::Key(key)) = (wanted, asked) {
+        let key = key.as_bytes();
+        let owner =
+            RECORDS.iter().find_map(|prefix| key.strip_prefix(prefix.as_bytes()).filter(|rest| rest.starts_with(b"/")));
+        let owner = Span::Key(Key::new(owner.unwrap_or(key).to_vec()).expect("a key"));
+        return !key.starts_with(SESSIONS) && allows(rights, wanted, &owner);
+    }
+    let mut all = rights.to_vec();
+    for (right, prefix) in rights.iter().flat_map(|right| RECORDS.map(|prefix| (right, prefix))) {
+        let Right::Keys { span, access } = right else { continue };
+        let record = |key: &[u8]| Bytes::from([prefix.as_bytes(), key.clamp(b"/", b"0")].concat());
+        let span = match span {
+            Span::Key(key) if key.as_bytes().starts_with(b"/") => {
+                Span::Key(Key::new(record(key.as_bytes())).expect("a key"))
+            }
+            Span::Range { start, end } => {
+                Span::Range { start: record(start), end: Some(record(end.as_deref().unwrap_or(b"0"))) }
+            }
+            _ => continue,
+        };
+        all.push(Right::Keys { span, access: *access });
+    }
+    allows(&all, wanted, asked)
+}
+
+const RECORDS: [&str; 2] = ["quorate.flags", "quorate.held"];
+const SESSIONS: &[u8] = b"quorate.sessions/";
 
 /// A subtree is granted as two ranges.
 fn parts(right: &Right) -> Vec<Right> {
@@ -230,7 +262,10 @@ impl Accounts {
         }
         let Some(rights) = rights else { return Ok(()) };
         let of_leases = state.keys.values().filter(|kv| kv.meta.lease.is_some_and(|id| needs.leases.contains(&id)));
-        needs.keys.extend(of_leases.map(|kv| (Access::Write, Span::Key(kv.key.clone()))));
+        let of_leases = of_leases.filter(|kv| state.version < 6 || !kv.key.as_bytes().starts_with(SESSIONS));
+        let deleted = state.keys.values().filter(|kv| needs.deleted.iter().any(|span| covers(span, kv.key.as_bytes())));
+        needs.keys.extend(of_leases.chain(deleted).map(|kv| (Access::Write, Span::Key(kv.key.clone()))));
+        let allows = if state.version < 6 { allows } else { allows_with_records };
         allowed &= needs.keys.iter().all(|(access, span)| allows(&rights, *access, span));
         if allowed { Ok(()) } else { Err(denied()) }
     }
@@ -373,6 +408,7 @@ impl Accounts {
         for who in self.users.keys().map(user).chain(self.tokens.keys().copied().map(Principal::ApiToken)) {
             for span in asked {
                 let rights = self.rights(&who, now_ms);
+                let allows = if view.state_version() < 6 { allows } else { allows_with_records };
                 let wanted = !self.auth.enabled
                     || rights.is_ok_and(|rights| rights.is_none_or(|rights| allows(&rights, Access::Read, span)));
                 let found = view.may_read(&who, span).expect("a healthy store");

@@ -5,7 +5,8 @@ use quorate_state::apply::{Entry, LogPosition, Machine, Payload};
 use quorate_state::outcome::Fault;
 use quorate_state::store::MemoryStore;
 use quorate_state::testing::{
-    CrashStore, History, check_history, dump, guarded_histories, histories, node_histories, open_with_window,
+    CrashStore, History, check_history, dump, guarded_histories, histories, hold_histories, node_histories,
+    open_with_window,
 };
 
 fn config(cases: u32) -> ProptestConfig {
@@ -61,7 +62,12 @@ proptest! {
     }
 
     #[test]
-    fn a_crash_at_any_write_replays_to_the_same(history in prop_oneof![histories(16), node_histories(16)]) {
+    fn prefixes_and_records_do_what_the_model_does(history in hold_histories(24)) {
+        check_history(&history, WINDOW, MemoryStore::new());
+    }
+
+    #[test]
+    fn a_crash_at_any_write_replays_to_the_same(history in prop_oneof![histories(16), node_histories(16), hold_histories(16)]) {
         let (content, store) = run(&history);
         for kept in 0..=store.count() {
             prop_assert_eq!(&replay(&history, store.after_crash(kept)), &content, "after a crash that kept {} writes", kept);

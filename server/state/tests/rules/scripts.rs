@@ -80,7 +80,7 @@ marks! {
     past_list_prefix_directory, purge_drops_records, purge_step_is_full, put_keep_value_of_missing_key,
     range_over_long_history, range_with_keys_deleted_since,
     put_with_lease_of_another_key, put_with_missing_lease, revoke_missing_lease, revoke_passes_over_missing_lease,
-    scanned_without_a_cursor, sequence_name_taken,
+    listing_changes, range_with_foreign_records, scanned_without_a_cursor, sequence_name_taken,
     too_many_changes, tree_child_stays, tree_child_was_there, tree_directory_appears,
     tree_directory_vanishes, ttl_out_of_bounds, txn_reads_compacted, txn_reads_future, txn_rolled_back,
 }

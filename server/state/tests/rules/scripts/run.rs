@@ -3,8 +3,9 @@
 //! ```text
 //! get KEY [at=N]   range|range-tree … (options of a query)   list DIR [after=NAME] [limit=N] [at=N] [values]   stat PATH
 //! leases   lease ID   changes N [bytes=N]   stored [TABLE]   purge   reopen   stamp MS   blank N   window INDEXES BYTES
-//! read TXN (one that only reads)   hash [N]   scrubbed
+//! read TXN (one that only reads)   hash [N]   scrubbed   prefix PREFIX [EXCEPT] (its folders and revisions)
 //! may WHO RIGHT   may-renew WHO LEASE   may-see WHO LEASE   lists WHO LEASE   can WHO RIGHT (with the reason)   shown ROLE
+//! holds-since
 //! refresh (the remembered counts of ranges)   members TEXT   rebase STEP   fill PREFIX N (N puts in one entry, answers not shown)   wrote COMMAND
 //! ```
 
@@ -177,6 +178,8 @@ impl Session {
             }
             "may" | "may-renew" | "may-see" | "lists" | "can" | "shown" => out = rights(&view, name, words)?,
             "node" | "due" | "may-read-node" => return super::nodes::read(&view, name, words),
+            "holds-since" => writeln!(out, "{}", view.holds_since()?).unwrap(),
+            "prefix" => return prefix(&view, words),
             "list" => return list(&view, words),
             "stat" => out = stat(&view, &bytes(&words.next().unwrap()))?,
             "leases" => {
@@ -232,6 +235,21 @@ fn changes<R: Read>(view: &View<R>, mut words: Words) -> Result<String, ReadErro
     }
     writeln!(out, "next {}", chunk.next).unwrap();
     Ok(out)
+}
+
+fn prefix<R: Read>(view: &View<R>, mut words: Words) -> Result<String, ReadError> {
+    let (prefix, except) = (bytes(&words.next().unwrap()), words.next().map(|word| bytes(&word)));
+    let (except, mut names) = (except.as_deref(), Vec::new());
+    view.visit_names(&prefix, b"/", except, |name| {
+        names.push(name.escape_ascii().to_string());
+        true
+    })?;
+    let (home, of_names) = (view.home_revision(&prefix)?, view.names_revision(&prefix, except)?);
+    Ok(format!(
+        "[{}], home {home}, names {of_names}, keys {}\n",
+        names.join(" "),
+        view.prefix_revision(&prefix, except)?
+    ))
 }
 
 fn stat<R: Read>(view: &View<R>, path: &[u8]) -> Result<String, ReadError> {
