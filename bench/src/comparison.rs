@@ -10,7 +10,7 @@ use crate::figures::Figures;
 use crate::plan::Plan;
 use crate::stage::Subject;
 use crate::works::{self, Selection};
-use crate::zookeeper;
+use crate::{consul, zookeeper};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -18,6 +18,7 @@ use crate::zookeeper;
 pub enum Comparison {
     Etcd,
     ZooKeeper,
+    Consul,
     /// Quorate with TLS and users against Quorate without them, with the works of etcd.
     #[value(skip)]
     Secured,
@@ -29,6 +30,7 @@ impl Comparison {
         match self {
             Self::Etcd | Self::Secured => works::names(),
             Self::ZooKeeper => zookeeper::names(),
+            Self::Consul => consul::names(),
         }
     }
 
@@ -37,6 +39,7 @@ impl Comparison {
         match self {
             Self::Etcd | Self::Secured => works::run(paths, plan, selection, figures).await,
             Self::ZooKeeper => zookeeper::run(paths, plan, selection, figures).await,
+            Self::Consul => consul::run(paths, plan, selection, figures).await,
         }
     }
 
@@ -49,6 +52,7 @@ impl Comparison {
             }
             Self::Secured => &[(Peer, "plain"), (QuorateSameClient, "TLS and users"), (QuorateNative, "own client")],
             Self::ZooKeeper => &[(Peer, "ZooKeeper"), (QuorateSameClient, "Quorate")],
+            Self::Consul => &[(Peer, "Consul"), (QuorateSameClient, "Quorate")],
         }
     }
 
@@ -57,6 +61,7 @@ impl Comparison {
         match self {
             Self::Etcd | Self::Secured => "results",
             Self::ZooKeeper => "zookeeper",
+            Self::Consul => "consul",
         }
     }
 }

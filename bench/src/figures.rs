@@ -45,6 +45,10 @@ pub enum Metric {
     Elections,
     /// Share of the leases that had ended at the end of the window.
     Ended,
+    /// Answers to waiting queries, for each change.
+    Answers,
+    /// Answers to waiting queries whose service has not changed.
+    NeedlessAnswers,
 }
 
 impl Metric {
@@ -66,6 +70,8 @@ impl Metric {
             Self::Errors => "errors, all rounds",
             Self::Elections => "during load",
             Self::Ended => "share ended in the window",
+            Self::Answers => "answers for each change",
+            Self::NeedlessAnswers => "answers without a change",
         }
     }
 }

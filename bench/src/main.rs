@@ -1,16 +1,17 @@
-//! Compares Quorate with etcd and ZooKeeper on this machine: three members of each, the same load, and a table of ratios.
+//! Compares Quorate with etcd, ZooKeeper and Consul on this machine: three members of each, one load, and a table of ratios.
 //!
 //! A comparison starts a cluster of each system, with data on the same disk. It then drives them alternately in short rounds, with
 //! callers in a closed loop, and reads the CPU time and memory of the members from /proc. A measured workload is called a
-//! work. `works/` has those for etcd and `zookeeper/` those for ZooKeeper. `plan.rs` has all numbers that define them, and
-//! `targets.rs` the targets.
+//! work. `works/` has those for etcd, and `zookeeper/` and `consul/` the others. `plan.rs` has all numbers that define them,
+//! and `targets.rs` the targets.
 //!
 //! Invariants:
 //! - An error ends the run. Its table names the error, and has the figures of all works that were complete before.
-//!   Only a failed operation of a ZooKeeper session is counted instead, because these clients reconnect and go on.
+//!   Only a failed put or read of a ZooKeeper or Consul client is counted instead, because these clients go on.
 
 mod cluster;
 mod comparison;
+mod consul;
 mod failure;
 mod figures;
 mod fill;
@@ -44,7 +45,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Threads of the load generator, which shares two cores with the members.
 const THREADS: usize = 2;
 
-/// Compares Quorate with etcd and ZooKeeper on this machine
+/// Compares Quorate with etcd, ZooKeeper and Consul on this machine
 #[derive(Debug, Parser)]
 struct Args {
     /// The quorate binary
@@ -56,8 +57,11 @@ struct Args {
     /// Directory with the jars of ZooKeeper's server, as scripts/foreign-clients installs them
     #[arg(long, value_name = "DIR", default_value = "target/foreign-clients/zookeeper/lib")]
     zookeeper_jars: PathBuf,
+    /// The consul binary
+    #[arg(long, value_name = "FILE", default_value = "target/foreign-clients/consul/bin/consul")]
+    consul: PathBuf,
     /// Compare with these systems, one after the other, separated by commas
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper")]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "etcd,zookeeper,consul")]
     against: Vec<Comparison>,
     /// Run only these works, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
@@ -95,7 +99,13 @@ fn run(args: Args) -> Result<()> {
     let comparisons = if args.secured { vec![Comparison::Secured] } else { args.against };
     let selection = Selection::new(&comparisons, &args.works, subjects)?;
     let peer = Some(args.peer).filter(|_| !args.secured);
-    let paths = Paths { peer, quorate: args.quorate, zookeeper_jars: args.zookeeper_jars, data: args.data };
+    let paths = Paths {
+        peer,
+        quorate: args.quorate,
+        zookeeper_jars: args.zookeeper_jars,
+        consul: args.consul,
+        data: args.data,
+    };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
     let runtime = runtime.map_err(io("cannot start"))?;
     for comparison in comparisons {

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The numbers are the same for both systems and all clients.
-//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases, keys and nodes than `FULL`. Nothing else differs.
+//! - `QUICK` has shorter windows, fewer rounds, and fewer revisions, leases, keys, nodes and services than `FULL`.
+//!   Nothing else differs.
 
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ pub const WATCHERS: usize = 1_000;
 pub const WATCHED_KEYS: usize = 16;
 /// The time to live of most leases. None of them ends during a measurement.
 pub const LEASE_TTL: Duration = Duration::from_hours(4);
-/// Instances of the service that callers resolve.
+/// Instances of each service that callers resolve or wait for.
 pub const INSTANCES: usize = 10;
 /// Callers that grant and renew leases in the works with many leases.
 pub const LEASE_CALLERS: usize = 256;
@@ -107,6 +108,8 @@ pub struct Plan {
     pub jvm_passes: usize,
     /// Nodes in the tree when the memory of ZooKeeper and Quorate is compared.
     pub nodes: u64,
+    /// Services in the comparison with Consul. Each has [`INSTANCES`] instances, and as many waiting queries.
+    pub services: usize,
 }
 
 /// `make bench`.
@@ -126,6 +129,7 @@ pub const FULL: Plan = Plan {
     restarts: 3,
     jvm_passes: 5,
     nodes: 1_000_000,
+    services: 500,
 };
 
 /// `make bench QUICK=1`.
@@ -145,4 +149,5 @@ pub const QUICK: Plan = Plan {
     restarts: 1,
     jvm_passes: 1,
     nodes: 20_000,
+    services: 50,
 };

@@ -17,10 +17,12 @@ pub enum Target {
     Below,
     AtLeast(f64),
     AtMost(f64),
+    /// Quorate's value is zero, whatever the peer's is.
+    Zero,
 }
 
 pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
-    use Comparison::{Etcd, Secured, ZooKeeper};
+    use Comparison::{Consul, Etcd, Secured, ZooKeeper};
     match (row.work.as_str(), row.metric, comparison) {
         // Both systems need one round trip for a write, so Quorate cannot be ahead.
         (DISTANT_PUT, Metric::Rate, Etcd) => Some(Target::AtLeast(0.95)),
@@ -29,8 +31,12 @@ pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
         (_, Metric::Pause | Metric::RestartTime | Metric::Memory | Metric::MemberMemory, Etcd) => Some(Target::Below),
         ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, Secured) => Some(Target::AtLeast(0.8)),
         ("get-64" | "get-512", Metric::Cpu, Secured) => Some(Target::AtMost(1.4)),
-        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, ZooKeeper) => Some(Target::AtLeast(1.5)),
+        ("put-64" | "put-512" | "get-64" | "get-512", Metric::Rate, ZooKeeper) | ("get-64", Metric::Rate, Consul) => {
+            Some(Target::AtLeast(1.5))
+        }
         (_, Metric::Memory, ZooKeeper) => Some(Target::AtMost(0.333)),
+        ("put-64", Metric::Rate, Consul) => Some(Target::AtLeast(2.5)),
+        (_, Metric::NeedlessAnswers, Consul) => Some(Target::Zero),
         _ => None,
     }
 }
@@ -38,12 +44,13 @@ pub fn of(row: &Row, comparison: Comparison) -> Option<Target> {
 impl Target {
     /// `None` if a figure was not measured.
     pub fn is_met(self, row: &Row) -> Option<bool> {
-        let ratio = row.ratio(Subject::QuorateSameClient).or_else(|| row.ratio(Subject::QuorateNative))?;
+        let ratio = row.ratio(Subject::QuorateSameClient).or_else(|| row.ratio(Subject::QuorateNative));
         Some(match self {
-            Self::Above => ratio > 1.0,
-            Self::Below => ratio < 1.0,
-            Self::AtLeast(least) => ratio >= least,
-            Self::AtMost(most) => ratio <= most,
+            Self::Above => ratio? > 1.0,
+            Self::Below => ratio? < 1.0,
+            Self::AtLeast(least) => ratio? >= least,
+            Self::AtMost(most) => ratio? <= most,
+            Self::Zero => row.summary(Subject::QuorateSameClient)? <= 0.0,
         })
     }
 
@@ -53,6 +60,7 @@ impl Target {
             Self::Below => "< 1×".to_owned(),
             Self::AtLeast(least) => format!("≥ {least}×"),
             Self::AtMost(most) => format!("≤ {most}×"),
+            Self::Zero => "0".to_owned(),
         }
     }
 }
@@ -80,6 +88,17 @@ mod tests {
         assert_eq!(is_met("put-64", Metric::Rate, Some(100.0), 500.0), Some(false));
         assert_eq!(is_met("put-64", Metric::Rate, None, 500.0), Some(true));
         assert_eq!(is_met("failover", Metric::Pause, Some(101.0), 50.0), Some(false));
+    }
+
+    #[test]
+    fn one_needless_answer_misses_the_goal_whatever_consul_does() {
+        for (peer, own, is_met) in [(0.0, 0.0, true), (9.0, 1.0, false)] {
+            let mut figures = Figures::default();
+            figures.add("x", Metric::NeedlessAnswers, Subject::Peer, peer);
+            figures.add("x", Metric::NeedlessAnswers, Subject::QuorateSameClient, own);
+            let row = &figures.rows()[0];
+            assert_eq!(of(row, Comparison::Consul).unwrap().is_met(row), Some(is_met));
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::{Member, System, secure, zookeeper};
+use super::{Member, System, consul, secure, zookeeper};
 use crate::plan::PEER_QUOTA_BYTES;
 
 /// The arguments of member `i`.
@@ -29,7 +29,8 @@ pub fn of(system: System, zookeeper_jars: &Path, members: &[Member], i: usize) -
             format!("--quota-backend-bytes={PEER_QUOTA_BYTES}"),
         ]),
         System::ZooKeeper => return zookeeper::arguments(zookeeper_jars, member),
-        System::Quorate | System::Secured | System::QuorateForZooKeeper => {
+        System::Consul => return consul::arguments(members, member),
+        System::Quorate | System::Secured | System::QuorateForZooKeeper | System::QuorateForConsul => {
             arguments.insert(0, "serve".to_owned());
             arguments.extend([
                 format!("--listen={client}"),
@@ -44,6 +45,9 @@ pub fn of(system: System, zookeeper_jars: &Path, members: &[Member], i: usize) -
     }
     if system == System::QuorateForZooKeeper {
         arguments.push(format!("--zookeeper-listen={}", member.zookeeper_address()));
+    }
+    if system == System::QuorateForConsul {
+        arguments.push(format!("--consul-listen={}", member.consul_address()));
     }
     arguments
 }

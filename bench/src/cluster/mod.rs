@@ -4,6 +4,7 @@
 //! - Each member has its own loopback address and its own directory, and keeps both when it restarts.
 //! - The data is on a disk. A file system in memory is refused, because fsync costs nothing there.
 
+mod consul;
 mod flags;
 pub mod proc;
 mod process;
@@ -36,6 +37,9 @@ pub enum System {
     ZooKeeper,
     /// Quorate with a port for ZooKeeper's clients.
     QuorateForZooKeeper,
+    Consul,
+    /// Quorate with a port for Consul's clients.
+    QuorateForConsul,
 }
 
 #[derive(Debug, Clone)]
@@ -46,6 +50,8 @@ pub struct Paths {
     pub quorate: PathBuf,
     /// The directory with the jars of ZooKeeper's server.
     pub zookeeper_jars: PathBuf,
+    /// The `consul` binary.
+    pub consul: PathBuf,
     /// The directory for the data of all clusters.
     pub data: PathBuf,
 }
@@ -76,6 +82,10 @@ impl Member {
 
     pub fn zookeeper_address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, 2181)
+    }
+
+    pub fn consul_address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address, 8500)
     }
 
     fn peer_address(&self) -> SocketAddrV4 {
@@ -132,6 +142,7 @@ impl Cluster {
         let program = match (system, &paths.peer) {
             (System::Peer, Some(etcd)) => etcd.clone(),
             (System::ZooKeeper, _) => zookeeper::JAVA.into(),
+            (System::Consul, _) => paths.consul.clone(),
             _ => paths.quorate.clone(),
         };
         if system == System::ZooKeeper {
@@ -226,6 +237,12 @@ impl Cluster {
                 found = zookeeper::role(member.zookeeper_address()).await?.is_leader.then_some(i).or(found);
                 continue;
             }
+            if self.system == System::Consul {
+                let leader = consul::leader(member).await?;
+                found = (leader == member.address).then_some(i).or(found);
+                leaders.push(u64::from(leader.to_bits()));
+                continue;
+            }
             let status = wire::status(member.client_address(), self.tls.as_ref()).await?;
             if status.leader != 0 && status.leader == status.member {
                 found = Some(i);
@@ -241,6 +258,7 @@ impl Cluster {
         for member in &self.members {
             term = term.max(match self.system {
                 System::ZooKeeper => zookeeper::role(member.zookeeper_address()).await?.epoch,
+                System::Consul => consul::term(member).await?,
                 _ => wire::status(member.client_address(), self.tls.as_ref()).await?.term,
             });
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The process is killed when its handle is dropped.
-//! - The process gets no `ETCD_*`, `QUORATE_*` or Java options from the environment, so that only its arguments configure it.
+//! - The process gets no settings of its system or of Java from the environment, so that only its arguments configure it.
 
 use std::fs::File;
 use std::path::Path;
@@ -24,7 +24,9 @@ impl Process {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
-            if text.starts_with("ETCD_") || text.starts_with("QUORATE_") || JAVA_OPTIONS.contains(&&*text) {
+            if ["ETCD_", "CONSUL_", "QUORATE_"].iter().any(|prefix| text.starts_with(prefix))
+                || JAVA_OPTIONS.contains(&&*text)
+            {
                 command.env_remove(&name);
             }
         }

@@ -44,6 +44,7 @@ impl Report {
     ) -> Result<Self> {
         let peer = match (comparison, &paths.peer) {
             (Comparison::ZooKeeper, _) => zookeeper::version(&paths.zookeeper_jars)?,
+            (Comparison::Consul, _) => version(&paths.consul)?,
             (_, Some(etcd)) => version(etcd)?,
             (_, None) => "itself without TLS and users".to_owned(),
         };
@@ -54,7 +55,8 @@ impl Report {
             comparison,
             seed: plan::SEED,
             members: plan::MEMBERS,
-            connections_per_member: (comparison != Comparison::ZooKeeper).then_some(plan::CONNECTIONS_PER_MEMBER),
+            connections_per_member: matches!(comparison, Comparison::Etcd | Comparison::Secured)
+                .then_some(plan::CONNECTIONS_PER_MEMBER),
             value_bytes: plan::VALUE_BYTES,
             keys: plan::KEYS,
             plan,

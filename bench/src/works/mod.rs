@@ -179,7 +179,7 @@ async fn on_one_stage(stage: &Stage, plan: &Plan, selection: &Selection, figures
                 fill::fill(&pool.connections, range::LISTED).await?;
             }
         }
-        rounds(stage, plan, LIST_PAGES, figures, async |pool, round| {
+        rounds(&stage.pools, plan, LIST_PAGES, figures, async |pool, round| {
             let cluster = stage.cluster(pool.subject);
             load::run(pool, cluster, round, LISTING_CALLERS, range::list, plan.warm_up, plan.measured).await
         })
@@ -192,7 +192,7 @@ async fn on_one_stage(stage: &Stage, plan: &Plan, selection: &Selection, figures
     ];
     for (name, watched) in watches {
         if selection.has(name) {
-            rounds(stage, plan, name, figures, async |pool, round| {
+            rounds(&stage.pools, plan, name, figures, async |pool, round| {
                 watch::run(pool, stage.cluster(pool.subject), round, plan.warm_up, plan.measured, watched).await
             })
             .await?;
@@ -229,7 +229,7 @@ async fn closed_loops(
     figures: &mut Figures,
 ) -> Result<()> {
     for &ClosedLoop { name, callers, work } in works.iter().filter(|closed| selection.has(closed.name)) {
-        rounds(stage, plan, name, figures, async |pool, round| {
+        rounds(&stage.pools, plan, name, figures, async |pool, round| {
             let cluster = stage.cluster(pool.subject);
             load::run(pool, cluster, round, callers, work, plan.warm_up, plan.measured).await
         })
@@ -238,20 +238,23 @@ async fn closed_loops(
     Ok(())
 }
 
-/// Runs all rounds of a work for all subjects.
-async fn rounds(
-    stage: &Stage,
+/// Runs all rounds of a work for all subjects. Errors get a row only if there are any.
+pub async fn rounds<C>(
+    pools: &[Pool<C>],
     plan: &Plan,
     name: &str,
     figures: &mut Figures,
-    run: impl AsyncFn(&Pool, usize) -> Result<Window>,
+    run: impl AsyncFn(&Pool<C>, usize) -> Result<Window>,
 ) -> Result<()> {
     eprintln!("bench: {name}");
     let mut own = Figures::default();
     for round in 0..plan.rounds {
-        for pool in order(&stage.pools, round) {
+        for pool in order(pools, round) {
             let mut window = run(pool, round).await?;
             own.add_window(name, pool.subject, &mut window);
+            if !window.errors.is_empty() {
+                own.add_errors(name, pool.subject, &window);
+            }
         }
     }
     figures.append(own);
