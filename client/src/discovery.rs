@@ -103,9 +103,29 @@ impl Client {
         health: Health,
         note: impl Into<String>,
     ) -> Result<Health> {
+        self.report_check(service, id, "", health, note).await
+    }
+
+    /// Reports the result of the TTL check with the id `check`, and renews only that check. Returns the resulting health
+    /// of the instance. An empty `check` means the same as [`report_health`](Self::report_health).
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// client.report_check("orders", "orders-1", "queue", quorate::Health::Warning, "queue is long").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn report_check(
+        &self,
+        service: impl Into<String>,
+        id: impl Into<String>,
+        check: impl Into<String>,
+        health: Health,
+        note: impl Into<String>,
+    ) -> Result<Health> {
         let request = v1::ReportHealthRequest {
             service: service.into(),
             id: id.into(),
+            check: check.into(),
             health: health.wire(),
             note: note.into(),
         };

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - `register` deregisters its instance before it ends, unless it is killed.
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use futures::StreamExt as _;
 use quorate::{Client, Health, Instance, ServiceChange, ServiceSummary};
@@ -52,7 +52,8 @@ pub enum ServiceCommand {
                             quorate service maintenance off orders orders-1")]
     Maintenance(MaintenanceArgs),
     /// Report the health of an instance, as its TTL check requires
-    #[command(after_help = "Examples:\n  quorate service report orders orders-1 warning --note 'queue is long'")]
+    #[command(after_help = "Examples:\n  quorate service report orders orders-1 warning --note 'queue is long'\n  \
+                            quorate service report orders orders-1 passing --check queue")]
     Report(ReportArgs),
     /// Show or change the settings of a service
     #[command(after_help = configure::EXAMPLES)]
@@ -127,6 +128,9 @@ pub struct ReportArgs {
     /// Health of the instance; a critical instance gets no calls
     #[arg(value_parser = reported_health())]
     pub health: Health,
+    /// Id of one TTL check; only this check gets the result and is renewed
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub check: Option<String>,
     /// Reason, shown with the instance
     #[arg(long, default_value = "")]
     pub note: String,
@@ -300,7 +304,7 @@ async fn maintenance(args: MaintenanceArgs, client: &Client, output: Output) -> 
 
 async fn report(args: ReportArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let OneInstance { service, id } = args.instance;
-    let health = client.report_health(&service, &id, args.health, args.note).await?;
+    let health = client.report_check(&service, &id, args.check.unwrap_or_default(), args.health, args.note).await?;
     print_health(&service, &id, health, output)
 }
 
@@ -333,6 +337,6 @@ fn json_of(instance: &Instance) -> Json {
         "health": instance.health.to_string(), "health_note": instance.health_note,
         "create_revision": instance.create_revision.get(), "mod_revision": instance.mod_revision.get(),
         "lease": instance.lease.map(|lease| lease.to_string()), "malformed": instance.malformed,
-        "expired": instance.expired, "absent": instance.absent,
+        "expired": instance.expired, "absent": instance.absent, "consul_id": instance.consul_id,
     })
 }

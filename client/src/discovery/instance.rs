@@ -1,7 +1,8 @@
 //! An instance of a service: its address, its health and its health checks.
 //!
 //! Invariants:
-//! - Fields that only the cluster sets (revisions, lease, `expired`, `malformed`, `absent`) are never sent to it.
+//! - Fields that only the cluster sets (revisions, lease, `expired`, `malformed`, `absent`, `consul_id`) are never sent
+//!   to it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -126,6 +127,8 @@ pub struct Instance {
     /// The instance is in maintenance and not registered now, so it has no address. It will still be in maintenance
     /// when it registers again.
     pub absent: bool,
+    /// The id under which the instance was registered through Consul's API.
+    pub consul_id: Option<String>,
 }
 
 impl Instance {
@@ -252,6 +255,7 @@ impl From<v1::Instance> for Instance {
             malformed: (!wire.malformed.is_empty()).then_some(wire.malformed),
             expired: wire.expired,
             absent: wire.absent,
+            consul_id: (!wire.consul_id.is_empty()).then_some(wire.consul_id),
         }
     }
 }
@@ -301,6 +305,18 @@ pub struct HealthCheck {
     pub failures: u32,
     /// The instance is deregistered after it was critical for this time.
     pub remove_after: Option<Duration>,
+    /// The id, which is unique within the instance; empty for none.
+    pub id: String,
+    /// The title, for operators.
+    pub name: String,
+    /// The description, for operators.
+    pub notes: String,
+    /// A check with TLS accepts any certificate.
+    pub tls_skip_verify: bool,
+    /// The name that the certificate must have; empty for the host of the check.
+    pub tls_server_name: String,
+    /// A gRPC check uses TLS.
+    pub grpc_tls: bool,
 }
 
 impl HealthCheck {
@@ -364,8 +380,63 @@ impl HealthCheck {
         self
     }
 
+    /// Sets the id. With it, [`Client::report_check`](crate::Client::report_check) reports for this TTL check alone.
+    #[must_use]
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.id = id.into();
+        self
+    }
+
+    /// Sets the title: at most 1 024 bytes.
+    #[must_use]
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = name.into();
+        self
+    }
+
+    /// Sets the description: at most 1 024 bytes.
+    #[must_use]
+    pub fn notes(mut self, notes: impl Into<String>) -> Self {
+        self.notes = notes.into();
+        self
+    }
+
+    /// Accepts any certificate of the instance.
+    #[must_use]
+    pub fn tls_skip_verify(mut self) -> Self {
+        self.tls_skip_verify = true;
+        self
+    }
+
+    /// Expects this name in the certificate, instead of the host of the check.
+    #[must_use]
+    pub fn tls_server_name(mut self, name: impl Into<String>) -> Self {
+        self.tls_server_name = name.into();
+        self
+    }
+
+    /// Makes a gRPC check use TLS.
+    #[must_use]
+    pub fn grpc_tls(mut self) -> Self {
+        self.grpc_tls = true;
+        self
+    }
+
     fn new(kind: CheckKind) -> Self {
-        Self { kind, interval: None, timeout: None, passes: 0, failures: 0, remove_after: None }
+        Self {
+            kind,
+            interval: None,
+            timeout: None,
+            passes: 0,
+            failures: 0,
+            remove_after: None,
+            id: String::new(),
+            name: String::new(),
+            notes: String::new(),
+            tls_skip_verify: false,
+            tls_server_name: String::new(),
+            grpc_tls: false,
+        }
     }
 
     fn wire(&self) -> v1::HealthCheck {
@@ -382,6 +453,12 @@ impl HealthCheck {
             passes: self.passes,
             failures: self.failures,
             remove_after_ms: self.remove_after.map_or(0, milliseconds),
+            id: self.id.clone(),
+            name: self.name.clone(),
+            notes: self.notes.clone(),
+            tls_skip_verify: self.tls_skip_verify,
+            tls_server_name: self.tls_server_name.clone(),
+            grpc_tls: self.grpc_tls,
             ..Default::default()
         }
     }
@@ -402,6 +479,12 @@ impl HealthCheck {
             passes: wire.passes,
             failures: wire.failures,
             remove_after: some(wire.remove_after_ms),
+            id: wire.id,
+            name: wire.name,
+            notes: wire.notes,
+            tls_skip_verify: wire.tls_skip_verify,
+            tls_server_name: wire.tls_server_name,
+            grpc_tls: wire.grpc_tls,
         })
     }
 }
@@ -421,6 +504,9 @@ mod tests {
             .zone("z")
             .health(Health::Warning)
             .check(HealthCheck::http("http://a/").interval(Duration::from_secs(2)).failures(4))
+            .check(
+                HealthCheck::grpc("a:1").id("i").name("n").notes("o").grpc_tls().tls_server_name("b").tls_skip_verify(),
+            )
             .check(HealthCheck::ttl(Duration::from_secs(9)).remove_after(Duration::from_secs(20)));
         assert_eq!(Instance::from(instance.wire()), instance);
     }

@@ -257,7 +257,13 @@ async fn report(
     health: Health,
 ) -> Result<v1::ReportHealthResponse, tonic::Status> {
     let note = "as it says".to_owned();
-    let request = v1::ReportHealthRequest { service: service.into(), id: id.into(), health: health.into(), note };
+    let request = v1::ReportHealthRequest {
+        service: service.into(),
+        id: id.into(),
+        health: health.into(),
+        note,
+        check: String::new(),
+    };
     discovery_support::client(server).report_health(request).await.map(tonic::Response::into_inner)
 }
 

@@ -21,14 +21,14 @@ use crate::test_server::TestServer;
 use crate::test_server::cluster::TestCluster;
 
 /// An HTTP server with a status that the test sets.
-struct HealthEndpoint {
-    address: SocketAddr,
+pub struct HealthEndpoint {
+    pub address: SocketAddr,
     status: Arc<AtomicU16>,
     connections: Arc<AtomicUsize>,
 }
 
 impl HealthEndpoint {
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (status, connections) = (Arc::new(AtomicU16::new(200)), Arc::new(AtomicUsize::new(0)));
@@ -49,7 +49,7 @@ impl HealthEndpoint {
         Self { address, status, connections }
     }
 
-    fn respond_with(&self, status: u16) {
+    pub fn respond_with(&self, status: u16) {
         self.status.store(status, Ordering::SeqCst);
     }
 
@@ -146,7 +146,13 @@ async fn an_instance_that_misses_its_health_reports_becomes_critical() {
     assert_eq!(health(&server, "web", "a").await.0, Health::Critical);
     let report = async |health: Health| {
         let note = "mine".to_owned();
-        let request = v1::ReportHealthRequest { service: "web".into(), id: "a".into(), health: health.into(), note };
+        let request = v1::ReportHealthRequest {
+            service: "web".into(),
+            id: "a".into(),
+            health: health.into(),
+            note,
+            check: String::new(),
+        };
         client(&server).report_health(request).await.unwrap().into_inner().health()
     };
     assert_eq!(report(Health::Passing).await, Health::Passing);

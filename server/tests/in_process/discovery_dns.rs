@@ -33,8 +33,8 @@ fn serve_at(server: &TestServer, address: &str) -> SocketAddr {
     // A port that is free for UDP may be in use for TCP.
     let sockets = (0..20).find_map(|_| Sockets::bind(address).ok()).unwrap();
     let address = sockets.address().unwrap();
-    let domain = "q.example.".parse().unwrap();
-    let port = sockets.serve(&server.member, &domain, &tokio::runtime::Handle::current()).unwrap();
+    let domains = vec!["q.example.".parse().unwrap()];
+    let port = sockets.serve(&server.member, domains, &tokio::runtime::Handle::current()).unwrap();
     let tasks = server.tasks.clone();
     tokio::spawn(async move {
         tasks.stopped().await;
@@ -45,7 +45,7 @@ fn serve_at(server: &TestServer, address: &str) -> SocketAddr {
 
 /// The output of `dig`.
 #[derive(Debug, Default)]
-struct DigOutput {
+pub struct DigOutput {
     status: String,
     flags: BTreeSet<String>,
     /// The records of each section, split into fields.
@@ -62,12 +62,12 @@ impl DigOutput {
         data
     }
 
-    fn answers(&self) -> Vec<String> {
+    pub fn answers(&self) -> Vec<String> {
         self.data("ANSWER")
     }
 }
 
-async fn dig(at: SocketAddr, question: &str) -> DigOutput {
+pub async fn dig(at: SocketAddr, question: &str) -> DigOutput {
     let mut command = Command::new("dig");
     command.args([&format!("@{}", at.ip()), "-p", &at.port().to_string(), "+tries=1", "+time=20", "+nocookie"]);
     let output = command.args(question.split_whitespace()).output().await.expect("dig runs; scripts/setup installs it");
@@ -385,9 +385,10 @@ async fn a_member_serves_dns_at_the_configured_address_and_domain() {
     let given = [
         ("data-dir", data_dir),
         ("listen", listen.clone()),
+        ("consul-listen", listen.clone()),
         ("peer-listen", listen),
         ("dns-listen", dns_listen.clone()),
-        ("dns-domain", "Sd.Example".to_owned()),
+        ("dns-domain", "Sd.Example, second.example".to_owned()),
     ];
     for (name, value) in given {
         settings.set(name, value, quorate_server::config::Source::Flag).unwrap();
@@ -397,6 +398,21 @@ async fn a_member_serves_dns_at_the_configured_address_and_domain() {
     assert_eq!(server.dns_address(), Some(at.into()));
     assert_eq!(dig(at.into(), "none.service.sd.example A").await.status, "NXDOMAIN");
     assert_eq!(dig(at.into(), "none.service.quorate A").await.status, "REFUSED");
+    let consul = quorate_tests::web::Web::new(&server.consul_address().unwrap().to_string());
+    let web = r#"{"Name":"web","Address":"10.0.0.7","Port":80,"Tags":["v2"]}"#;
+    quorate_tests::wait::until("a registration", || async {
+        let (status, text) = consul.text("PUT /v1/agent/service/register", web).await;
+        if status == 200 { Ok(()) } else { Err(text) }
+    })
+    .await;
+    for domain in ["sd.example", "second.example", "consul", "dc1.consul"] {
+        for name in ["web", "V2.web"] {
+            assert_eq!(dig(at.into(), &format!("{name}.service.{domain} A")).await.answers(), ["10.0.0.7"], "{domain}");
+        }
+        let records = dig(at.into(), &format!("_web._tcp.service.{domain} SRV")).await.answers();
+        assert_eq!(records, [format!("1 100 80 0a000007.addr.{domain}.")]);
+    }
+    assert_eq!(dig(at.into(), "web.service.dc2.consul A").await.status, "NXDOMAIN");
     let other = quorate_server::config::Config { data_dir: dir.path().join("other"), ..config };
     let error = quorate_server::Server::start(other).await.err().unwrap().to_string();
     assert!(error.contains(&dns_listen), "{error}");

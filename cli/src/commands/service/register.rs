@@ -25,11 +25,16 @@ stays registered while the command runs, and the exit code is that of the comman
 quorate forwards signals to the command and all processes that it started. If the signal ends the command,
 quorate removes the instance first.
 
+A check may begin with options, each followed by a comma: id=ID, name=TEXT, notes=TEXT, tls-server-name=NAME,
+tls-skip-verify and grpc-tls.
+
 Examples:
   quorate service register orders orders-1 --address 10.0.0.7 --port 8080
   quorate service register orders orders-1 --address 10.0.0.7 --port 8080 --tag v2 \\
       --zone eu-1 --check http://10.0.0.7:8080/health -- ./orders --port 8080
-  quorate service register db db-1 --address 10.0.0.9 --port 5432 --permanent --check tcp:10.0.0.9:5432";
+  quorate service register db db-1 --address 10.0.0.9 --port 5432 --permanent --check tcp:10.0.0.9:5432
+  quorate service register shop shop-1 --address 10.0.0.8 --port 443 --permanent \\
+      --check id=queue,ttl:30s --check tls-server-name=shop.internal,https://10.0.0.8/health";
 
 #[derive(Debug, Args)]
 pub struct RegisterArgs {
@@ -232,11 +237,39 @@ fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 fn check(text: &str) -> Result<HealthCheck, String> {
+    // A URL may contain commas, but its scheme comes before any `=`.
+    let is_option = |(option, _): &(&str, &str)| !option.split('=').next().unwrap_or_default().contains(':');
+    let (mut options, mut rest) = (Vec::new(), text);
+    while let Some((option, after)) = rest.split_once(',').filter(is_option) {
+        options.push(option);
+        rest = after.trim_start();
+    }
+    options.into_iter().try_fold(kind(rest)?, with_option)
+}
+
+fn with_option(check: HealthCheck, option: &str) -> Result<HealthCheck, String> {
+    let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
+    match (name.trim().to_ascii_lowercase().replace('_', "-").as_str(), value) {
+        ("id", Some(id)) => Ok(check.id(id)),
+        ("name", Some(name)) => Ok(check.name(name)),
+        ("notes", Some(notes)) => Ok(check.notes(notes)),
+        ("tls-server-name", Some(name)) => Ok(check.tls_server_name(name)),
+        ("tls-skip-verify", None) => Ok(check.tls_skip_verify()),
+        ("grpc-tls", None) => Ok(check.grpc_tls()),
+        _ => Err(format!(
+            "{option:?} is no option of a check; there are id=, name=, notes=, tls-server-name=, tls-skip-verify and \
+             grpc-tls, and their values cannot contain commas"
+        )),
+    }
+}
+
+fn kind(text: &str) -> Result<HealthCheck, String> {
     if text.starts_with("http://") || text.starts_with("https://") {
         return Ok(HealthCheck::http(text));
     }
     let target = |text: &str| text.trim_start_matches("//").to_owned();
     match text.split_once(':') {
+        _ if text.contains(',') => Err("options come before the check, as in id=queue,ttl:30s".to_owned()),
         Some(("tcp", rest)) if rest.contains(':') => Ok(HealthCheck::tcp(target(rest))),
         Some(("grpc", rest)) if rest.contains(':') => Ok(HealthCheck::grpc(target(rest))),
         Some(("ttl", rest)) => Ok(HealthCheck::ttl(input::duration(rest)?)),
@@ -261,6 +294,18 @@ mod tests {
             assert_eq!(check(text).unwrap().kind, kind, "{text}");
         }
         for wrong in ["", "tcp:a", "ftp://a:1", "ttl:30", "a:1"] {
+            assert!(check(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn options_come_before_a_check() {
+        let named = HealthCheck::ttl(Duration::from_secs(30)).id("service:a").name("The queue").notes("a=b");
+        assert_eq!(check("id=service:a, Name=The queue,notes=a=b,ttl:30s"), Ok(named));
+        let secure = HealthCheck::grpc("a:1").grpc_tls().tls_skip_verify().tls_server_name("b");
+        assert_eq!(check("grpc-tls,tls_skip_verify,tls-server-name=b,grpc:a:1"), Ok(secure));
+        assert_eq!(check("id=a,http://a/?b=1,id=2"), Ok(HealthCheck::http("http://a/?b=1,id=2").id("a")));
+        for wrong in ["id,ttl:30s", "name=a, b,ttl:30s", "tcp:a:1,id=a", "id=a,", "tls-skip-verify=false,tcp:a:1"] {
             assert!(check(wrong).is_err(), "{wrong}");
         }
     }

@@ -92,7 +92,8 @@ type Instance struct {
 	// An IP address or a host name.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// 1 to 65 535.
-	Port     uint32            `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`
+	Port uint32 `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`
+	// At most 256, of at most 4 096 bytes each.
 	Tags     []string          `protobuf:"bytes,5,rep,name=tags,proto3" json:"tags,omitempty"`
 	Metadata map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The share of the load, relative to other instances: 1 to 65 535. 0 means 100.
@@ -115,7 +116,9 @@ type Instance struct {
 	Expired bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	// The instance is in maintenance, but not registered now. Only `service`, `id`, `health`, `health_note` and
 	// `mod_revision` are set.
-	Absent        bool `protobuf:"varint,17,opt,name=absent,proto3" json:"absent,omitempty"`
+	Absent bool `protobuf:"varint,17,opt,name=absent,proto3" json:"absent,omitempty"`
+	// The id under which the instance was registered through Consul's API. Empty for other instances.
+	ConsulId      string `protobuf:"bytes,18,opt,name=consul_id,json=consulId,proto3" json:"consul_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -269,6 +272,13 @@ func (x *Instance) GetAbsent() bool {
 	return false
 }
 
+func (x *Instance) GetConsulId() string {
+	if x != nil {
+		return x.ConsulId
+	}
+	return ""
+}
+
 // A check that the cluster makes regularly.
 type HealthCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -290,8 +300,19 @@ type HealthCheck struct {
 	// Deregister the instance after it was CRITICAL for this time, at least 10 000. 0 never does.
 	RemoveAfterMs uint64 `protobuf:"varint,9,opt,name=remove_after_ms,json=removeAfterMs,proto3" json:"remove_after_ms,omitempty"`
 	// The cluster sets both: the latest result, and its reason for people.
-	Status        Health `protobuf:"varint,10,opt,name=status,proto3,enum=quorate.v1.Health" json:"status,omitempty"`
-	Note          string `protobuf:"bytes,11,opt,name=note,proto3" json:"note,omitempty"`
+	Status Health `protobuf:"varint,10,opt,name=status,proto3,enum=quorate.v1.Health" json:"status,omitempty"`
+	Note   string `protobuf:"bytes,11,opt,name=note,proto3" json:"note,omitempty"`
+	// Optional, and unique within the instance. ReportHealth can name a TTL check by it. At most 1 024 bytes.
+	Id string `protobuf:"bytes,12,opt,name=id,proto3" json:"id,omitempty"`
+	// A title and a description for people, of at most 1 024 bytes each.
+	Name  string `protobuf:"bytes,13,opt,name=name,proto3" json:"name,omitempty"`
+	Notes string `protobuf:"bytes,14,opt,name=notes,proto3" json:"notes,omitempty"`
+	// A check with TLS accepts any certificate.
+	TlsSkipVerify bool `protobuf:"varint,15,opt,name=tls_skip_verify,json=tlsSkipVerify,proto3" json:"tls_skip_verify,omitempty"`
+	// A check with TLS asks for this name, and expects it in the certificate. Empty means the host of the check.
+	TlsServerName string `protobuf:"bytes,16,opt,name=tls_server_name,json=tlsServerName,proto3" json:"tls_server_name,omitempty"`
+	// A `grpc` check uses TLS.
+	GrpcTls       bool `protobuf:"varint,17,opt,name=grpc_tls,json=grpcTls,proto3" json:"grpc_tls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,6 +437,48 @@ func (x *HealthCheck) GetNote() string {
 		return x.Note
 	}
 	return ""
+}
+
+func (x *HealthCheck) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *HealthCheck) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HealthCheck) GetNotes() string {
+	if x != nil {
+		return x.Notes
+	}
+	return ""
+}
+
+func (x *HealthCheck) GetTlsSkipVerify() bool {
+	if x != nil {
+		return x.TlsSkipVerify
+	}
+	return false
+}
+
+func (x *HealthCheck) GetTlsServerName() string {
+	if x != nil {
+		return x.TlsServerName
+	}
+	return ""
+}
+
+func (x *HealthCheck) GetGrpcTls() bool {
+	if x != nil {
+		return x.GrpcTls
+	}
+	return false
 }
 
 type isHealthCheck_Kind interface {
@@ -1397,7 +1460,10 @@ type ReportHealthRequest struct {
 	// PASSING, WARNING or CRITICAL.
 	Health Health `protobuf:"varint,3,opt,name=health,proto3,enum=quorate.v1.Health" json:"health,omitempty"`
 	// The reason, for people. At most 1 024 bytes.
-	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
+	Note string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
+	// The id of one TTL check. Only this check is renewed, and it gets `health` and `note`. Empty: they are the health of
+	// the instance itself, and all its TTL checks pass. An id needs state version 6.
+	Check         string `protobuf:"bytes,5,opt,name=check,proto3" json:"check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1456,6 +1522,13 @@ func (x *ReportHealthRequest) GetHealth() Health {
 func (x *ReportHealthRequest) GetNote() string {
 	if x != nil {
 		return x.Note
+	}
+	return ""
+}
+
+func (x *ReportHealthRequest) GetCheck() string {
+	if x != nil {
+		return x.Check
 	}
 	return ""
 }
@@ -1713,7 +1786,7 @@ var File_quorate_v1_discovery_proto protoreflect.FileDescriptor
 const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"\x1aquorate/v1/discovery.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xd4\x04\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\"\xf1\x04\n" +
 	"\bInstance\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -1733,10 +1806,11 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\blease_id\x18\x0e \x01(\x03R\aleaseId\x12\x1c\n" +
 	"\tmalformed\x18\x0f \x01(\tR\tmalformed\x12\x18\n" +
 	"\aexpired\x18\x10 \x01(\bR\aexpired\x12\x16\n" +
-	"\x06absent\x18\x11 \x01(\bR\x06absent\x1a;\n" +
+	"\x06absent\x18\x11 \x01(\bR\x06absent\x12\x1b\n" +
+	"\tconsul_id\x18\x12 \x01(\tR\bconsulId\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xef\x03\n" +
 	"\vHealthCheck\x12\x14\n" +
 	"\x04http\x18\x01 \x01(\tH\x00R\x04http\x12\x12\n" +
 	"\x03tcp\x18\x02 \x01(\tH\x00R\x03tcp\x12\x14\n" +
@@ -1751,7 +1825,13 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\x0fremove_after_ms\x18\t \x01(\x04R\rremoveAfterMs\x12*\n" +
 	"\x06status\x18\n" +
 	" \x01(\x0e2\x12.quorate.v1.HealthR\x06status\x12\x12\n" +
-	"\x04note\x18\v \x01(\tR\x04noteB\x06\n" +
+	"\x04note\x18\v \x01(\tR\x04note\x12\x0e\n" +
+	"\x02id\x18\f \x01(\tR\x02id\x12\x12\n" +
+	"\x04name\x18\r \x01(\tR\x04name\x12\x14\n" +
+	"\x05notes\x18\x0e \x01(\tR\x05notes\x12&\n" +
+	"\x0ftls_skip_verify\x18\x0f \x01(\bR\rtlsSkipVerify\x12&\n" +
+	"\x0ftls_server_name\x18\x10 \x01(\tR\rtlsServerName\x12\x19\n" +
+	"\bgrpc_tls\x18\x11 \x01(\bR\agrpcTlsB\x06\n" +
 	"\x04kind\"\xba\x01\n" +
 	"\x0fRegisterRequest\x12:\n" +
 	"\bregister\x18\x01 \x01(\v2\x1c.quorate.v1.RegisterInstanceH\x00R\bregister\x125\n" +
@@ -1824,12 +1904,13 @@ const file_quorate_v1_discovery_proto_rawDesc = "" +
 	"\ahealthy\x18\x03 \x01(\x04R\ahealthy\x12\x1e\n" +
 	"\n" +
 	"unreadable\x18\x04 \x01(\x04R\n" +
-	"unreadable\"\x7f\n" +
+	"unreadable\"\x95\x01\n" +
 	"\x13ReportHealthRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12*\n" +
 	"\x06health\x18\x03 \x01(\x0e2\x12.quorate.v1.HealthR\x06health\x12\x12\n" +
-	"\x04note\x18\x04 \x01(\tR\x04note\"n\n" +
+	"\x04note\x18\x04 \x01(\tR\x04note\x12\x14\n" +
+	"\x05check\x18\x05 \x01(\tR\x05check\"n\n" +
 	"\x14ReportHealthResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12*\n" +
 	"\x06health\x18\x02 \x01(\x0e2\x12.quorate.v1.HealthR\x06health\"e\n" +

@@ -11,10 +11,11 @@ import { badge, button, emptyState, loading, notice, searchBox, segmented, table
 import { chips, denied } from "../shared.js";
 
 /**
- * @typedef {{ http?: string, tcp?: string, grpc?: string, ttl_ms?: number, status: string, note: string }} Check
+ * @typedef {{ http?: string, tcp?: string, grpc?: string, ttl_ms?: number, status: string, note: string,
+ *   id: string, name: string, notes: string }} Check
  * @typedef {{ service: string, id: string, address: string, port: number, tags: string[], zone: string, weight: number,
  *   metadata: Record<string, string>, health: string, health_note: string, checks: Check[],
- *   malformed: string, expired: boolean, absent: boolean }} Instance
+ *   malformed: string, expired: boolean, absent: boolean, consul_id: string }} Instance
  */
 
 const PAGE_SIZE = 25;
@@ -136,7 +137,7 @@ function instanceTable(rows, reload) {
 
 /** @param {Instance} instance */
 function identity(instance) {
-  const { id, address, port, absent } = instance;
+  const { id, address, port, absent, consul_id } = instance;
   const name = h("strong", null, userText(id));
   return [
     absent ? name : h("a", { href: href("keys", { key: keyOf(instance) }) }, name),
@@ -146,6 +147,7 @@ function identity(instance) {
         { class: "detail" },
         userText(`${address.includes(":") ? `[${address}]` : address}:${port}`, { mono: true }),
       ),
+    consul_id && h("div", { class: "detail" }, "Consul ID ", userText(consul_id, { mono: true })),
   ];
 }
 
@@ -167,7 +169,7 @@ function health({ health, health_note, malformed, expired, absent, checks }) {
 }
 
 /** @param {Check} check */
-function checkResult({ http, tcp, grpc, ttl_ms = 0, status, note }) {
+function checkResult({ http, tcp, grpc, ttl_ms = 0, status, note, id, name, notes }) {
   const [tone, label] = HEALTH.get(status) ?? ["neutral", "No result"];
   const target = http ?? (tcp ? `TCP ${tcp}` : grpc ? `gRPC ${grpc}` : `Reports every ${duration(ttl_ms)}`);
   return h(
@@ -177,7 +179,9 @@ function checkResult({ http, tcp, grpc, ttl_ms = 0, status, note }) {
     h(
       "span",
       null,
+      (name || id) && h("div", null, userText(name || id)),
       h("span", { class: "muted" }, userText(target)),
+      notes && h("div", { class: "muted" }, userText(notes, { max: 1024 })),
       note && h("div", null, userText(note, { max: 1024 })),
     ),
   );

@@ -6,7 +6,7 @@
 use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::document::Health;
+use super::document::{Health, NOTE_BYTES_MAX, check_address, check_note, note, text};
 use super::written::{Fields, Form};
 
 const INTERVAL_MS: std::ops::RangeInclusive<u64> = 1_000..=86_400_000;
@@ -19,6 +19,7 @@ const IN_A_ROW_MAX: u32 = 100;
 const FAILURES_DEFAULT: u32 = 3;
 const REMOVE_AFTER_MIN_MS: u64 = 10_000;
 const TARGET_BYTES_MAX: usize = 2_048;
+const ID_BYTES_MAX: usize = 1_024;
 /// The note of a check that was never made.
 pub const NOT_CHECKED: &str = "not checked yet";
 
@@ -35,12 +36,26 @@ pub const FIELDS: &Fields = &[
     ("remove_after_ms", Form::Number(u64::MAX)),
     ("status", Form::Word),
     ("note", Form::Text),
+    ("id", Form::Added(&Form::Text)),
+    ("name", Form::Added(&Form::Text)),
+    ("notes", Form::Added(&Form::Text)),
+    ("tls_skip_verify", Form::Added(&Form::Flag)),
+    ("tls_server_name", Form::Added(&Form::Text)),
+    ("grpc_tls", Form::Added(&Form::Flag)),
 ];
 
 /// Numbers that are 0 or absent mean their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Check {
+    /// Unique within the instance, unless it is empty. A report names a TTL check by it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// A description for people. `note` is the reason for the latest result.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub notes: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
     /// Connect to this `host:port`.
@@ -52,6 +67,13 @@ pub struct Check {
     /// The instance must report at least this often.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tls_skip_verify: bool,
+    /// The name in the certificate. Empty: the host of the check.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub tls_server_name: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub grpc_tls: bool,
     pub interval_ms: u64,
     pub timeout_ms: u64,
     /// The successes in a row after which the check passes.
@@ -89,6 +111,12 @@ impl Check {
     pub fn from_wire(wire: v1::HealthCheck) -> Self {
         use v1::health_check::Kind as Wire;
         let mut check = Self {
+            id: wire.id,
+            name: wire.name,
+            notes: wire.notes,
+            tls_skip_verify: wire.tls_skip_verify,
+            tls_server_name: wire.tls_server_name,
+            grpc_tls: wire.grpc_tls,
             interval_ms: wire.interval_ms,
             timeout_ms: wire.timeout_ms,
             passes: wire.passes,
@@ -126,6 +154,12 @@ impl Check {
             remove_after_ms: self.remove_after_ms,
             status: v1::Health::from(self.status).into(),
             note: self.note.clone(),
+            id: self.id.clone(),
+            name: self.name.clone(),
+            notes: self.notes.clone(),
+            tls_skip_verify: self.tls_skip_verify,
+            tls_server_name: self.tls_server_name.clone(),
+            grpc_tls: self.grpc_tls,
         }
     }
 
@@ -181,6 +215,55 @@ impl Check {
         }
     }
 
+    /// Brings numbers and texts for people within their bounds. Consul's clients know other bounds.
+    pub(super) fn clamp(&mut self) {
+        let period = |ms: u64| ms.clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
+        self.fill_defaults();
+        self.ttl_ms = self.ttl_ms.map(period);
+        self.interval_ms = period(self.interval_ms);
+        self.timeout_ms = self.timeout_ms.clamp(TIMEOUT_MIN_MS, TIMEOUT_MAX_MS).min(self.interval_ms);
+        (self.passes, self.failures) = (self.passes.min(IN_A_ROW_MAX), self.failures.min(IN_A_ROW_MAX));
+        if self.remove_after_ms > 0 {
+            self.remove_after_ms = self.remove_after_ms.max(REMOVE_AFTER_MIN_MS);
+        }
+        self.cut_texts();
+        self.note = note(&self.note);
+    }
+
+    /// Drops what is wrong in the fields that released versions ignore, so that their documents stay readable.
+    pub(super) fn mend_added_fields(&mut self) {
+        self.cut_texts();
+        if self.check_id().is_err() {
+            self.id.clear();
+        }
+        if self.check_server_name().is_err() {
+            self.tls_server_name.clear();
+        }
+    }
+
+    fn cut_texts(&mut self) {
+        for text in [&mut self.name, &mut self.notes] {
+            text.truncate(text.floor_char_boundary(NOTE_BYTES_MAX));
+        }
+    }
+
+    /// Whether it has a field that members before state version 6 drop.
+    pub(super) fn has_added_fields(&self) -> bool {
+        let texts = [&self.id, &self.name, &self.notes, &self.tls_server_name];
+        self.tls_skip_verify || self.grpc_tls || texts.iter().any(|text| !text.is_empty())
+    }
+
+    fn check_id(&self) -> Result<(), String> {
+        text("the id of a check", &self.id, ID_BYTES_MAX)
+    }
+
+    fn check_server_name(&self) -> Result<(), String> {
+        if self.tls_server_name.is_empty() {
+            return Ok(());
+        }
+        check_address(&self.tls_server_name).map_err(|reason| format!("tls_server_name of a check: {reason}"))
+    }
+
     /// Checks all bounds.
     pub fn check(&self) -> Result<(), String> {
         let kinds = [self.http.is_some(), self.tcp.is_some(), self.grpc.is_some(), self.ttl_ms.is_some()];
@@ -213,7 +296,10 @@ impl Check {
         if self.status == Health::Maintenance {
             return Err("a check says passing, warning or critical".to_owned());
         }
-        Ok(())
+        for (field, text) in [("name", &self.name), ("notes", &self.notes)] {
+            check_note(text).map_err(|reason| format!("{field} of a check: {reason}"))?;
+        }
+        self.check_id().and_then(|()| self.check_server_name())
     }
 }
 
@@ -222,7 +308,7 @@ fn bounds(what: &str, number: u64, bounds: std::ops::RangeInclusive<u64>) -> Str
 }
 
 fn check_url(url: &str) -> Result<(), String> {
-    let wrong = |reason: &str| Err(format!("the URL {:?} of a check {reason}", super::document::note(url)));
+    let wrong = |reason: &str| Err(format!("the URL {:?} of a check {reason}", note(url)));
     if url.len() > TARGET_BYTES_MAX {
         return wrong("is too long");
     }
@@ -244,7 +330,7 @@ fn check_url(url: &str) -> Result<(), String> {
 
 /// `host:port`.
 fn check_target(target: &str) -> Result<(), String> {
-    let wrong = || Err(format!("the target {:?} of a check is not host:port", super::document::note(target)));
+    let wrong = || Err(format!("the target {:?} of a check is not host:port", note(target)));
     let Some((host, port)) = target.rsplit_once(':') else { return wrong() };
     let bracketed = host.starts_with('[') && host.ends_with(']');
     let plain = !host.is_empty() && host.len() <= TARGET_BYTES_MAX && (bracketed || !host.contains(':'));

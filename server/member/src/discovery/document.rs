@@ -12,17 +12,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use quorate_proto::v1;
+use quorate_state::versions;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::check::Check;
+use super::origin::ConsulOrigin;
 use super::written::{self, Fields, Form};
 
 /// The longest note.
 pub const NOTE_BYTES_MAX: usize = 1_024;
 const DOCUMENT_BYTES_MAX: usize = 256 << 10;
-const TAGS_MAX: usize = 64;
-const TAG_BYTES_MAX: usize = 253;
+const TAGS_MAX: usize = 256;
+/// Traefik keeps whole routing rules in tags.
+const TAG_BYTES_MAX: usize = 4_096;
+/// Members before state version 6 cannot read a document with more tags, or with longer ones.
+const EARLIER_TAGS_MAX: usize = 64;
+const EARLIER_TAG_BYTES_MAX: usize = 253;
+const ZONE_BYTES_MAX: usize = 253;
 const METADATA_MAX: usize = 64;
 const METADATA_NAME_BYTES_MAX: usize = 128;
 const METADATA_VALUE_BYTES_MAX: usize = 4_096;
@@ -88,6 +95,9 @@ pub struct Document {
     /// The health checks with their latest results.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<Check>,
+    /// Present if the instance was registered through Consul's API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consul: Option<ConsulOrigin>,
     /// Fields that this version does not know.
     #[serde(flatten)]
     pub unknown: Map<String, Value>,
@@ -116,6 +126,25 @@ impl Reported {
 }
 
 impl Document {
+    /// An instance without tags and checks.
+    pub fn new(address: String, port: u16) -> Self {
+        Self {
+            address,
+            port,
+            tags: Vec::new(),
+            metadata: BTreeMap::new(),
+            weight: WEIGHT_DEFAULT,
+            zone: String::new(),
+            health: None,
+            health_note: String::new(),
+            reported: Reported::default(),
+            maintenance: None,
+            checks: Vec::new(),
+            consul: None,
+            unknown: Map::new(),
+        }
+    }
+
     /// Reads a document. The error says why that fails.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > DOCUMENT_BYTES_MAX {
@@ -127,11 +156,22 @@ impl Document {
         if !faults.is_empty() {
             return Err(faults.join("; "));
         }
+        let consul = fields.remove("consul");
         let mut document: Self = serde_json::from_value(fields.into()).map_err(|error| error.to_string())?;
+        document.consul = consul.as_ref().and_then(ConsulOrigin::read);
+        // An older document may use this name for something else.
+        if let Some(other) = consul.filter(|_| document.consul.is_none()) {
+            document.unknown.insert("consul".to_owned(), other);
+        }
         if document.weight == 0 {
             document.weight = WEIGHT_DEFAULT;
         }
+        let mut ids = BTreeSet::new();
         for check in &mut document.checks {
+            check.mend_added_fields();
+            if !ids.insert(check.id.clone()) {
+                check.id.clear();
+            }
             // Go writes 0 for an unset field.
             check.ttl_ms = check.ttl_ms.filter(|ttl_ms| *ttl_ms > 0);
             check.fill_defaults();
@@ -150,6 +190,19 @@ impl Document {
 
     pub fn health(&self) -> Health {
         self.health.unwrap_or_else(|| self.verdict().0)
+    }
+
+    /// The first state version whose members all read this document, and keep it whole.
+    pub(super) fn state_version(&self) -> u32 {
+        let has_more_tags =
+            self.tags.len() > EARLIER_TAGS_MAX || self.tags.iter().any(|tag| tag.len() > EARLIER_TAG_BYTES_MAX);
+        let is_new = has_more_tags || self.consul.is_some() || self.checks.iter().any(Check::has_added_fields);
+        if is_new { versions::HOLDS } else { versions::FIRST }
+    }
+
+    /// The ids of the checks that have one.
+    pub(super) fn check_ids(&self) -> impl Iterator<Item = &str> {
+        self.checks.iter().map(|check| check.id.as_str()).filter(|id| !id.is_empty())
     }
 
     /// Updates the overall result.
@@ -192,7 +245,7 @@ impl Document {
                 ));
             }
         }
-        text("the zone", &self.zone, TAG_BYTES_MAX)?;
+        text("the zone", &self.zone, ZONE_BYTES_MAX)?;
         let reported = [self.health_note.as_str(), &self.reported.note];
         let maintenance = self.maintenance.as_ref().map_or("", |maintenance| &maintenance.note);
         for note in reported.into_iter().chain([maintenance]).chain(self.checks.iter().map(|check| &*check.note)) {
@@ -204,7 +257,12 @@ impl Document {
         if self.checks.len() > CHECKS_MAX {
             return Err(format!("there are {} checks, at most {CHECKS_MAX} are allowed", self.checks.len()));
         }
-        self.checks.iter().try_for_each(Check::check)
+        self.checks.iter().try_for_each(Check::check)?;
+        let mut seen = BTreeSet::new();
+        if let Some(id) = self.check_ids().find(|id| !seen.insert(*id)) {
+            return Err(format!("two checks have the id {id:?}; give each its own"));
+        }
+        self.consul.as_ref().map_or(Ok(()), ConsulOrigin::check)
     }
 
     fn check_tags(&self) -> Result<(), String> {
@@ -259,14 +317,14 @@ pub fn note(text: &str) -> String {
     text[..text.floor_char_boundary(NOTE_BYTES_MAX)].to_owned()
 }
 
-fn text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {
+pub fn text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {
     if text.len() > bytes_max || text.chars().any(char::is_control) {
         return Err(format!("{what} has more than {bytes_max} bytes, or control characters: {:?}", note(text)));
     }
     Ok(())
 }
 
-fn check_address(address: &str) -> Result<(), String> {
+pub fn check_address(address: &str) -> Result<(), String> {
     if address.parse::<IpAddr>().is_ok() || is_host_name(address) {
         return Ok(());
     }

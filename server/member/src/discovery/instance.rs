@@ -145,6 +145,7 @@ fn document(instance: v1::Instance) -> Result<Document, DiscoveryError> {
         reported: Reported { health, note: instance.health_note },
         maintenance: None,
         checks,
+        consul: None,
         unknown: serde_json::Map::new(),
     };
     document.settle();
@@ -191,6 +192,7 @@ impl StoredInstance {
                 health: v1::Health::from(document.health()).into(),
                 checks: document.checks.iter().map(Check::to_wire).collect(),
                 health_note: document.health_note.clone(),
+                consul_id: document.consul.as_ref().map(|origin| origin.id.clone()).unwrap_or_default(),
                 ..blank
             },
         }

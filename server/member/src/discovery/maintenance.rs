@@ -56,6 +56,10 @@ impl Record {
         &self.maintenance
     }
 
+    pub fn revision(&self) -> Revision {
+        self.meta.mod_revision
+    }
+
     /// Shows an instance as being in maintenance.
     pub fn show(&self, instance: &mut v1::Instance) {
         if instance.malformed.is_empty() {
@@ -155,7 +159,8 @@ impl Services {
                 document.maintenance.clone_from(&maintenance);
                 document.settle();
                 health = Some(document.health());
-                if stored.document.as_ref() != Ok(&document) {
+                // The index of a service must show the end of a record, also if the document never had it.
+                if stored.document.as_ref() != Ok(&document) || !then.is_empty() {
                     then.push(put_document(name, &document)?);
                 }
             }

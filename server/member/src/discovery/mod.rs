@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `names.rs`, `document.rs`, `check.rs`, `settings.rs` | keys, and the JSON documents at them |
 //! | `written.rs`, `faults.rs` | tolerant reading of JSON, and reports of documents that cannot be read |
-//! | `register.rs`, `report.rs`, `maintenance.rs` | writes |
+//! | `register.rs`, `report.rs`, `maintenance.rs`, `ttl_keys.rs` | writes |
+//! | `consul.rs`, `origin.rs`, `claims.rs` | writes by the ids of Consul's API, which are unique in the cluster |
+//! | `catalog/` | all instances in memory, for reads with an index |
 //! | `resolve.rs`, `watch.rs`, `parents.rs`, `instance_cache.rs` | reads |
 //! | `checks/` | health checks that the cluster makes |
 //! | `protection.rs` | protection against mass expiry |
@@ -13,8 +15,11 @@
 //! - It uses only keys, transactions, leases and watches. So a program may write the same documents through any API.
 //! - A document that cannot be read hides only its own instance.
 
+mod catalog;
 mod check;
 mod checks;
+mod claims;
+mod consul;
 mod document;
 mod error;
 mod faults;
@@ -22,12 +27,14 @@ mod instance;
 mod instance_cache;
 mod maintenance;
 mod names;
+mod origin;
 mod parents;
 mod protection;
 mod register;
 mod report;
 mod resolve;
 mod settings;
+mod ttl_keys;
 mod watch;
 mod written;
 
@@ -39,13 +46,17 @@ use quorate_base::runtime::tasks::Task;
 use quorate_proto::Key;
 use quorate_state::accounts::{Access, Right, Verdict};
 use quorate_state::command::{Expect, Owner, Principal, Put, Span};
+use quorate_state::versions;
 use quorate_state::view::ReadError;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::{Call, StoreView};
+use catalog::Catalog;
+pub use catalog::{FoundInstance, ListedInstance, ListedService, ServiceListing, listing_scope};
+pub use check::Check;
 use checks::networks::CheckNetworks;
-use document::Document;
+pub use document::{Document, Health, Maintenance, Reported};
 pub use error::DiscoveryError;
 pub use faults::fault;
 use instance::StoredInstance;
@@ -53,6 +64,7 @@ pub use instance::at as instance_at;
 pub use instance::{Registration, maintenance, reported};
 use instance_cache::InstanceCache;
 pub use names::{InstanceName, ServiceName};
+pub use origin::{ConsulOrigin, TaggedAddress};
 use parents::Parents;
 use protection::Protections;
 pub use quorate_base::config::Networks;
@@ -62,12 +74,15 @@ pub use watch::Watching;
 
 /// How often a write is tried when other callers change the same keys.
 const ATTEMPTS_MAX: usize = 16;
+/// A new cluster raises its state version within this time.
+const VERSION_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What a member remembers about services.
 pub(crate) struct Discovery {
     protections: Protections,
     parents: Parents,
     instances: Arc<InstanceCache>,
+    catalog: Catalog,
     networks: CheckNetworks,
 }
 
@@ -80,8 +95,8 @@ pub struct Services {
 impl Discovery {
     /// Health checks connect to addresses in `networks` only.
     pub fn new(networks: Networks) -> Self {
-        let (protections, parents, instances) = Default::default();
-        Self { protections, parents, instances, networks: CheckNetworks::new(networks) }
+        let (protections, parents, instances, catalog) = Default::default();
+        Self { protections, parents, instances, catalog, networks: CheckNetworks::new(networks) }
     }
 }
 
@@ -98,6 +113,7 @@ impl Services {
         let runtime = tasks.own_runtime(Task::Discovery, "q-found")?;
         tasks.spawn_until_stopped(Task::Protection, &runtime, protection::run(self.clone()));
         tasks.spawn_until_stopped(Task::Maintenance, &runtime, maintenance::run(self.clone()));
+        tasks.spawn_until_stopped(Task::Catalog, &runtime, catalog::run(self.clone()));
         tasks.spawn(Task::Checker, &runtime, checks::run(self.clone()));
         Ok(runtime)
     }
@@ -111,6 +127,15 @@ impl Services {
     /// The same for a step of a background job, which may take this long.
     fn within(&self, patience: Duration) -> Self {
         Self { call: self.call.clone().until(Instant::now() + patience) }
+    }
+
+    /// Refuses a write that members of an earlier state version would drop or misread.
+    async fn require_version(&self, needed: u32) -> Result<(), DiscoveryError> {
+        if needed > self.call.member.state_version().max(versions::FIRST) {
+            // Boxed, because few writes get here.
+            Box::pin(self.call.until_state_version(needed, VERSION_PATIENCE)).await?;
+        }
+        Ok(())
     }
 
     fn shared(&self) -> &Discovery {

@@ -7,6 +7,7 @@
 //! | `quorate.ttl/<service>/<instance>/<check>` | exists while the reports for a TTL check are in time |
 //! | `quorate.maintenance/<service>/<instance>` | exists while the instance is in maintenance |
 //! | `quorate.checkers/<member>` | exists while the member makes health checks |
+//! | `quorate.claims/<number>` | is written whenever an id of Consul's API with this hash is taken |
 //!
 //! Invariants:
 //! - A [`ServiceName`] and an [`InstanceName`] are valid, so their keys are paths.
@@ -24,6 +25,7 @@ pub const ROOT: &str = "/services";
 pub const TTL_PREFIX: &str = "quorate.ttl/";
 pub const MAINTENANCE_PREFIX: &str = "quorate.maintenance/";
 pub const CHECKERS_PREFIX: &str = "quorate.checkers/";
+const CLAIMS_PREFIX: &str = "quorate.claims/";
 /// The longest label of a DNS name.
 const LABEL_BYTES_MAX: usize = 63;
 /// The longest service name that DNS can express: 253 bytes with `.service.quorate`.
@@ -166,6 +168,11 @@ pub fn checker(member: MemberId) -> Key {
     key(format!("{CHECKERS_PREFIX}{member}"))
 }
 
+/// One of the keys that order the claims of ids.
+pub fn claims_key(number: u64) -> Key {
+    key(format!("{CLAIMS_PREFIX}{number:03x}"))
+}
+
 pub fn checker_of(key: &Key) -> Option<MemberId> {
     let text = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(CHECKERS_PREFIX)?;
     MemberId::new(u64::from_str_radix(text, 16).ok()?)
@@ -195,6 +202,22 @@ pub fn parse_key(key: &Key) -> Option<ServiceKey<'_>> {
         Some((_, id)) if id.is_empty() || id.contains('/') => None,
         Some((service, id)) => Some(ServiceKey::Instance(ServiceName::new(service).ok()?, id)),
     }
+}
+
+/// The instance at a key. `None` for an invalid id, which may be so long that the keys of its checks would be too long.
+/// Such an instance is shown as malformed and not checked.
+pub fn instance_of(key: &Key) -> Option<InstanceName> {
+    match parse_key(key)? {
+        ServiceKey::Instance(service, id) => InstanceName::new(service.as_str(), id).ok(),
+        ServiceKey::Settings(_) => None,
+    }
+}
+
+/// The service in whose directory a key lies, at any depth.
+pub fn service_above(key: &Key) -> Option<ServiceName> {
+    let below = key.as_bytes().strip_prefix(ROOT.as_bytes())?.strip_prefix(b"/")?;
+    let name = below.get(..below.iter().position(|byte| *byte == b'/')?)?;
+    ServiceName::new(std::str::from_utf8(name).ok()?).ok()
 }
 
 /// Why discovery ignores a key that was probably meant for it.

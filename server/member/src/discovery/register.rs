@@ -14,11 +14,13 @@ use quorate_state::command::{Command, Compare, Delete, Expect, Owner, Span, Targ
 use quorate_state::outcome::{Done, Meta, Rejection, TxnResult};
 use quorate_state::view::LeaseRecord;
 
+use super::check::Check;
 use super::document::Document;
 use super::error::DiscoveryError;
 use super::instance::{Registration, StoredInstance, new_meta};
 use super::maintenance::{self, Record};
 use super::names::InstanceName;
+use super::ttl_keys::TtlKeys;
 use super::{ATTEMPTS_MAX, Services, changing, get, put};
 use crate::{Weight, new_lease_id};
 
@@ -26,6 +28,7 @@ use crate::{Weight, new_lease_id};
 pub(super) struct Found {
     pub stored: Option<StoredInstance>,
     pub maintenance: Option<Record>,
+    pub ttl_keys: TtlKeys,
     /// The lease that the caller claims to have.
     lease: Option<LeaseRecord>,
     pub revision: Revision,
@@ -45,6 +48,7 @@ impl Services {
         asked: &Registration,
         mut held: Option<LeaseId>,
     ) -> Result<v1::RegisterResponse, DiscoveryError> {
+        self.require_version(asked.document.state_version()).await?;
         for _ in 0..ATTEMPTS_MAX {
             let alive = self.keep_alive(held).await? > 0;
             self.call.barrier().await?;
@@ -64,7 +68,9 @@ impl Services {
             let record = found.maintenance.as_ref();
             let mut then = vec![TxnOp::Put(put(asked.name.key(), &document, owner, expect)?)];
             then.extend(maintenance::update_record(&asked.name, document.maintenance.as_ref(), record)?);
-            let txn = Txn { compares: vec![maintenance::unchanged(&asked.name, record)], then, otherwise: Vec::new() };
+            let compares = vec![maintenance::unchanged(&asked.name, record)];
+            let mut txn = Txn { compares, then, otherwise: Vec::new() };
+            found.ttl_keys.follow(found.checks(), &asked.name, &document.checks, &mut txn);
             match self.call.write_if(txn).await {
                 Ok(None) => {}
                 Ok(Some(done)) => {
@@ -135,10 +141,7 @@ impl Services {
         name: &InstanceName,
         compares: Vec<Compare>,
     ) -> Result<(v1::Header, bool), DiscoveryError> {
-        let delete = |span| TxnOp::Delete(Delete::new(span));
-        let (start, end) = name.ttl_span();
-        let then = vec![delete(Span::Key(name.key())), delete(Span::Range { start, end: Some(end) })];
-        let txn = Txn { compares, then, otherwise: Vec::new() };
+        let txn = Txn { compares, then: removal(name).into(), otherwise: Vec::new() };
         let written = self.call.write_unbounded(None, Command::Txn(txn)).await?;
         let deleted = match &written.done {
             Done::Txn(done) => matches!(done.results.first(), Some(TxnResult::Delete(done)) if done.deleted > 0),
@@ -158,18 +161,33 @@ impl Services {
         let read = self.call.read_checked(changing(name), Weight::Light, move |view, _| {
             let (stored, maintenance) = (get(view, &key)?, maintenance::record(view, &reader)?);
             let lease = lease.map(|lease| view.lease(lease)).transpose()?.flatten();
-            Ok(Found { stored, maintenance, lease, revision: view.revision() })
+            let ttl_keys = TtlKeys::read(view, &reader, stored.as_ref())?;
+            Ok(Found { stored, maintenance, ttl_keys, lease, revision: view.revision() })
         });
         Ok(read.await?)
     }
 }
 
+/// Deletes the document of an instance, and then the keys of its TTL checks.
+pub(super) fn removal(name: &InstanceName) -> [TxnOp; 2] {
+    let (start, end) = name.ttl_span();
+    [Span::Key(name.key()), Span::Range { start, end: Some(end) }].map(|span| TxnOp::Delete(Delete::new(span)))
+}
+
 impl Found {
+    /// `None`: there is no document, or it cannot be read.
+    pub fn document(&self) -> Option<&Document> {
+        self.stored.as_ref()?.document.as_ref().ok()
+    }
+
+    pub fn checks(&self) -> &[Check] {
+        self.document().map_or(&[], |document| &document.checks)
+    }
+
     /// Whether the document and the maintenance record agree. They differ after a write by another program or by an
     /// earlier version of Quorate.
-    fn is_recorded(&self) -> bool {
-        let document = self.stored.as_ref().and_then(|stored| stored.document.as_ref().ok());
-        let maintenance = document.and_then(|document| document.maintenance.as_ref());
+    pub fn is_recorded(&self) -> bool {
+        let maintenance = self.document().and_then(|document| document.maintenance.as_ref());
         maintenance == self.maintenance.as_ref().map(Record::maintenance)
     }
 
@@ -193,7 +211,7 @@ fn plan(
     let document = match &found.stored {
         None => asked.document.clone(),
         Some(stored) if stored.meta.lease != held || held.is_some() != asked.ttl_ms.is_some() => {
-            return Err(already_registered(asked, stored));
+            return Err(already_registered(&asked.name, stored));
         }
         Some(stored) => stored.document.as_ref().map_or_else(|_| asked.document.clone(), |old| asked.over(old)),
     };
@@ -222,7 +240,7 @@ fn plan(
     Ok(Some(PlannedWrite { owner, lease, document, renewed }))
 }
 
-fn already_registered(asked: &Registration, stored: &StoredInstance) -> DiscoveryError {
+pub(super) fn already_registered(name: &InstanceName, stored: &StoredInstance) -> DiscoveryError {
     let at = match &stored.document {
         Ok(document) => format!("{}:{}", document.address, document.port),
         Err(reason) => format!("a document that cannot be read ({reason})"),
@@ -233,7 +251,7 @@ fn already_registered(asked: &Registration, stored: &StoredInstance) -> Discover
     };
     let Meta { create_revision, created_ms, .. } = stored.meta;
     let by = format!("{at}, {owner}, since revision {create_revision} (Unix time {created_ms} ms)");
-    DiscoveryError::Exists { name: asked.name.to_string(), by }
+    DiscoveryError::Exists { name: name.to_string(), by }
 }
 
 fn is_race(rejection: &Rejection) -> bool {

@@ -6,68 +6,74 @@
 //! Invariants:
 //! - A document is written only if it changes and nobody has changed it since it was read. It keeps its lease.
 
-use bytes::Bytes;
-use quorate_proto::{LeaseId, Revision, v1};
-use quorate_state::command::{Compare, Expect, Owner, Put, Target, Txn, TxnOp};
+use quorate_base::error::RequestError;
+use quorate_proto::{Revision, v1};
+use quorate_state::command::{Compare, Expect, Owner, Target, Txn, TxnOp};
+use quorate_state::versions;
 
-use super::check::Kind;
-use super::document::{Document, Health, Reported};
+use super::document::{Document, Health, Reported, note};
 use super::error::DiscoveryError;
-use super::instance::StoredInstance;
-use super::maintenance::{self, Record};
 use super::names::InstanceName;
-use super::{ATTEMPTS_MAX, Services, changing, get, put};
-use crate::{Weight, new_lease_id};
+use super::register::Found;
+use super::{ATTEMPTS_MAX, Services, maintenance, put, ttl_keys};
 
-/// An instance before a change.
-struct ReportedInstance {
-    /// In maintenance if a maintenance record exists, whatever the document says.
-    stored: StoredInstance,
-    ttl_checks: Vec<TtlCheck>,
-    record: Option<Record>,
-    revision: Revision,
-}
-
-struct TtlCheck {
-    /// The position in the document.
-    check: usize,
-    ttl_ms: u64,
-    /// The lease of its key. `None`: the check needs a new key.
-    lease: Option<LeaseId>,
-}
+/// The positions of the TTL checks that a change of a document renews.
+type Renewed = Vec<usize>;
 
 impl Services {
-    /// Stores the health that an instance reports. Returns its overall health.
+    /// Stores the health that an instance reports. All its TTL checks pass. Returns its overall health.
     pub async fn report(
         &self,
         name: &InstanceName,
         reported: Reported,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
-        self.rewrite(name, true, Vec::new(), |document| document.reported = reported.clone()).await
+        let report = self.rewrite(name, Vec::new(), |document| {
+            document.reported = reported.clone();
+            let mut renewed = Renewed::new();
+            for (at, check) in document.checks.iter_mut().enumerate().filter(|(_, check)| check.ttl_ms.is_some()) {
+                (check.status, check.note) = (Health::Passing, String::new());
+                renewed.push(at);
+            }
+            if renewed.is_empty() {
+                // Doors admit reports as renewals, at any rate. This one renews nothing, so it counts.
+                self.call.request(None, 0).map_err(RequestError::from)?;
+            }
+            Ok(renewed)
+        });
+        report.await
     }
 
-    /// Changes a document if the compares hold. Returns the overall health of the instance. `is_report`: the instance
-    /// itself has reported, so its TTL checks pass.
+    /// Stores the result of one TTL check, and renews it. Returns the overall health of the instance.
+    pub async fn report_check(
+        &self,
+        name: &InstanceName,
+        check: &str,
+        reported: Reported,
+    ) -> Result<(v1::Header, Health), DiscoveryError> {
+        self.require_version(versions::HOLDS).await?;
+        self.rewrite(name, Vec::new(), |document| set_result(name, document, check, &reported)).await
+    }
+
+    /// Changes a document if the compares hold. Returns the overall health of the instance.
     pub(super) async fn rewrite(
         &self,
         name: &InstanceName,
-        is_report: bool,
         compares: Vec<Compare>,
-        change: impl Fn(&mut Document),
+        change: impl Fn(&mut Document) -> Result<Renewed, DiscoveryError>,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
         // The loop repeats a write that met another one. With compares it cannot know whether they failed instead.
         let attempts = if compares.is_empty() { ATTEMPTS_MAX } else { 1 };
         for _ in 0..attempts {
-            let ReportedInstance { stored, ttl_checks, record, revision } = self.find_instance(name).await?;
+            self.call.barrier().await?;
+            let Found { stored, maintenance: record, ttl_keys, revision, .. } = self.find(name, None).await?;
+            let mut stored = stored.ok_or_else(|| DiscoveryError::NotFound { name: name.to_string() })?;
+            stored.apply_record(record.as_ref());
             let mut document = stored.readable(name)?.clone();
-            change(&mut document);
             let mut puts = Vec::new();
-            for ttl in ttl_checks.into_iter().filter(|_| is_report) {
-                let check = &mut document.checks[ttl.check];
-                (check.status, check.note) = (Health::Passing, String::new());
-                if self.keep_alive(ttl.lease).await? == 0 {
-                    let owner = Owner::Ttl { lease: new_lease_id(), ttl_ms: ttl.ttl_ms };
-                    puts.push(TxnOp::Put(Put::new(name.ttl_key(ttl.check), Bytes::new(), owner)));
+            for at in change(&mut document)? {
+                let Some(ttl_ms) = document.checks.get(at).and_then(|check| check.ttl_ms) else { continue };
+                if self.keep_alive(ttl_keys.lease(at, ttl_ms)).await? == 0 {
+                    puts.push(ttl_keys::start(name, at, ttl_ms));
                 }
             }
             document.settle();
@@ -88,26 +94,25 @@ impl Services {
         }
         Err(DiscoveryError::Contended { name: name.to_string() })
     }
+}
 
-    async fn find_instance(&self, name: &InstanceName) -> Result<ReportedInstance, DiscoveryError> {
-        self.call.barrier().await?;
-        let reader = name.clone();
-        let read = self.call.read_checked(changing(name), Weight::Light, move |view, _| {
-            let Some(mut stored) = get(view, &reader.key())? else { return Ok(None) };
-            let record = maintenance::record(view, &reader)?;
-            stored.apply_record(record.as_ref());
-            let mut ttl_checks = Vec::new();
-            for (check, asked) in stored.document.iter().flat_map(|document| document.checks.iter().enumerate()) {
-                let Some(Kind::Ttl(ttl_ms)) = asked.kind() else { continue };
-                let lease = view.get(&reader.ttl_key(check), None)?.and_then(|kv| kv.meta.lease);
-                let record = lease.map(|lease| view.lease(lease)).transpose()?.flatten();
-                let lease = lease.filter(|_| record.is_some_and(|record| record.ttl_ms == ttl_ms));
-                ttl_checks.push(TtlCheck { check, ttl_ms, lease });
-            }
-            Ok(Some(ReportedInstance { stored, ttl_checks, record, revision: view.revision() }))
-        });
-        read.await?.ok_or_else(|| DiscoveryError::NotFound { name: name.to_string() })
+/// Gives the TTL check with this id the reported result.
+pub(super) fn set_result(
+    name: &InstanceName,
+    document: &mut Document,
+    id: &str,
+    reported: &Reported,
+) -> Result<Renewed, DiscoveryError> {
+    let found = document.checks.iter_mut().enumerate().find(|(_, check)| check.id == id && !id.is_empty());
+    let (at, check) =
+        found.ok_or_else(|| DiscoveryError::NotFound { name: format!("check {:?} of {name}", note(id)) })?;
+    if check.ttl_ms.is_none() {
+        return Err(DiscoveryError::invalid(format!(
+            "the check {id:?} has no TTL; the cluster makes it, and takes no reports for it"
+        )));
     }
+    (check.status, check.note) = (reported.health, reported.note.clone());
+    Ok(vec![at])
 }
 
 /// The document was last written at this revision.

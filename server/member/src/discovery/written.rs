@@ -22,6 +22,10 @@ pub enum Form {
     /// A whole number, up to this.
     Number(u64),
     Decimal,
+    /// `true` or `false`, also in quotes.
+    Flag,
+    /// A field that released versions ignore. A value without a clear meaning is dropped, so the document stays readable.
+    Added(&'static Self),
     /// A list of texts. A single text may stand without the list.
     Texts,
     Pairs,
@@ -89,6 +93,8 @@ impl Form {
         };
         match (self, value) {
             (_, Value::Null) | (Self::Object(..), Value::Bool(false)) => Value::Null,
+            (Self::Added(form), value) => form.read(name, value, &mut Vec::new()),
+            (Self::Flag, value) => flag(&value).map_or_else(|| fault(&value, "true or false"), Value::Bool),
             (Self::Text | Self::Word, Value::String(text)) if text.is_empty() => Value::Null,
             (Self::Text, Value::String(text)) => text.into(),
             (Self::Word, Value::String(text)) => text.trim().to_ascii_lowercase().into(),
@@ -140,6 +146,10 @@ impl Form {
             (Self::Objects(_), value) => fault(&value, "a list of objects"),
         }
     }
+}
+
+fn flag(value: &Value) -> Option<bool> {
+    value.as_bool().or_else(|| value.as_str()?.trim().to_ascii_lowercase().parse().ok())
 }
 
 /// A number, also in quotes.

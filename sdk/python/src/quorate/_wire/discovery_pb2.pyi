@@ -32,37 +32,49 @@ class DeregisterResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., deregistered: bool = ...) -> None: ...
 
 class HealthCheck(_message.Message):
-    __slots__ = ["failures", "grpc", "http", "interval_ms", "note", "passes", "remove_after_ms", "status", "tcp", "timeout_ms", "ttl_ms"]
+    __slots__ = ["failures", "grpc", "grpc_tls", "http", "id", "interval_ms", "name", "note", "notes", "passes", "remove_after_ms", "status", "tcp", "timeout_ms", "tls_server_name", "tls_skip_verify", "ttl_ms"]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     GRPC_FIELD_NUMBER: _ClassVar[int]
+    GRPC_TLS_FIELD_NUMBER: _ClassVar[int]
     HTTP_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    NOTES_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
     PASSES_FIELD_NUMBER: _ClassVar[int]
     REMOVE_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     TCP_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    TLS_SERVER_NAME_FIELD_NUMBER: _ClassVar[int]
+    TLS_SKIP_VERIFY_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     failures: int
     grpc: str
+    grpc_tls: bool
     http: str
+    id: str
     interval_ms: int
+    name: str
     note: str
+    notes: str
     passes: int
     remove_after_ms: int
     status: Health
     tcp: str
     timeout_ms: int
+    tls_server_name: str
+    tls_skip_verify: bool
     ttl_ms: int
-    def __init__(self, http: _Optional[str] = ..., tcp: _Optional[str] = ..., grpc: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., interval_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., passes: _Optional[int] = ..., failures: _Optional[int] = ..., remove_after_ms: _Optional[int] = ..., status: _Optional[_Union[Health, str]] = ..., note: _Optional[str] = ...) -> None: ...
+    def __init__(self, http: _Optional[str] = ..., tcp: _Optional[str] = ..., grpc: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., interval_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., passes: _Optional[int] = ..., failures: _Optional[int] = ..., remove_after_ms: _Optional[int] = ..., status: _Optional[_Union[Health, str]] = ..., note: _Optional[str] = ..., id: _Optional[str] = ..., name: _Optional[str] = ..., notes: _Optional[str] = ..., tls_skip_verify: bool = ..., tls_server_name: _Optional[str] = ..., grpc_tls: bool = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
 
 class Instance(_message.Message):
-    __slots__ = ["absent", "address", "checks", "create_revision", "expired", "health", "health_note", "id", "lease_id", "malformed", "metadata", "mod_revision", "port", "service", "tags", "weight", "zone"]
+    __slots__ = ["absent", "address", "checks", "consul_id", "create_revision", "expired", "health", "health_note", "id", "lease_id", "malformed", "metadata", "mod_revision", "port", "service", "tags", "weight", "zone"]
     class MetadataEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -73,6 +85,7 @@ class Instance(_message.Message):
     ABSENT_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CHECKS_FIELD_NUMBER: _ClassVar[int]
+    CONSUL_ID_FIELD_NUMBER: _ClassVar[int]
     CREATE_REVISION_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +103,7 @@ class Instance(_message.Message):
     absent: bool
     address: str
     checks: _containers.RepeatedCompositeFieldContainer[HealthCheck]
+    consul_id: str
     create_revision: int
     expired: bool
     health: Health
@@ -104,7 +118,7 @@ class Instance(_message.Message):
     tags: _containers.RepeatedScalarFieldContainer[str]
     weight: int
     zone: str
-    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., address: _Optional[str] = ..., port: _Optional[int] = ..., tags: _Optional[_Iterable[str]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., weight: _Optional[int] = ..., zone: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., health_note: _Optional[str] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., malformed: _Optional[str] = ..., expired: bool = ..., absent: bool = ...) -> None: ...
+    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., address: _Optional[str] = ..., port: _Optional[int] = ..., tags: _Optional[_Iterable[str]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., weight: _Optional[int] = ..., zone: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., checks: _Optional[_Iterable[_Union[HealthCheck, _Mapping]]] = ..., health_note: _Optional[str] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., lease_id: _Optional[int] = ..., malformed: _Optional[str] = ..., expired: bool = ..., absent: bool = ..., consul_id: _Optional[str] = ...) -> None: ...
 
 class Leave(_message.Message):
     __slots__ = []
@@ -153,16 +167,18 @@ class RegisterResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., instance: _Optional[_Union[Instance, _Mapping]] = ..., renewed: bool = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReportHealthRequest(_message.Message):
-    __slots__ = ["health", "id", "note", "service"]
+    __slots__ = ["check", "health", "id", "note", "service"]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
+    check: str
     health: Health
     id: str
     note: str
     service: str
-    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., note: _Optional[str] = ...) -> None: ...
+    def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., health: _Optional[_Union[Health, str]] = ..., note: _Optional[str] = ..., check: _Optional[str] = ...) -> None: ...
 
 class ReportHealthResponse(_message.Message):
     __slots__ = ["header", "health"]

@@ -58,7 +58,10 @@ async fn services(call: Call, request: v1::ServicesRequest) -> Result<v1::Servic
 async fn report(call: Call, request: v1::ReportHealthRequest) -> Result<v1::ReportHealthResponse> {
     let name = InstanceName::new(request.service, request.id)?;
     let reported = reported(request.health, request.note)?;
-    let (header, health) = call.services().report(&name, reported).await?;
+    let (header, health) = match request.check.as_str() {
+        "" => call.services().report(&name, reported).await?,
+        check => call.services().report_check(&name, check, reported).await?,
+    };
     Ok(v1::ReportHealthResponse { header: Some(header), health: v1::Health::from(health).into() })
 }
 

@@ -40,7 +40,7 @@ pub enum JobResult {
     /// No report came in time.
     MissingReport,
     /// The document has this result now.
-    Written(Check),
+    Written(Box<Check>),
     /// There was nothing to do, or the job failed.
     Nothing,
 }
@@ -117,11 +117,12 @@ async fn write_result(
     result: Check,
     compares: Vec<Compare>,
 ) -> Result<JobResult, DiscoveryError> {
-    let rewritten = discovery.rewrite(name, false, compares, |document| {
+    let rewritten = discovery.rewrite(name, compares, |document| {
         if let Some(stored) = document.checks.get_mut(*at).filter(|stored| stored.is_same(&result)) {
             stored.clone_from(&result);
         }
+        Ok(Vec::new())
     });
     rewritten.await?;
-    Ok(JobResult::Written(result))
+    Ok(JobResult::Written(Box::new(result)))
 }

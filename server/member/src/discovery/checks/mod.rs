@@ -38,7 +38,7 @@ use super::check::{Check, Kind};
 use super::document::Document;
 use super::faults::{LoggedFaults, fault};
 use super::names::{
-    CHECKERS_PREFIX, InstanceName, ROOT, ServiceKey, TTL_PREFIX, checker_of, parse_key, span_of_prefix, ttl_check_of,
+    CHECKERS_PREFIX, InstanceName, ROOT, TTL_PREFIX, checker_of, instance_of, span_of_prefix, ttl_check_of,
 };
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
 use crate::{StoreView, Weight, scan};
@@ -128,7 +128,7 @@ fn load(view: &StoreView<'_>) -> Result<CheckedInstances, ReadError> {
     let (checked, faulty) = (Vec::new(), Vec::new());
     let mut loaded = CheckedInstances { checked, faulty, members: BTreeSet::new(), revision: view.revision() };
     scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
-        if let Some(name) = instance_at(&kv.key) {
+        if let Some(name) = instance_of(&kv.key) {
             let checked = InstanceChecks::read(&kv.value);
             if !checked.checks.is_empty() {
                 loaded.checked.push((name, checked));
@@ -226,7 +226,7 @@ impl Checker {
                 ChangeKind::Delete { .. } => None,
             };
             self.faults.check(&change.key, document);
-            if let Some(name) = instance_at(&change.key) {
+            if let Some(name) = instance_of(&change.key) {
                 self.set(&name, document.map(InstanceChecks::read).unwrap_or_default());
             }
         }
@@ -313,7 +313,7 @@ impl Checker {
             }
             JobResult::MissingReport => Some(Job::WriteMissingReport),
             JobResult::Written(check) => {
-                tracked.finish_write(check, Instant::now());
+                tracked.finish_write(*check, Instant::now());
                 None
             }
             JobResult::Nothing => None,
@@ -322,14 +322,5 @@ impl Checker {
             let check = tracked.start_write();
             self.jobs.push(job.run(self.discovery.clone(), id, check));
         }
-    }
-}
-
-/// The instance at a key. `None` for an invalid id, which may be so long that the keys of its checks would be too long.
-/// Such an instance is shown as malformed and not checked.
-fn instance_at(key: &Key) -> Option<InstanceName> {
-    match parse_key(key)? {
-        ServiceKey::Instance(service, id) => InstanceName::new(service.as_str(), id).ok(),
-        ServiceKey::Settings(_) => None,
     }
 }

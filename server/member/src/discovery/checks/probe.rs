@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::transport::Endpoint;
@@ -24,7 +25,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::networks::CheckNetworks;
-use super::trust::client_config;
+use super::trust::{client_config, unverified_config};
 use crate::discovery::check::{Check, Kind};
 
 /// The longest head of an answer.
@@ -61,7 +62,11 @@ impl Prober {
             let (host, port) = check.address().ok_or("there is nothing to ask")?;
             let stream = self.networks.connect(&host, port).await?;
             match check.kind() {
-                Some(Kind::Http(url)) => self.http(url, host, stream).await,
+                Some(Kind::Http(url)) => self.http(check, url, host, stream).await,
+                Some(Kind::Grpc { target, service }) if check.grpc_tls => {
+                    let stream = self.secure(check, host, stream, Some(b"h2")).await?;
+                    ask_health(stream, target, service).await
+                }
                 Some(Kind::Grpc { target, service }) => ask_health(stream, target, service).await,
                 _ => Ok(Outcome::Pass),
             }
@@ -72,7 +77,7 @@ impl Prober {
         }
     }
 
-    async fn http(&self, url: &str, host: String, stream: TcpStream) -> Result<Outcome, String> {
+    async fn http(&self, check: &Check, url: &str, host: String, stream: TcpStream) -> Result<Outcome, String> {
         let uri: Uri = url.parse().map_err(|error| format!("the URL is none: {error}"))?;
         let authority = uri.authority().ok_or("the URL names no host")?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -85,14 +90,28 @@ impl Prober {
             .body(Empty::<Bytes>::new())
             .map_err(|error| error.to_string())?;
         let status = if uri.scheme_str() == Some("https") {
-            let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
-            let connector = TlsConnector::from(self.tls().await?);
-            let stream = connector.connect(name, stream).await.map_err(|error| format!("TLS: {error}"))?;
-            get(stream, request).await?
+            get(self.secure(check, host, stream, None).await?, request).await?
         } else {
             get(stream, request).await?
         };
         Ok(judge(status))
+    }
+
+    /// Makes the TLS handshake, with the options of the check. gRPC servers insist on their `protocol` in ALPN.
+    async fn secure(
+        &self,
+        check: &Check,
+        host: String,
+        stream: TcpStream,
+        protocol: Option<&[u8]>,
+    ) -> Result<TlsStream<TcpStream>, String> {
+        let name = if check.tls_server_name.is_empty() { host } else { check.tls_server_name.clone() };
+        let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
+        let mut config = if check.tls_skip_verify { Arc::new(unverified_config()?) } else { self.tls().await? };
+        if let Some(protocol) = protocol {
+            Arc::make_mut(&mut config).alpn_protocols = vec![protocol.to_vec()];
+        }
+        TlsConnector::from(config).connect(name, stream).await.map_err(|error| format!("TLS: {error}"))
     }
 
     /// Trusts the certificates that this machine trusts.
@@ -232,7 +251,8 @@ mod tests {
         assert!(matches!(prober.probe(&nowhere).await, Outcome::Fail(text) if text.contains("127.0.0.1:1")));
     }
 
-    /// A server with a self-signed certificate for `localhost`, which may be that of a certificate authority.
+    /// A server with a self-signed certificate for `localhost`, which may be that of a certificate authority. It offers
+    /// HTTP/2.
     async fn secure(is_ca: rcgen::IsCa) -> (TcpListener, TlsAcceptor, CertificateDer<'static>) {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut wanted = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
@@ -241,8 +261,32 @@ mod tests {
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-        let config = config.with_no_client_auth().with_single_cert(vec![certificate.clone()], key).unwrap();
+        let mut config = config.with_no_client_auth().with_single_cert(vec![certificate.clone()], key).unwrap();
+        config.alpn_protocols = vec![b"h2".to_vec()];
         (listener().await.0, TlsAcceptor::from(Arc::new(config)), certificate)
+    }
+
+    #[tokio::test]
+    async fn a_grpc_check_may_use_tls() {
+        let (listener, acceptor, _) = secure(rcgen::IsCa::NoCa).await;
+        let (plain, behind) = self::listener().await;
+        let server = tonic::transport::Server::builder().add_service(tonic_health::server::health_reporter().1);
+        tokio::spawn(server.serve_with_incoming(tonic::transport::server::TcpIncoming::from(plain)));
+        let grpc = Some(listener.local_addr().unwrap().to_string());
+        // Ends TLS in front of the gRPC server.
+        tokio::spawn(async move {
+            loop {
+                let Ok(mut near) = acceptor.accept(listener.accept().await.unwrap().0).await else { continue };
+                assert_eq!(near.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
+                let mut far = TcpStream::connect(behind).await.unwrap();
+                tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+            }
+        });
+        for (grpc_tls, tls_skip_verify) in [(true, true), (true, false), (false, true)] {
+            let check = Check { grpc: grpc.clone(), grpc_tls, tls_skip_verify, timeout_ms: 30_000, ..Check::default() };
+            let outcome = Prober::new(loopback()).probe(&check).await;
+            assert_eq!(outcome == Outcome::Pass, grpc_tls && tls_skip_verify, "{outcome:?}");
+        }
     }
 
     #[tokio::test]
@@ -259,9 +303,15 @@ mod tests {
             };
             let by_name = http(format!("https://localhost:{}/", address.port()));
             let by_address = http(format!("https://{address}/"));
-            for (trusted, check, passes) in
-                [(&certificate, &by_name, true), (&certificate, &by_address, false), (&another, &by_name, false)]
-            {
+            let renamed = |check: &Check, name: &str| Check { tls_server_name: name.to_owned(), ..check.clone() };
+            for (trusted, check, passes) in [
+                (&certificate, &by_name, true),
+                (&certificate, &by_address, false),
+                (&another, &by_name, false),
+                (&certificate, &renamed(&by_address, "localhost"), true),
+                (&certificate, &renamed(&by_name, "other.example"), false),
+                (&another, &Check { tls_skip_verify: true, ..by_address.clone() }, true),
+            ] {
                 let prober = Prober::new(loopback());
                 let tls = client_config(vec![trusted.clone()]).unwrap();
                 *prober.tls.lock() = Some((Instant::now(), Arc::new(tls)));

@@ -5,13 +5,14 @@
 //!
 //! Invariants:
 //! - Such a certificate must be byte for byte a trusted one, must be valid now, and must have the requested name.
+//! - A check that skips the verification accepts any certificate. The server must still have its key.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
@@ -20,8 +21,10 @@ use tokio_rustls::rustls::{
 
 #[derive(Debug)]
 struct CheckTrust {
-    chains: Arc<WebPkiServerVerifier>,
+    /// `None`: any certificate is accepted.
+    chains: Option<Arc<WebPkiServerVerifier>>,
     trusted: HashSet<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// Trusts these certificates and those that they signed.
@@ -29,9 +32,22 @@ pub fn client_config(certificates: Vec<CertificateDer<'static>>) -> Result<Clien
     let provider = Arc::new(ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates.iter().cloned());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let chains = chains.map_err(|error| format!("TLS: the certificates that this machine trusts: {error}"))?;
-    let trust = CheckTrust { chains, trusted: certificates.into_iter().collect() };
+    config(Some(chains), certificates.into_iter().collect())
+}
+
+/// Accepts any certificate.
+pub fn unverified_config() -> Result<ClientConfig, String> {
+    config(None, HashSet::new())
+}
+
+fn config(
+    chains: Option<Arc<WebPkiServerVerifier>>,
+    trusted: HashSet<CertificateDer<'static>>,
+) -> Result<ClientConfig, String> {
+    let provider = Arc::new(ring::default_provider());
+    let trust = CheckTrust { chains, trusted, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?.dangerous();
     Ok(builder.with_custom_certificate_verifier(Arc::new(trust)).with_no_client_auth())
@@ -52,7 +68,8 @@ impl ServerCertVerifier for CheckTrust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.chains.verify_server_cert(server, others, name, ocsp, now) {
+        let Some(chains) = &self.chains else { return Ok(ServerCertVerified::assertion()) };
+        match chains.verify_server_cert(server, others, name, ocsp, now) {
             Err(error) if may_sign(&error) && self.trusted.contains(server) => {
                 verify_server_name(&ParsedCertificate::try_from(server)?, name)?;
                 Ok(ServerCertVerified::assertion())
@@ -67,7 +84,7 @@ impl ServerCertVerifier for CheckTrust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -76,10 +93,10 @@ impl ServerCertVerifier for CheckTrust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }

@@ -46,6 +46,9 @@ fn documents_of_instances() {
                 assert_eq!(port.len() <= 1, authority.port_u16().is_none(), "{url}");
             }
         }
+        if let Some(name) = document.consul.as_ref().and_then(|origin| origin.instance_name().ok()) {
+            assert_eq!(names::instance_of(&name.key()), Some(name));
+        }
         let written = document.write().unwrap();
         assert_eq!(Document::read(&written).as_ref(), Ok(&document));
         let mut settled = document;

@@ -33,6 +33,63 @@ fn the_bytes_of_a_document_do_not_change() {
     );
 }
 
+/// The example of docs/formats.md with the fields of state version 6.
+const GOLDEN_OF_CONSUL: &str = concat!(
+    r#"{"address":"10.0.0.5","port":8443,"weight":1,"health":"passing","checks":[{"id":"service:pg/p1","name":"API","#,
+    r#""notes":"Asks the database","grpc":"10.0.0.5:8443","tls_skip_verify":true,"tls_server_name":"pg.internal","#,
+    r#""grpc_tls":true,"interval_ms":10000,"timeout_ms":5000,"passes":1,"failures":1,"remove_after_ms":0,"#,
+    r#""status":"passing"}],"consul":{"name":"PG","id":"pg/p1","#,
+    r#""tagged_addresses":{"wan":{"address":"pg.example","port":443}},"warning_weight":1,"enable_tag_override":true}}"#
+);
+
+#[test]
+fn the_bytes_and_the_key_of_an_instance_of_consul_do_not_change() {
+    let document = read(GOLDEN_OF_CONSUL);
+    assert_eq!(String::from_utf8(document.write().unwrap()).unwrap(), GOLDEN_OF_CONSUL);
+    assert_eq!((read(GOLDEN).state_version(), document.state_version()), (1, 6));
+    let origin = document.consul.unwrap();
+    let key =
+        |id: &str| ConsulOrigin { id: id.to_owned(), ..origin.clone() }.instance_name().unwrap().key().to_string();
+    assert_eq!(key("pg/p1"), "/services/pg/pg-p1-966dd25e4a935b64");
+    assert_eq!(key("Pg-1.eu"), "/services/pg/Pg-1.eu");
+    let odd = ["pg:p1", "pg/p1", ".", "..", "ü", &"a".repeat(300), &"a".repeat(301)].map(key);
+    assert_eq!(odd.iter().collect::<BTreeSet<_>>().len(), odd.len());
+    assert!(odd.iter().all(|key| key.len() <= "/services/pg/".len() + 63), "each id fits a DNS label: {odd:?}");
+}
+
+#[test]
+fn an_older_document_that_uses_the_new_names_for_something_else_stays_readable() {
+    for other in
+        [r#""yes""#, "null", "{}", r#"["a","b"]"#, r#"{"name":"a","id":7}"#, r#"{"dc":"x","id":"b","name":"a"}"#]
+    {
+        let document = read(&format!(r#"{{"address":"h","port":1,"consul":{other}}}"#));
+        let written: Value = serde_json::from_slice(&document.write().unwrap()).unwrap();
+        assert_eq!((document.consul, &written["consul"]), (None, &serde_json::from_str(other).unwrap()));
+    }
+    let long = "n".repeat(2_000);
+    let checks = serde_json::json!([
+        {"tcp": "h:1", "id": 1, "name": {"en": "a"}, "notes": long, "tls_skip_verify": "perhaps", "GrpcTls": "TRUE"},
+        {"tcp": "h:2", "id": "1", "tls_server_name": "a b"},
+        {"tcp": "h:3", "id": long},
+    ]);
+    let checks = read(&format!(r#"{{"address":"h","port":1,"checks":{checks}}}"#)).checks;
+    assert_eq!(checks.iter().map(|check| check.id.as_str()).collect::<Vec<_>>(), ["1", "", ""]);
+    assert_eq!((checks[0].notes.len(), checks[0].tls_skip_verify, checks[0].grpc_tls), (1_024, false, true));
+    assert!(checks[0].name.is_empty() && checks[1].tls_server_name.is_empty());
+}
+
+#[test]
+fn tags_are_bounded_and_large_ones_need_state_version_6() {
+    let tagged = |count: usize, bytes: usize| {
+        let tags = (0..count).map(|tag| format!("{tag:0bytes$}")).collect();
+        let document = Document { tags, ..Document::new("h".to_owned(), 1) };
+        document.check().and_then(|()| document.write()).map(|_| document.state_version()).ok()
+    };
+    assert_eq!([tagged(64, 253), tagged(65, 3), tagged(1, 254)], [Some(1), Some(6), Some(6)]);
+    assert_eq!([tagged(256, 3), tagged(60, 4_096)], [Some(6); 2]);
+    assert_eq!([tagged(257, 3), tagged(1, 4_097), tagged(65, 4_096)], [None; 3]);
+}
+
 #[test]
 fn a_document_of_spring_cloud_is_a_healthy_instance() {
     let document = read(concat!(

@@ -1,0 +1,272 @@
+//! The catalog: all instances, parsed and in memory. Clients of Consul's API ask for all services every few seconds.
+//!
+//! The first read makes the member load it, so a member without such clients has none. One watch keeps it current. It
+//! is loaded again if this watch has missed changes, after a compaction or a snapshot install.
+//!
+//! Invariants:
+//! - A read waits until the catalog has all revisions that the member had applied when the read began.
+//! - An answer and its index belong to one revision. An answer without instances comes from the store, because only the
+//!   store knows when the last one left.
+//! - Rights are checked after the instances were taken. So a read never shows what was written after a right ended.
+
+mod contents;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use quorate_base::runtime::latest;
+use quorate_proto::Revision;
+use quorate_state::command::Span;
+use tokio::time::{sleep, timeout_at};
+
+use super::Services;
+use super::error::DiscoveryError;
+use super::names::{MAINTENANCE_PREFIX, ROOT, ServiceName, span_of_prefix};
+use super::resolve::Reader;
+use crate::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
+use crate::{Freshness, Weight, any_user};
+use contents::CatalogContents;
+pub(super) use contents::ConsulId;
+pub use contents::{ListedInstance, ListedService};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const TAG: u64 = 1;
+
+#[derive(Default)]
+pub struct Catalog {
+    contents: RwLock<CatalogContents>,
+    /// The newest revision that a read waits for. `None`: there was no read yet.
+    wanted: latest::Sender<Option<Revision>>,
+    /// The revision of the contents. `None`: they are not loaded yet.
+    reached: latest::Sender<Option<Revision>>,
+}
+
+#[derive(Debug)]
+pub struct ServiceListing {
+    /// In order of their names. Each has an instance.
+    pub services: Vec<Arc<ListedService>>,
+    /// It rises whenever these services change, and is equal at all members.
+    pub index: Revision,
+    pub revision: Revision,
+}
+
+#[derive(Debug)]
+pub struct FoundInstance {
+    pub instance: Option<Arc<ListedInstance>>,
+    /// The index of its service. Without an instance, that of all services.
+    pub index: Revision,
+    pub revision: Revision,
+}
+
+impl ServiceListing {
+    pub fn instances(&self) -> impl Iterator<Item = &Arc<ListedInstance>> {
+        self.services.iter().flat_map(|service| service.instances())
+    }
+
+    fn of_all(contents: &CatalogContents) -> Self {
+        Self {
+            services: contents.services.values().cloned().collect(),
+            index: contents.index,
+            revision: contents.revision,
+        }
+    }
+
+    fn of_one(contents: &CatalogContents, name: &ServiceName) -> Option<Self> {
+        let service = contents.services.get(name)?;
+        Some(Self { services: vec![Arc::clone(service)], index: service.index, revision: contents.revision })
+    }
+}
+
+/// The keys that the listing of a service depends on. `None`: of all services.
+pub fn listing_scope(service: Option<&str>) -> Scope {
+    let below = match service.map(service_name) {
+        None => String::new(),
+        Some(Some(service)) => format!("{service}/"),
+        // No service can have this name, so the listing never changes.
+        Some(None) => "?/".to_owned(),
+    };
+    let range = |prefix: String| {
+        let (start, end) = span_of_prefix(&prefix);
+        Scope::Range { start, end: Some(end) }
+    };
+    Scope::AnyOf(vec![range(format!("{ROOT}/{below}")), range(format!("{MAINTENANCE_PREFIX}{below}"))])
+}
+
+fn service_name(name: &str) -> Option<ServiceName> {
+    ServiceName::new(name.to_ascii_lowercase()).ok()
+}
+
+impl Services {
+    /// All services that the caller may read.
+    pub async fn list_all(&self, fresh: Freshness) -> Result<ServiceListing, DiscoveryError> {
+        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
+        self.call.reads(|names| names.add(&Span::below(ROOT.as_bytes())));
+        let mut listing = self.read_catalog(fresh, ServiceListing::of_all).await?;
+        if listing.services.is_empty() {
+            listing = self.list_from_store(None).await?;
+        }
+        let (reader, services) = (Reader::of(&self.call), std::mem::take(&mut listing.services));
+        let readable = self.call.read_checked(any_user, Weight::Light, move |view, _| {
+            let mut readable = Vec::with_capacity(services.len());
+            for service in &services {
+                if reader.may_see(view, service.name())?.is_ok() {
+                    readable.push(Arc::clone(service));
+                }
+            }
+            Ok(readable)
+        });
+        Ok(ServiceListing { services: readable.await?, ..listing })
+    }
+
+    /// One service, whatever the case of its name. Refused if the caller may not read it.
+    pub async fn list_service(&self, name: &str, fresh: Freshness) -> Result<ServiceListing, DiscoveryError> {
+        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
+        let Some(name) = service_name(name) else {
+            let revision = self.call.read_if(fresh, any_user, Weight::Light, |view, _| Ok(view.revision())).await?;
+            return Ok(ServiceListing { services: Vec::new(), index: Revision(1), revision });
+        };
+        self.call.reads(|names| names.add(&name.instances()));
+        let listing = match self.read_catalog(fresh, |contents| ServiceListing::of_one(contents, &name)).await? {
+            Some(listing) => listing,
+            None => self.list_from_store(Some(name.clone())).await?,
+        };
+        self.check_reader(&Reader::of(&self.call), &name).await?;
+        Ok(listing)
+    }
+
+    /// The instance with an id of Consul's API, if the caller may read it.
+    pub async fn find_consul(&self, id: &str, fresh: Freshness) -> Result<FoundInstance, DiscoveryError> {
+        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
+        let found = self.read_catalog(fresh, |contents| {
+            let holders = contents.holders(ConsulId::Instance(id));
+            let service = holders.first().and_then(|holder| contents.services.get(&holder.name.service));
+            // With several holders, the answer may depend on any service.
+            let index = service.filter(|_| holders.len() == 1).map(|service| service.index);
+            (holders, index, contents.index, contents.revision)
+        });
+        let (holders, index, index_of_all, revision) = found.await?;
+        let instance = self.first_readable(holders).await?;
+        if let Some(instance) = &instance {
+            self.call.reads(|names| names.add(&Span::Key(instance.name.key())));
+        }
+        Ok(FoundInstance { index: index.filter(|_| instance.is_some()).unwrap_or(index_of_all), instance, revision })
+    }
+
+    /// The instances that have an id, whatever the caller may read, and the revision of this answer.
+    pub(super) async fn holders(
+        &self,
+        id: ConsulId<'_>,
+        fresh: Freshness,
+    ) -> Result<(Vec<Arc<ListedInstance>>, Revision), DiscoveryError> {
+        self.read_catalog(fresh, |contents| (contents.holders(id), contents.revision)).await
+    }
+
+    pub(super) async fn first_readable(
+        &self,
+        instances: Vec<Arc<ListedInstance>>,
+    ) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
+        let read = self.call.read_checked(any_user, Weight::Light, move |view, who| {
+            for instance in &instances {
+                if view.may_read(who, &Span::Key(instance.name.key()))?.is_ok() {
+                    return Ok(Some(Arc::clone(instance)));
+                }
+            }
+            Ok(None)
+        });
+        Ok(read.await?)
+    }
+
+    async fn list_from_store(&self, only: Option<ServiceName>) -> Result<ServiceListing, DiscoveryError> {
+        let load = self.call.read_unchecked(Weight::Heavy, move |view| CatalogContents::load(view, only.as_ref()));
+        Ok(ServiceListing::of_all(&load.await?))
+    }
+
+    async fn read_catalog<T>(
+        &self,
+        fresh: Freshness,
+        read: impl FnOnce(&CatalogContents) -> T,
+    ) -> Result<T, DiscoveryError> {
+        self.call.wait_until_fresh(fresh).await?;
+        let (catalog, revision) = (&self.shared().catalog, Some(self.call.member.revision()));
+        if *catalog.reached.borrow() < revision {
+            let mut reached = catalog.reached.subscribe();
+            catalog.wanted.send_if_modified(|wanted| raise(wanted, revision));
+            let has_it = async { reached.wait_for(|reached| *reached >= revision).await.is_ok() };
+            if timeout_at(self.call.deadline(), has_it).await != Ok(true) {
+                let reason = "this member is still reading the instances; try again, or at another member";
+                return Err(DiscoveryError::Unavailable(reason.to_owned()));
+            }
+        }
+        Ok(read(&catalog.contents.read()))
+    }
+}
+
+/// Returns whether the revision has risen.
+fn raise(revision: &mut Option<Revision>, to: Option<Revision>) -> bool {
+    let rises = to > *revision;
+    *revision = to.max(*revision);
+    rises
+}
+
+/// Keeps the catalog current from its first read on. Never completes.
+pub async fn run(discovery: Services) -> Result<(), Infallible> {
+    let catalog = &discovery.shared().catalog;
+    let mut wanted = catalog.wanted.subscribe();
+    // The sender lives in the catalog, so the channel stays open.
+    let _ = wanted.wait_for(Option::is_some).await.is_ok();
+    loop {
+        match discovery.call.read_unchecked(Weight::Heavy, |view| CatalogContents::load(view, None)).await {
+            Ok(loaded) => {
+                let over = follow(&discovery, loaded, &mut wanted).await;
+                tracing::debug!(?over, "the watch of the catalog ended, and the catalog is loaded again");
+                if matches!(over, WatchOver::Compacted { .. }) {
+                    continue;
+                }
+            }
+            Err(error) => tracing::warn!(%error, "the instances cannot be read for the catalog"),
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Publishes the loaded contents, and applies all later changes until the watch ends.
+async fn follow(
+    discovery: &Services,
+    loaded: CatalogContents,
+    wanted: &mut latest::Receiver<Option<Revision>>,
+) -> WatchOver {
+    let catalog = &discovery.shared().catalog;
+    let mut revision = loaded.revision;
+    // The old contents are freed outside the lock.
+    let old = std::mem::replace(&mut *catalog.contents.write(), loaded);
+    drop(old);
+    let mut session = discovery.call.session(OnContactLoss::Wait).internal();
+    session.create(TAG, WatchSpec::new(listing_scope(None), Some(revision.next())));
+    loop {
+        catalog.reached.send_if_modified(|reached| raise(reached, Some(revision)));
+        // Most revisions change no instance. Only a mark shows that the watch has passed them.
+        if *wanted.borrow_and_update() > Some(revision) {
+            session.ask_marks();
+        }
+        let notice = tokio::select! {
+            biased;
+            notice = session.next() => notice,
+            _ = wanted.changed() => continue,
+        };
+        let mut contents = catalog.contents.write();
+        match notice {
+            WatchNotice::Events { items, .. } => {
+                for matched in &items {
+                    revision = matched.item.revision;
+                    matched.matching().for_each(|change| contents.apply(revision, change));
+                }
+            }
+            WatchNotice::Mark { revision: marked, .. } => revision = revision.max(marked),
+            WatchNotice::Ended { over, .. } => return over,
+            WatchNotice::Created { .. } | WatchNotice::SessionMark { .. } => {}
+        }
+        contents.revision = revision;
+    }
+}

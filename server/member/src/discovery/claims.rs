@@ -1,0 +1,68 @@
+//! Keeps the ids of Consul's API unique in the cluster, although they are not part of one key.
+//!
+//! A writer looks an id up in the catalog, and finds it free at some revision. Its transaction then compares that the
+//! id's key `quorate.claims/<hash>` is not newer, and puts this key. So of two writers that take one id, only the first
+//! succeeds, and the second looks again. The keys have no value and are never deleted. The documents alone say which
+//! instance has an id.
+//!
+//! Invariants:
+//! - Clients have no right on these keys, so the member sends the transaction as the cluster. It first checks the rights
+//!   of the caller on all other parts, behind a read barrier. The audit log and the limits name the caller.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_base::error::RequestError;
+use quorate_proto::Revision;
+use quorate_state::command::{Command, Compare, Owner, Put, Relation, Target, Txn, TxnOp};
+use quorate_state::outcome::Done;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Services;
+use super::names::claims_key;
+use crate::access::meter::PendingWrite;
+use crate::{Weight, unexpected};
+
+/// The number of keys. Ids that share a key only cause a second attempt. All members must agree on this number.
+const KEYS: u64 = 1_024;
+
+/// The ids that a transaction takes.
+pub struct Claims<'a> {
+    pub ids: Vec<&'a str>,
+    /// No instance had them at this revision.
+    pub free_at: Revision,
+}
+
+impl Services {
+    /// Submits a transaction, unless another one may have taken its ids. False: a compare did not hold. Call it behind a
+    /// read barrier.
+    pub(super) async fn write_claiming(&self, mut txn: Txn, claims: Claims<'_>) -> Result<bool, RequestError> {
+        if claims.ids.is_empty() {
+            return succeeded(&self.call.write_decided(Command::Txn(txn)).await?.done);
+        }
+        let (call, asked) = (&self.call, Command::Txn(txn.clone()));
+        let pending = PendingWrite::begin(call.meter(), call.who(), &asked)?;
+        call.member.authenticator.rehearse(call, &[], Some(&asked));
+        let numbers: BTreeSet<u64> = claims.ids.iter().map(|id| xxh3_64(id.as_bytes()) % KEYS).collect();
+        for key in numbers.into_iter().map(claims_key) {
+            let newer = Compare::equal(key.clone(), Target::ModRevision(claims.free_at.next()));
+            txn.compares.push(Compare { relation: Relation::Less, ..newer });
+            txn.then.push(TxnOp::Put(Put::new(key, Bytes::new(), Owner::None)));
+        }
+        let write = async {
+            call.read_checked(move |view, who| view.may_send(who, &asked), Weight::Light, |_, _| Ok(())).await?;
+            let _timed = call.timed(|metrics| &metrics.write_seconds);
+            call.member.own_call().until(call.deadline()).write_decided(Command::Txn(txn)).await
+        };
+        let written = write.await;
+        pending.end(written.as_ref().map(|written| (written.header.revision, &written.done)));
+        succeeded(&written?.done)
+    }
+}
+
+fn succeeded(done: &Done) -> Result<bool, RequestError> {
+    match done {
+        Done::Txn(done) => Ok(done.succeeded),
+        done => Err(unexpected(done)),
+    }
+}

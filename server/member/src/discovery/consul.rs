@@ -1,0 +1,291 @@
+//! Writes of Consul's API. They name an instance or a check by an id that is unique in the cluster.
+//!
+//! A write finds the instance in the catalog, reads it from the store, and changes it in one transaction. That compares
+//! all that was read, and claims the ids that are new ([`claims`](super::claims)).
+//!
+//! Invariants:
+//! - Only instances with the field `consul` are found. An instance that the caller may not read is unknown to it.
+//! - A write that changes nothing writes nothing.
+//! - An instance with a lease is never replaced.
+
+use quorate_proto::Revision;
+use quorate_state::command::{Expect, Owner, Txn, TxnOp};
+use quorate_state::versions;
+
+use super::catalog::ConsulId;
+use super::check::Check;
+use super::claims::Claims;
+use super::document::{Document, Health, Maintenance, Reported, note};
+use super::error::DiscoveryError;
+use super::names::InstanceName;
+use super::register::{Found, already_registered, removal};
+use super::report::{set_result, unchanged_since};
+use super::{ATTEMPTS_MAX, Services, maintenance, put};
+use crate::Freshness;
+
+/// The keys of an instance, as the store has them.
+struct ReadInstance {
+    name: InstanceName,
+    found: Found,
+}
+
+/// A document that replaces an instance.
+struct Replacement<'a> {
+    /// `None`: the id is new.
+    old: Option<&'a ReadInstance>,
+    /// The keys of the new document. They differ from the old ones if the id moves to another service.
+    at: &'a ReadInstance,
+    /// The old checks that the document continues.
+    earlier: &'a [Check],
+    document: Document,
+    /// The catalog was asked for the id at this revision.
+    looked_at: Revision,
+}
+
+impl Services {
+    /// Registers a permanent instance whose document has the field `consul`. Its earlier checks stay, unless
+    /// `replace_checks` is set. A check with a known id keeps its result.
+    pub async fn register_consul(&self, mut asked: Document, replace_checks: bool) -> Result<(), DiscoveryError> {
+        let origin = asked.consul.clone().ok_or_else(|| DiscoveryError::invalid("the field consul is missing"))?;
+        asked.checks.iter_mut().try_for_each(prepare)?;
+        asked.check().map_err(DiscoveryError::Invalid)?;
+        let (name, id) = (origin.instance_name()?, ConsulId::Instance(&origin.id));
+        self.require_version(versions::HOLDS).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let (holders, looked_at) = self.holders(id, Freshness::LINEARIZABLE).await?;
+            let at = self.read_instance(name.clone()).await?;
+            let elsewhere = match holders.first().filter(|_| !at.has(id)) {
+                Some(holder) => Some(self.read_instance(holder.name.clone()).await?),
+                None => None,
+            };
+            if elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.has(id)) {
+                continue;
+            }
+            for replaced in [&at].into_iter().chain(&elsewhere) {
+                replaced.check_replaceable(&asked, id)?;
+            }
+            let old = elsewhere.as_ref().or(at.has(id).then_some(&at));
+            // The checks of another host say nothing about this one.
+            let before = old.and_then(|old| old.found.document()).filter(|before| before.address == asked.address);
+            let earlier = before.map_or(&[][..], |before| &before.checks);
+            let document = Document {
+                checks: merged(earlier, &asked.checks, replace_checks),
+                reported: before.map(|before| before.reported.clone()).unwrap_or_default(),
+                maintenance: old.and_then(ReadInstance::maintenance),
+                ..asked.clone()
+            };
+            if self.replace(Replacement { old, at: &at, earlier, document, looked_at }).await? {
+                return Ok(());
+            }
+        }
+        Err(id.contended())
+    }
+
+    /// Removes an instance, and ends its maintenance.
+    pub async fn deregister_consul(&self, id: &str) -> Result<(), DiscoveryError> {
+        let id = ConsulId::Instance(id);
+        for _ in 0..ATTEMPTS_MAX {
+            let Some((old, free_at)) = self.read_holder(id).await? else { continue };
+            let mut txn = Txn::default();
+            old.remove_in(&mut txn)?;
+            if self.write_claiming(txn, Claims { ids: Vec::new(), free_at }).await? {
+                return Ok(());
+            }
+        }
+        Err(id.contended())
+    }
+
+    /// Starts the maintenance of an instance. `None` ends it. As in Consul, a second start keeps the first reason.
+    pub async fn maintain_consul(&self, id: &str, reason: Option<&str>) -> Result<(), DiscoveryError> {
+        let maintain = |document: &mut Document| {
+            let running = document.maintenance.take();
+            document.maintenance = reason.map(|reason| running.unwrap_or_else(|| Maintenance { note: note(reason) }));
+        };
+        self.edit(ConsulId::Instance(id), maintain).await
+    }
+
+    /// Adds a check to an instance, or replaces the one with this id.
+    pub async fn add_consul_check(&self, service_id: &str, mut check: Check) -> Result<(), DiscoveryError> {
+        prepare(&mut check)?;
+        let added = [check];
+        let add = |document: &mut Document| document.checks = merged(&document.checks, &added, false);
+        self.edit(ConsulId::Instance(service_id), add).await
+    }
+
+    pub async fn remove_consul_check(&self, check_id: &str) -> Result<(), DiscoveryError> {
+        self.edit(ConsulId::Check(check_id), |document| document.checks.retain(|check| check.id != check_id)).await
+    }
+
+    /// Stores the result of a TTL check, and renews it.
+    pub async fn report_consul(&self, check_id: &str, status: Health, output: &str) -> Result<(), DiscoveryError> {
+        if status == Health::Maintenance {
+            return Err(DiscoveryError::invalid("a check says passing, warning or critical"));
+        }
+        self.require_version(versions::HOLDS).await?;
+        let (id, reported) = (ConsulId::Check(check_id), Reported { health: status, note: note(output) });
+        for attempt in 0..ATTEMPTS_MAX {
+            // The rewrite has a read barrier, and notices a stale answer. So the first look needs none.
+            let name = match self.visible_holder(id, Freshness::linearizable_if(attempt > 0)).await {
+                Err(DiscoveryError::NotFound { .. }) if attempt == 0 => continue,
+                found => found?.0,
+            };
+            let report = |document: &mut Document| {
+                if !id.is_in(document) {
+                    return Err(id.unknown());
+                }
+                set_result(&name, document, check_id, &reported)
+            };
+            match self.rewrite(&name, Vec::new(), report).await {
+                Err(DiscoveryError::NotFound { .. } | DiscoveryError::Malformed { .. }) => {}
+                Err(error) if attempt == 0 && error.is_refusal() => {}
+                done => return done.map(drop),
+            }
+        }
+        Err(id.contended())
+    }
+
+    /// Changes the instance that has an id.
+    async fn edit(&self, id: ConsulId<'_>, change: impl Fn(&mut Document)) -> Result<(), DiscoveryError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let Some((old, looked_at)) = self.read_holder(id).await? else { continue };
+            let Some(before) = old.found.document() else { continue };
+            let mut document = Document { maintenance: old.maintenance(), ..before.clone() };
+            change(&mut document);
+            let replacement = Replacement { old: Some(&old), at: &old, earlier: &before.checks, document, looked_at };
+            if self.replace(replacement).await? {
+                return Ok(());
+            }
+        }
+        Err(id.contended())
+    }
+
+    /// False: another write came first.
+    async fn replace(&self, replacement: Replacement<'_>) -> Result<bool, DiscoveryError> {
+        let Replacement { old, at, earlier, mut document, looked_at } = replacement;
+        let moved = old.filter(|old| old.name != at.name);
+        if (old.is_none() || moved.is_some()) && document.maintenance.is_none() {
+            // Maintenance outlasts a deregistration through the native API.
+            document.maintenance = at.maintenance();
+        }
+        document.settle();
+        document.check().map_err(DiscoveryError::Invalid)?;
+        if moved.is_none() && at.found.document() == Some(&document) && at.found.is_recorded() {
+            return Ok(true);
+        }
+        let mut txn = Txn::default();
+        at.compare_in(&mut txn);
+        txn.then.push(TxnOp::Put(put(at.name.key(), &document, Owner::Keep, Expect::Anything)?));
+        let record = at.found.maintenance.as_ref();
+        txn.then.extend(maintenance::update_record(&at.name, document.maintenance.as_ref(), record)?);
+        moved.map(|moved| moved.remove_in(&mut txn)).transpose()?;
+        old.unwrap_or(at).found.ttl_keys.follow(earlier, &at.name, &document.checks, &mut txn);
+
+        let is_new = |id: &&str| old.is_none_or(|old| !old.has(ConsulId::Check(id)));
+        let mut ids: Vec<&str> = document.check_ids().filter(is_new).collect();
+        for id in &ids {
+            self.check_free(id, old.unwrap_or(at)).await?;
+        }
+        ids.extend(document.consul.as_ref().filter(|_| old.is_none()).map(|origin| origin.id.as_str()));
+        Ok(self.write_claiming(txn, Claims { ids, free_at: looked_at }).await?)
+    }
+
+    /// Refuses the id of a check if another instance has it.
+    async fn check_free(&self, check_id: &str, own: &ReadInstance) -> Result<(), DiscoveryError> {
+        let id = ConsulId::Check(check_id);
+        let (mut holders, _) = self.holders(id, Freshness::LOCAL).await?;
+        let own_id = own.found.document().and_then(|document| document.consul.as_ref()).map(|origin| &origin.id);
+        holders.retain(|holder| holder.name != own.name && own_id.is_none_or(|own_id| holder.shown_id() != own_id));
+        if holders.is_empty() {
+            return Ok(());
+        }
+        let by = self.first_readable(holders).await?.map_or_else(
+            || "an instance that you may not read".to_owned(),
+            |holder| format!("{} at {}:{}", holder.name, holder.document.address, holder.document.port),
+        );
+        Err(DiscoveryError::Exists { name: id.to_string(), by })
+    }
+
+    /// The instance that has an id, and the revision at which the catalog said so.
+    async fn visible_holder(
+        &self,
+        id: ConsulId<'_>,
+        fresh: Freshness,
+    ) -> Result<(InstanceName, Revision), DiscoveryError> {
+        let (holders, revision) = self.holders(id, fresh).await?;
+        let holder = self.first_readable(holders).await?.ok_or_else(|| id.unknown())?;
+        Ok((holder.name.clone(), revision))
+    }
+
+    /// Reads the instance that has an id from the store. `None`: it has lost the id just now.
+    async fn read_holder(&self, id: ConsulId<'_>) -> Result<Option<(ReadInstance, Revision)>, DiscoveryError> {
+        self.require_version(versions::HOLDS).await?;
+        let (name, revision) = self.visible_holder(id, Freshness::LINEARIZABLE).await?;
+        let holder = self.read_instance(name).await?;
+        Ok(holder.has(id).then_some((holder, revision)))
+    }
+
+    async fn read_instance(&self, name: InstanceName) -> Result<ReadInstance, DiscoveryError> {
+        Ok(ReadInstance { found: self.find(&name, None).await?, name })
+    }
+}
+
+impl ReadInstance {
+    fn has(&self, id: ConsulId<'_>) -> bool {
+        self.found.document().is_some_and(|document| id.is_in(document))
+    }
+
+    fn maintenance(&self) -> Option<Maintenance> {
+        let recorded = self.found.maintenance.as_ref().map(maintenance::Record::maintenance);
+        recorded.or_else(|| self.found.document()?.maintenance.as_ref()).cloned()
+    }
+
+    /// Two hosts may use one id by mistake. The second must not push out the first while that is known to work.
+    fn check_replaceable(&self, asked: &Document, id: ConsulId<'_>) -> Result<(), DiscoveryError> {
+        let Some(stored) = &self.found.stored else { return Ok(()) };
+        let old = stored.readable(&self.name)?;
+        if stored.meta.lease.is_some() || old.consul.is_some() && !id.is_in(old) {
+            return Err(already_registered(&self.name, stored));
+        }
+        let is_working = !old.checks.is_empty() && old.checks.iter().all(|check| check.status != Health::Critical);
+        if is_working && old.address != asked.address {
+            let by = format!(
+                "{}:{} has it and passes its checks, so {}:{} cannot replace it",
+                old.address, old.port, asked.address, asked.port
+            );
+            return Err(DiscoveryError::Exists { name: id.to_string(), by });
+        }
+        Ok(())
+    }
+
+    /// Adds the compares that the document and the maintenance record are as they were read.
+    fn compare_in(&self, txn: &mut Txn) {
+        let revision = self.found.stored.as_ref().map_or(Revision::ZERO, |stored| stored.meta.mod_revision);
+        let record = self.found.maintenance.as_ref();
+        txn.compares.extend([unchanged_since(&self.name, revision), maintenance::unchanged(&self.name, record)]);
+    }
+
+    fn remove_in(&self, txn: &mut Txn) -> Result<(), DiscoveryError> {
+        self.compare_in(txn);
+        txn.then.extend(removal(&self.name));
+        txn.then.extend(maintenance::update_record(&self.name, None, self.found.maintenance.as_ref())?);
+        Ok(())
+    }
+}
+
+fn prepare(check: &mut Check) -> Result<(), DiscoveryError> {
+    if check.id.is_empty() {
+        return Err(DiscoveryError::invalid("a check needs an id"));
+    }
+    check.clamp();
+    check.check().map_err(DiscoveryError::Invalid)
+}
+
+/// The checks after a registration. Earlier ones keep their order, so that their TTL keys rarely move.
+fn merged(earlier: &[Check], asked: &[Check], replaces: bool) -> Vec<Check> {
+    let continued = |before: &Check| match asked.iter().find(|check| check.id == before.id) {
+        Some(check) => Some(Check { status: before.status, note: before.note.clone(), ..check.clone() }),
+        None => (!replaces).then(|| before.clone()),
+    };
+    let added = asked.iter().filter(|check| earlier.iter().all(|before| before.id != check.id));
+    earlier.iter().filter_map(continued).chain(added.cloned()).collect()
+}
