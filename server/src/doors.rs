@@ -8,6 +8,7 @@ use futures::future::join_all;
 use include_dir::{Dir, include_dir};
 use quorate_base::config::Config;
 use quorate_base::runtime::tasks::Task;
+use quorate_door_consul::{ConsulDoor, ConsulSettings};
 use quorate_door_dns::Sockets;
 use quorate_door_grpc::GrpcDoor;
 use quorate_door_zookeeper::{SaslUsers, ZooKeeperDoor, ZooKeeperSettings};
@@ -28,6 +29,7 @@ pub(crate) struct BoundDoors {
     metrics: Option<TcpListener>,
     dns: Option<Sockets>,
     zookeeper: Option<(TcpListener, ZooKeeperSettings)>,
+    consul: Option<TcpListener>,
 }
 
 pub(crate) struct Doors {
@@ -35,6 +37,7 @@ pub(crate) struct Doors {
     metrics: Option<Port>,
     pub dns: Option<Port>,
     pub zookeeper: Option<Port>,
+    pub consul: Option<Port>,
 }
 
 /// Reads `zookeeper-sasl-file`. Without this setting, there are no users.
@@ -60,6 +63,7 @@ impl BoundDoors {
             dns: config.dns_listen.as_deref().map(dns).transpose()?,
             metrics: config.metrics_listen.as_deref().map(&listen).transpose()?,
             zookeeper: config.zookeeper_listen.as_deref().map(zookeeper).transpose()?,
+            consul: config.consul_listen.as_deref().map(&listen).transpose()?,
         })
     }
 }
@@ -71,7 +75,8 @@ impl Doors {
             tracing::warn!("{warning}");
         }
         let discovery = owner.start_discovery()?;
-        let dns = bound.dns.map(|sockets| sockets.serve(member, &config.dns_domain, &discovery)).transpose()?;
+        let domains = [&config.dns_domain].into_iter().chain(&config.other_dns_domains).cloned().collect();
+        let dns = bound.dns.map(|sockets| sockets.serve(member, domains, &discovery)).transpose()?;
         if let Some(dns) = &dns {
             tracing::info!(address = %dns.address(), domain = %config.dns_domain, "answering names of services");
         }
@@ -89,9 +94,16 @@ impl Doors {
             let root = config.zookeeper_root.as_ref().map_or_else(|| "/".to_owned(), ToString::to_string);
             tracing::info!(address = %zookeeper.address(), %root, "serving clients of ZooKeeper");
         }
+        let settings =
+            ConsulSettings { datacenter: config.consul_datacenter.clone(), kv_root: config.consul_kv_root.clone() };
+        let open_consul = |listener| ConsulDoor::open(member, listener, settings, &config.http, threads.clone());
+        let consul = bound.consul.map(open_consul).transpose()?;
+        if let Some(consul) = &consul {
+            tracing::info!(address = %consul.address(), datacenter = %config.consul_datacenter, "serving clients of Consul");
+        }
         let console = config.console.then_some(&CONSOLE);
         let clients = GrpcDoor::open(member, bound.clients, &config.http, console, threads)?;
-        Ok(Self { clients, metrics, dns, zookeeper })
+        Ok(Self { clients, metrics, dns, zookeeper, consul })
     }
 
     /// Answers the requests in flight. DNS goes on until the member has stopped.
@@ -99,7 +111,7 @@ impl Doors {
         if let Some(metrics) = &self.metrics {
             metrics.close(Instant::now() + DRAIN_TIMEOUT);
         }
-        let ports = [&self.clients].into_iter().chain(&self.zookeeper);
+        let ports = [&self.clients].into_iter().chain(&self.zookeeper).chain(&self.consul);
         join_all(ports.map(|port| port.drain(DRAIN_TIMEOUT))).await;
     }
 }

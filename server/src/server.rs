@@ -181,6 +181,11 @@ impl Server {
         self.doors.zookeeper.as_ref().map(Port::address)
     }
 
+    /// The address at which this member serves clients of Consul, if `consul-listen` is set.
+    pub fn consul_address(&self) -> Option<SocketAddr> {
+        self.doors.consul.as_ref().map(Port::address)
+    }
+
     /// Consensus, for programs that embed a member and want to look inside.
     pub fn consensus(&self) -> &Arc<Consensus> {
         &self.consensus

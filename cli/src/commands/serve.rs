@@ -46,6 +46,7 @@ Examples:
       --join 127.0.0.1:12379
   quorate serve --tls-dir certs/n1                with TLS on both ports; `quorate cert` makes the certificates
   quorate serve --zookeeper-listen 127.0.0.1:2181   also serve clients of ZooKeeper
+  quorate serve --consul-listen 127.0.0.1:8500      also serve clients of Consul
   quorate serve --name n1 --data-dir d1 --force-new-cluster   after losing a majority";
 
 #[derive(Debug, Clone)]

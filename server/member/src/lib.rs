@@ -11,6 +11,7 @@
 pub mod access;
 mod call;
 pub mod discovery;
+pub mod holds;
 pub mod leader;
 pub mod locks;
 mod member;
@@ -18,6 +19,7 @@ pub mod port;
 pub mod watch;
 
 pub use call::Call;
+pub use call::changes::ChangeWait;
 pub use call::connection::{Connection, RefusedCall};
 pub use call::method::{KnownMethod, Login, Method};
 pub use call::nodes::NodeWatches;

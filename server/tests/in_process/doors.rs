@@ -20,17 +20,20 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use crate::authentication::{change, secure};
+use crate::consul::TestAgent;
 use crate::test_server::TestServer;
 use crate::zookeeper::{self, Session};
 
 /// The folder of a door, one of its APIs, and the method with which that API reads.
-const DOORS: [(&str, Api, &str); 6] = [
+const DOORS: [(&str, Api, &str); 8] = [
     ("grpc", Api::Native, "/quorate.v1.Kv/Get"),
     ("grpc", Api::Etcd, "/etcdserverpb.KV/Range"),
     ("grpc", Api::NativeJson, "/quorate.v1.Kv/Get"),
     ("grpc", Api::EtcdJson, "/etcdserverpb.KV/Range"),
     ("dns", Api::Dns, "/dns/Query"),
     ("zookeeper", Api::ZooKeeper, "/zookeeper/getData"),
+    ("consul", Api::Consul, "/consul/kv/get"),
+    ("grpc", Api::Prometheus, "/prometheus/targets"),
 ];
 /// DNS has the rights of this role. The other APIs get a token of it.
 const ROLE: &str = "dns";
@@ -43,6 +46,8 @@ enum Api {
     EtcdJson,
     Dns,
     ZooKeeper,
+    Consul,
+    Prometheus,
 }
 
 /// One connection for each API, of a caller that may read only the service `open`.
@@ -51,6 +56,7 @@ struct Visitor {
     channel: Channel,
     web: Web,
     dns: TcpStream,
+    consul: TestAgent,
     zookeeper: Port,
     /// Its login counts for the limits, so it is opened only when it is needed.
     session: Option<Session>,
@@ -69,7 +75,8 @@ impl Visitor {
         let web = Web::new(&server.client_port.address().to_string()).with_header("authorization", &token);
         let dns = TcpStream::connect(crate::discovery_dns::serve(server)).await.unwrap();
         let zookeeper = zookeeper::open(server).await;
-        Self { token, channel: server.channel(), web, dns, zookeeper, session: None }
+        let consul = TestAgent::at(server).await.as_user(&token);
+        Self { token, channel: server.channel(), web, dns, consul, zookeeper, session: None }
     }
 
     /// Reads an instance of a service. Returns whether the API has answered, and not refused.
@@ -100,6 +107,11 @@ impl Visitor {
             Api::EtcdJson => {
                 let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, key);
                 http(self.web.text("POST /v3/kv/range", json!({"key": key}).to_string()).await)
+            }
+            Api::Prometheus => http(self.web.text(&format!("GET /v1/prometheus/targets?service={service}"), "").await),
+            Api::Consul => {
+                let answer = self.consul.get(&format!("kv{key}")).await;
+                http((answer.status, answer.text()))
             }
             Api::Dns => match self.query(&format!("{service}.service.q.example")).await {
                 0 | 3 => true,

@@ -51,6 +51,7 @@ async fn a_program_embeds_a_member() -> Result<(), StartError> {
     let _: SocketAddr = server.peer_address();
     let _: Option<SocketAddr> = server.dns_address();
     let _: Option<SocketAddr> = server.zookeeper_address();
+    let _: Option<SocketAddr> = server.consul_address();
     let client = Client::connect([address.to_string()]).await.unwrap();
     client.put("/a", "1").await.unwrap();
     tokio::select! {

@@ -357,7 +357,7 @@ async fn services_need_rights_on_their_instances_and_are_listed_for_those_who_ma
     let resolve = v1::ResolveRequest { service: service.clone(), ..Default::default() };
     let watch = v1::WatchServiceRequest { service: service.clone(), ..Default::default() };
     let health = v1::Health::Warning.into();
-    let report = v1::ReportHealthRequest { service: service.clone(), id: id.clone(), health, note: String::new() };
+    let report = v1::ReportHealthRequest { service: service.clone(), id: id.clone(), health, ..Default::default() };
     let maintain =
         v1::SetMaintenanceRequest { service: service.clone(), id: id.clone(), on: true, note: String::new() };
     let deregister = v1::DeregisterRequest { service, id, lease_id: 0 };

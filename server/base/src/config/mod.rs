@@ -79,8 +79,10 @@ pub struct Config {
     pub dns_listen: Option<String>,
     /// `host:port` on which probes and metrics are served too, without TLS. `None`: only the client port serves them.
     pub metrics_listen: Option<String>,
-    /// The DNS domain of the services.
+    /// The DNS domain of the services: the first one of `dns-domain`.
     pub dns_domain: Name,
+    /// Further domains with the same names: the rest of `dns-domain`, and those of Consul if `consul-listen` is set.
+    pub other_dns_domains: Vec<Name>,
     /// The networks to which health checks may connect.
     pub check_networks: Networks,
     /// `host:port` on which clients of `ZooKeeper` are served. `None`: they are not served.
@@ -89,6 +91,12 @@ pub struct Config {
     pub zookeeper_root: Option<quorate_proto::Path>,
     /// The file with the names and passwords for SASL at the port of `zookeeper_listen`. `None`: SASL is refused.
     pub zookeeper_sasl_file: Option<PathBuf>,
+    /// `host:port` on which clients of Consul are served. `None`: they are not served.
+    pub consul_listen: Option<String>,
+    /// The name of the cluster as a datacenter of Consul, in lower case.
+    pub consul_datacenter: String,
+    /// The directory that has the keys of Consul's clients. `None`: `/`.
+    pub consul_kv_root: Option<quorate_proto::Path>,
     /// TLS on the client port. `None`: plain text.
     pub client_tls: Option<PortTls>,
     /// TLS on the peer port. `None`: plain text.

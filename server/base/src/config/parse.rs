@@ -20,7 +20,7 @@ use super::{
 /// The longest DNS domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 128;
 
-/// The longest `zookeeper-root` in bytes. The root is part of each key, so the paths of nodes need room after it.
+/// The longest root of a door in bytes. The root is part of each key, so the names of clients need room after it.
 const ROOT_BYTES_MAX: usize = 1_024;
 
 /// Checks all values and fills in the defaults.
@@ -30,6 +30,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         return Err(settings.refuse("name", "a name has 1 to 64 letters, digits, '-', '_' or '.'"));
     }
     let [client_tls, peer_tls] = tls(settings)?;
+    let (dns_domain, other_dns_domains) = dns_domains(settings)?;
     Ok(Config {
         start: start(settings, &name)?,
         may_found: may_found(settings)?,
@@ -52,11 +53,15 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         cache_bytes: settings.size("cache-bytes")?,
         dns_listen: settings.optional_address("dns-listen")?,
         metrics_listen: settings.optional_address("metrics-listen")?,
-        dns_domain: dns_domain(settings)?,
+        dns_domain,
+        other_dns_domains,
         check_networks: check_networks(settings)?,
         zookeeper_listen: settings.optional_address("zookeeper-listen")?,
-        zookeeper_root: zookeeper_root(settings)?,
+        zookeeper_root: root(settings, "zookeeper-root", "/zk")?,
         zookeeper_sasl_file: Some(settings.text("zookeeper-sasl-file")).filter(|file| !file.is_empty()).map(Into::into),
+        consul_listen: settings.optional_address("consul-listen")?,
+        consul_datacenter: consul_datacenter(settings)?,
+        consul_kv_root: root(settings, "consul-kv-root", "/consul")?,
         allowed_members: allowed_members(settings, peer_tls.is_some())?,
         client_tls,
         peer_tls,
@@ -76,17 +81,38 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     })
 }
 
-fn dns_domain(settings: &Settings) -> Result<Name, ConfigError> {
-    let refused = || settings.refuse("dns-domain", "write a domain, for example quorate or sd.example.com");
-    let text = settings.text("dns-domain");
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if text.is_empty() || !text.bytes().all(plain) {
-        return Err(refused());
+/// The first domain, and the others.
+fn dns_domains(settings: &Settings) -> Result<(Name, Vec<Name>), ConfigError> {
+    let refused =
+        || settings.refuse("dns-domain", "write a domain or a list of them, for example quorate or sd.example.com");
+    let mut text = settings.text("dns-domain");
+    if settings.optional_address("consul-listen")?.is_some() && !text.is_empty() {
+        text = format!("{text},consul,{}.consul", consul_datacenter(settings)?);
     }
-    let mut name = Name::from_ascii(text.to_ascii_lowercase()).map_err(|_| refused())?;
+    let mut domains = text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(domain);
+    let first = domains.next().flatten().ok_or_else(refused)?;
+    Ok((first, domains.collect::<Option<_>>().ok_or_else(refused)?))
+}
+
+fn domain(text: &str) -> Option<Name> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let mut name = Name::from_ascii(text.to_ascii_lowercase()).ok().filter(|_| is_plain)?;
     name.set_fqdn(true);
     // The names of services need room below the domain.
-    if name.is_root() || name.len() > DOMAIN_BYTES_MAX { Err(refused()) } else { Ok(name) }
+    (!name.is_root() && name.len() <= DOMAIN_BYTES_MAX).then_some(name)
+}
+
+/// The name is a label in DNS, below `consul`.
+fn consul_datacenter(settings: &Settings) -> Result<String, ConfigError> {
+    let name = settings.text("consul-datacenter").to_ascii_lowercase();
+    let refused = |reason: &str| Err(settings.refuse("consul-datacenter", reason));
+    if name.contains('.') || !name.starts_with(|first: char| first.is_ascii_alphanumeric()) || domain(&name).is_none() {
+        return refused("a name has 1 to 63 letters, digits, '-' or '_', and begins with a letter or a digit");
+    }
+    if ["service", "instance", "addr", "ns"].contains(&name.as_str()) {
+        return refused("DNS uses this name for other records; choose another one");
+    }
+    Ok(name)
 }
 
 fn check_networks(settings: &Settings) -> Result<Networks, ConfigError> {
@@ -101,18 +127,21 @@ fn check_networks(settings: &Settings) -> Result<Networks, ConfigError> {
     Ok(Networks(parts.map(network).collect::<Result<_, _>>()?))
 }
 
-fn zookeeper_root(settings: &Settings) -> Result<Option<Path>, ConfigError> {
-    let text = settings.text("zookeeper-root");
+/// The directory that the clients of a door see as their root.
+fn root(settings: &Settings, name: &'static str, example: &str) -> Result<Option<Path>, ConfigError> {
+    let text = settings.text(name);
     let root = text.strip_suffix('/').unwrap_or(&text);
     if root.is_empty() {
         return Ok(None);
     }
-    let refused = |reason: &str| settings.refuse("zookeeper-root", reason);
+    let refused = |reason: &str| settings.refuse(name, reason);
     if root.len() > ROOT_BYTES_MAX {
         return Err(refused(&format!("write a path of at most {ROOT_BYTES_MAX} bytes")));
     }
     if root.split('/').any(|segment| matches!(segment, "." | "..")) || root.contains(char::is_control) {
-        return Err(refused("write a path of keys without '.', '..' and control characters, for example /zk"));
+        return Err(refused(&format!(
+            "write a path of keys without '.', '..' and control characters, for example {example}"
+        )));
     }
     Path::new(root.to_owned()).map(Some).map_err(|error| refused(&error.to_string()))
 }

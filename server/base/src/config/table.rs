@@ -208,7 +208,12 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "Where DNS queries for services are answered, over UDP and TCP; empty: nowhere. Set it to let programs find services by DNS.",
     ),
-    text("dns-domain", "DOMAIN", "quorate", "The DNS domain of the services: SERVICE.service.DOMAIN."),
+    text(
+        "dns-domain",
+        "DOMAIN,...",
+        "quorate",
+        "The DNS domains of the services: SERVICE.service.DOMAIN. With consul-listen, consul and DATACENTER.consul are added.",
+    ),
     text(
         "check-networks",
         "CIDR,...",
@@ -232,6 +237,24 @@ pub const SETTINGS: &[Setting] = &[
         "FILE",
         "",
         "Users for ZooKeeper's SASL DIGEST-MD5: lines of NAME=PASSWORD, or a JAAS file; empty: no SASL. It is read at the start.",
+    ),
+    text(
+        "consul-listen",
+        "HOST:PORT",
+        "",
+        "Where clients of Consul are served, with the TLS settings of the client port; empty: nowhere. Set it to let such programs connect, usually at port 8500.",
+    ),
+    text(
+        "consul-datacenter",
+        "NAME",
+        "dc1",
+        "The datacenter that clients of Consul see. Set it to the name that they ask for, and give all members the same value.",
+    ),
+    text(
+        "consul-kv-root",
+        "PATH",
+        "/",
+        "The directory that has the keys of Consul's clients. Change it if they use keys below services/, and give all members the same value.",
     ),
     text(
         "tls-dir",

@@ -95,6 +95,25 @@ fn the_domain_and_the_networks_of_health_checks_are_settings() {
 }
 
 #[test]
+fn the_port_for_consul_adds_its_domains_to_the_list() {
+    let domains = |settings: &[(&str, &str)]| {
+        let config = with(settings).unwrap();
+        [config.dns_domain].iter().chain(&config.other_dns_domains).map(Name::to_ascii).collect::<Vec<_>>()
+    };
+    assert_eq!(domains(&[("dns-domain", "A.example., b,")]), ["a.example.", "b."]);
+    let consul = [("consul-listen", "127.0.0.1:8500"), ("consul-datacenter", "West_1")];
+    assert_eq!(domains(&consul), ["quorate.", "consul.", "west_1.consul."]);
+    for wrong in [",", "a,.", "a,b c"] {
+        assert!(refused(&[("dns-domain", wrong)]).contains("domain"), "{wrong}");
+    }
+    for wrong in ["", "a.b", "_tcp", "a b", &"a".repeat(64)] {
+        assert!(refused(&[("consul-datacenter", wrong)]).contains("1 to 63"), "{wrong}");
+    }
+    assert!(refused(&[("consul-datacenter", "service")]).contains("DNS"));
+    assert!(refused(&[("consul-kv-root", "/a/../b")]).contains("/consul"));
+}
+
+#[test]
 fn the_root_of_nodes_is_a_path_with_or_without_a_last_slash() {
     let root = |text| with(&[("zookeeper-root", text)]).unwrap().zookeeper_root.map(|root| root.as_bytes().to_vec());
     assert_eq!([root("/"), root("")], [None, None]);

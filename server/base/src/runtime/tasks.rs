@@ -118,6 +118,12 @@ table! {
     Maintenance,    "q-maintain",     EndsMember;
     /// Makes health checks, and announces that this member does.
     Checker,        "q-checker",      EndsMember;
+    /// Keeps the parsed instances in memory, once a door has asked for them.
+    Catalog,        "q-catalog",      EndsMember;
+    /// Grants the lease of one session of Consul's API, and puts its record.
+    NewSession,     "q-new-session",  Logged;
+    /// Releases or deletes the keys of ended sessions while this member leads.
+    EndedSessions,  "q-holds",        EndsMember;
     /// Answers DNS queries over UDP.
     DnsUdp,         "q-dns-udp",      EndsMember;
     /// Starts and ends the leader's jobs.

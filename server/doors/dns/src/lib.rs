@@ -73,9 +73,9 @@ impl Sockets {
         self.udp.local_addr()
     }
 
-    /// Answers queries for `domain` on this runtime, until the member stops. Dropping the port ends TCP.
-    pub fn serve(self, member: &Arc<Member>, domain: &Name, runtime: &Handle) -> io::Result<Port> {
-        let answers = Arc::new(NameServer::new(member, domain.clone()));
+    /// Answers queries for `domains` on this runtime, until the member stops. Dropping the port ends TCP.
+    pub fn serve(self, member: &Arc<Member>, domains: Vec<Name>, runtime: &Handle) -> io::Result<Port> {
+        let answers = Arc::new(NameServer::new(member, domains));
         let entered = runtime.enter();
         let udp = tokio::net::UdpSocket::from_std(self.udp)?;
         drop(entered);

@@ -3,7 +3,7 @@
 //! | file | what a call does there |
 //! |---|---|
 //! | `method`, `connection` | begins: it is counted, and its sender is recognised |
-//! | `write`, `read`, `watches` | uses keys |
+//! | `write`, `read`, `watches`, `changes` | uses keys |
 //! | `run`, `nodes`, `position` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
 //! | `operator` | changes members, saves snapshots, and reloads settings |
@@ -13,6 +13,7 @@
 //! Invariants:
 //! - A door gets a call only from a [`Connection`], or from another call. So each call of a door has a meter.
 
+pub(crate) mod changes;
 pub(crate) mod connection;
 mod login;
 pub(crate) mod method;

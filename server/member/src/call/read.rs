@@ -7,6 +7,7 @@
 //! - Reads that may take long run on blocking threads.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::due;
@@ -15,15 +16,15 @@ use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::state_dir::CachedStore;
 use quorate_proto::Revision;
 use quorate_proto::v1::ReadOptions;
-use quorate_state::accounts::Verdict;
+use quorate_state::accounts::{Right, Verdict};
 use quorate_state::command::{Command, Principal, Span, Txn};
 use quorate_state::outcome::TxnDone;
 use quorate_state::store::Pinned;
 use quorate_state::view::{ReadError, View};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::Call;
-use crate::call::rights::reading;
+use crate::call::rights::{all_of, reading};
 
 /// A view of this member's store.
 pub type StoreView<'a> = View<Pinned<'a, RocksStore>>;
@@ -86,6 +87,27 @@ impl Call {
         self.read_checked(may, weight, move |view, _| read(view)).await
     }
 
+    /// Reads the keys of several spans. The caller needs all these rights.
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        fresh: Freshness,
+        rights: Vec<Right>,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let _timed = self.timed(|metrics| &metrics.read_seconds);
+        self.wait_until_fresh(fresh).await?;
+        self.reads(|names| {
+            for right in &rights {
+                if let Right::Keys { span, .. } = right {
+                    names.add(span);
+                }
+            }
+        });
+        self.member.authenticator.rehearse(self, &rights, None);
+        self.read_checked(all_of(rights), weight, move |view, _| read(view)).await
+    }
+
     /// Runs a transaction that only reads, without a log entry. Also returns the revision of the store.
     pub async fn read_txn(
         &self,
@@ -142,6 +164,19 @@ impl Call {
     pub(crate) async fn barrier_until(&self, deadline: Instant) -> Result<(), ConsensusError> {
         let _step = self.step("read barrier");
         self.member.consensus.read_barrier(deadline).await.map_err(|error| self.member.explain(error))
+    }
+
+    /// Waits until a state version is in force, at most for `patience`. A new cluster needs a moment to raise it.
+    pub async fn until_state_version(&self, needed: u32, patience: Duration) -> Result<(), ConsensusError> {
+        let mut applied = self.member.consensus.applied();
+        let reached = async { applied.wait_for(|mark| mark.state_version >= needed).await.is_ok() };
+        if timeout(patience, reached).await == Ok(true) {
+            return Ok(());
+        }
+        // Without a quorum, the missing quorum is the better explanation.
+        self.barrier().await?;
+        let in_force = self.member.state_version();
+        if in_force >= needed { Ok(()) } else { Err(ConsensusError::StateVersion { needed, in_force }) }
     }
 
     /// Waits until the local store has every revision that this member has sent to clients. It does not wait while

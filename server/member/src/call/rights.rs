@@ -47,6 +47,17 @@ pub fn any_user(view: &StoreView<'_>, who: &Principal) -> Verdict {
     view.may_ask(who)
 }
 
+/// The check of a read that needs valid credentials and all these rights.
+pub(super) fn all_of(rights: Vec<Right>) -> impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static {
+    move |view, who| {
+        let mut checked = view.may_ask(who)?;
+        for right in &rights {
+            checked = checked.and(view.may(who, right)?);
+        }
+        Ok(checked)
+    }
+}
+
 pub(super) fn administrator(view: &StoreView<'_>, who: &Principal) -> Verdict {
     view.may_change_accounts(who)
 }
@@ -60,14 +71,7 @@ impl Call {
             self.member.authenticator.rehearse(self, &rights, None);
             return Ok(());
         }
-        let may = move |view: &StoreView<'_>, who: &Principal| -> Verdict {
-            let mut checked = view.may_ask(who)?;
-            for right in &rights {
-                checked = checked.and(view.may(who, right)?);
-            }
-            Ok(checked)
-        };
-        self.read_checked(may, Weight::Light, |_, _| Ok(())).await
+        self.read_checked(all_of(rights), Weight::Light, |_, _| Ok(())).await
     }
 
     /// Refuses a client without a user, before its request takes memory or room in the log.

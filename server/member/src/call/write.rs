@@ -24,6 +24,9 @@ use crate::access::meter::PendingWrite;
 /// A write with an unknown outcome is retried after this pause.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// [`Call::write_decided`] looks this long for the outcome. That is enough for several elections.
+const OUTCOME_PATIENCE: Duration = Duration::from_secs(15);
+
 /// The result of a write that the state machine accepted.
 #[derive(Debug)]
 pub struct Written {
@@ -126,6 +129,13 @@ impl Call {
         }
     }
 
+    /// A write for an API without request ids. It waits for a leader until the deadline of the call, and longer for an
+    /// unknown outcome. It checks `value-bytes-max`. The door checks `txn-ops-max`, as its clients count operations.
+    pub async fn write_decided(&self, command: Command) -> Result<Written, RequestError> {
+        check_sizes(&command, &Limits { txn_ops_max: usize::MAX, ..self.member.limits })?;
+        self.repeat_write(command, self.deadline, self.deadline.max(Instant::now() + OUTCOME_PATIENCE)).await
+    }
+
     /// Submits a command until its outcome is known, at most for `patience`. All attempts have the same request id, so
     /// the command takes effect at most once.
     pub(crate) async fn write_until_known(
@@ -133,11 +143,16 @@ impl Call {
         command: Command,
         patience: Duration,
     ) -> Result<Written, RequestError> {
-        let minted = self.member.request_ids.mint(self.member.seen_index());
         let end = Instant::now() + patience;
+        self.repeat_write(command, end.min(due::default()), end).await
+    }
+
+    /// The first attempt lasts until `first_end`, and all of them until `end`.
+    async fn repeat_write(&self, command: Command, first_end: Instant, end: Instant) -> Result<Written, RequestError> {
+        let minted = self.member.request_ids.mint(self.member.seen_index());
         let mut unknown = None;
         loop {
-            let attempt = self.clone().until(end.min(due::default()));
+            let attempt = self.clone().until(if unknown.is_none() { first_end } else { end.min(due::default()) });
             let error = match attempt.write_unbounded(Some(minted.id), command.clone()).await {
                 Err(RequestError::Consensus(error)) => error,
                 done => return last_attempt(done, unknown),

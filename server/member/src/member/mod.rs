@@ -117,6 +117,11 @@ impl Member {
         known && !*self.contact_lost().borrow()
     }
 
+    /// The time since this member has heard of a leader with a quorum. `None`: it has not heard of the present one.
+    pub fn leader_silence(&self) -> Option<Duration> {
+        self.consensus.leader_contact().map(|at| at.elapsed())
+    }
+
     /// The other members that have answered this leader within the election timeout. A follower has none.
     pub fn answering_followers(&self) -> Vec<MemberId> {
         if !matches!(*self.consensus.leadership().borrow(), Leadership::Leading { .. }) {

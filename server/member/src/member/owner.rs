@@ -24,7 +24,7 @@ use crate::discovery::Discovery;
 use crate::locks::FollowedQueues;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
-use crate::{Call, Connection, Identity, Member, Reloaded};
+use crate::{Call, Connection, Identity, Member, Reloaded, holds};
 
 /// The running parts that a member is made of.
 pub struct MemberParts {
@@ -86,9 +86,12 @@ impl MemberOwner {
         tasks.spawn_until_stopped(Task::Backups, on, backups::run(Arc::clone(&self.0), name, backups));
     }
 
-    /// Starts health checks and the other background work of discovery, on a thread of its own. Returns its runtime.
+    /// Starts health checks and the other background work of discovery, on one thread. The job that finishes ended
+    /// sessions runs there too. Returns the runtime of that thread.
     pub fn start_discovery(&self) -> io::Result<Handle> {
-        self.0.own_call().services().start()
+        let runtime = self.0.own_call().services().start()?;
+        self.0.tasks.spawn_until_stopped(Task::EndedSessions, &runtime, holds::job::run(Arc::clone(&self.0)));
+        Ok(runtime)
     }
 
     /// Says how to read the settings again. Only the first call has an effect.

@@ -4,6 +4,7 @@
 //! - A full port first closes connections that have sent no request, and then refuses new ones.
 //! - Draining accepts no more connections, and ends within its timeout.
 
+pub mod http;
 mod newcomers;
 mod overflow;
 pub(crate) mod socket;

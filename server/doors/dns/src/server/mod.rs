@@ -49,22 +49,23 @@ pub enum Transport {
 
 pub struct NameServer {
     method: KnownMethod,
-    domain: Name,
+    /// Each of them has the same names below it.
+    domains: Vec<Name>,
 }
 
 /// The work on one query.
 struct Lookup<'a> {
     services: Services,
-    domain: &'a Name,
+    domains: &'a [Name],
     /// Why the role `dns` may not read a service that the query names.
     refusal: OnceLock<String>,
 }
 
 impl NameServer {
-    pub fn new(member: &Member, domain: Name) -> Self {
+    pub fn new(member: &Member, domains: Vec<Name>) -> Self {
         let method =
             Method { kind: Some(MethodKind::Unary), login: Login::Role(DNS_ROLE), ..Method::new("/dns/Query") };
-        Self { method: member.register(method), domain }
+        Self { method: member.register(method), domains }
     }
 
     /// The answer to a query that came to the address `server` of this member. `None`: send no answer.
@@ -84,7 +85,7 @@ impl NameServer {
         let op_code = OpCode::from_u8((bytes[2] >> 3) & 0x0f);
         let failed = |code| Message::error_msg(id, op_code, code).to_vec().ok();
         let Ok(call) = connection.call(&self.method, None, None).await else { return failed(ResponseCode::Refused) };
-        let lookup = Lookup { services: call.services(), domain: &self.domain, refusal: OnceLock::new() };
+        let lookup = Lookup { services: call.services(), domains: &self.domains, refusal: OnceLock::new() };
         let answered = AssertUnwindSafe(lookup.decoded(bytes, transport, server)).catch_unwind();
         let (code, answer) = match timeout(PATIENCE, answered).await {
             Ok(Ok(Ok((code, answer)))) => (code, Some(answer)),
@@ -110,8 +111,9 @@ impl Lookup<'_> {
     ) -> Result<(ResponseCode, Vec<u8>), ResponseCode> {
         let Prepared { question, mut response, bytes_max } = begin(bytes, transport)?;
         if let Some(query) = question {
-            let question = Question { name: query.name(), kind: query.query_type(), domain: self.domain, server };
-            match self.found(question, &target_of(&query, self.domain)).await {
+            let domain = self.domain_of(query.name()).ok_or(ResponseCode::Refused)?;
+            let question = Question { name: query.name(), kind: query.query_type(), domain, server };
+            match self.found(question, &target_of(&query, domain)).await {
                 Ok(answer) => finish(question, answer, self.services.serial(), &mut response),
                 Err(error) => {
                     tracing::debug!(%error, name = %query.name(), "a name cannot be looked up");
@@ -121,6 +123,11 @@ impl Lookup<'_> {
         }
         let code = response.metadata.response_code;
         Ok((code, fit(response, bytes_max.into(), transport).ok_or(ResponseCode::ServFail)?))
+    }
+
+    /// The longest domain that has this name. For a foreign name it is any domain, because each one refuses it.
+    fn domain_of(&self, name: &Name) -> Option<&Name> {
+        self.domains.iter().max_by_key(|domain| (domain.zone_of(name), domain.num_labels()))
     }
 
     /// The answer, including addresses of hosts in our own domain. `None`: the query is refused.
@@ -155,7 +162,7 @@ impl Lookup<'_> {
             if !seen.insert(host.clone()) {
                 continue;
             }
-            let target = parse_name(&host, self.domain);
+            let target = parse_name(&host, self.domain_of(&host).unwrap_or(question.domain));
             let Some(found) = self.of_name(Question { name: &host, ..question }, &target).await? else { continue };
             waiting.extend(found.hosts);
             records.extend(found.answers.into_iter().filter(|record| record.data.ip_addr().is_some()));

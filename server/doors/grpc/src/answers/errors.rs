@@ -9,6 +9,7 @@ use quorate_base::error::shorten::{REFUSAL_BYTES_MAX, shortened};
 use quorate_base::error::{ConsensusError, Happened, LimitReached, RequestError};
 use quorate_member::discovery::DiscoveryError;
 use quorate_member::locks::LockError;
+use quorate_member::port::http::BodyError;
 use quorate_member::{SnapshotError, UNEXPECTED};
 use quorate_proto::v1::error_detail::{Action, Kind};
 use quorate_proto::v1::{BatchError, ErrorDetail};
@@ -166,6 +167,16 @@ impl From<SnapshotError> for Refusal {
             // A client would repeat the request after a failure of the member, but damage stays.
             SnapshotError::DamagedStore(_) => Self::precondition(error.to_string()),
             SnapshotError::Failed(_) => Self::member_failed(error.to_string()),
+        }
+    }
+}
+
+impl From<BodyError> for Refusal {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::Invalid(reason) => Self::invalid(reason),
+            BodyError::TooLarge(reason) => Self::too_large(reason),
+            BodyError::Limited(reached) => reached.into(),
         }
     }
 }

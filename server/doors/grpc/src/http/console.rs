@@ -9,9 +9,10 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Response, StatusCode};
 use include_dir::Dir;
+use quorate_member::port::http::{host_of, is_fixed};
 use tonic::body::Body;
 
-use super::{Gateway, host_of, is_fixed, response, text, whole};
+use super::{Gateway, response, text, whole};
 
 pub type ConsoleFiles = &'static Dir<'static>;
 

@@ -6,14 +6,14 @@
 //! | `console` | `/ui/…`: the web console |
 //! | `etcd` | `/v3/…`: etcd's JSON gateway |
 //! | `native`, `openapi` | `/v1/…`: `quorate.v1` as people type it |
-//! | `transcoder`, `json`, `body`, `status` | turn JSON into a gRPC call of any method, and its answers into JSON |
+//! | `targets` | `/v1/prometheus/targets`: services for Prometheus |
+//! | `transcoder`, `json`, `status` | turn JSON into a gRPC call of any method, and its answers into JSON |
 //!
 //! Invariants:
 //! - A JSON request becomes a gRPC request of the same connection. So rights, limits, the audit log and the metrics need
-//!   no code here.
+//!   no code here. Only `targets` begins a call by itself.
 //! - A request from a web page reaches no API, unless it is the console or `http-origins` has its origin.
 
-mod body;
 pub mod console;
 mod etcd;
 mod json;
@@ -22,18 +22,18 @@ mod native;
 mod openapi;
 mod probes;
 mod status;
+mod targets;
 mod transcoder;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
-use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use quorate_base::config::HttpAccess;
+use quorate_member::port::http::{WebRefusal, WebRules, guard_response};
 use quorate_member::{Connection, Login};
 use serde_json::Value as Json;
 use tonic::body::Body;
@@ -73,26 +73,11 @@ impl Gateway {
         let (head, body) = request.into_parts();
         let is_foreign = |origin: &&HeaderValue| !self.is_of_console(origin.to_str().unwrap_or_default(), &head);
         let origin = head.headers.get(header::ORIGIN).filter(is_foreign);
-        if let Some(origin) = origin.filter(|it| !is_listed(&self.access.origins, it.to_str().unwrap_or_default())) {
-            let reason = "web pages of this origin may not use the member; see http-origins";
-            return self.refuse(&head, StatusCode::FORBIDDEN, reason, Some(origin));
+        if let Err(refusal) = self.web_rules().check_origin(&head, origin) {
+            return refused(refusal);
         }
         let mut response = self.route(&head, body).await;
-        // The library does this only for HTTP/1.
-        if head.method == Method::HEAD && head.version == Version::HTTP_2 {
-            *response.body_mut() = Body::empty();
-        }
-        let headers = response.headers_mut();
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        // Another site may embed an answer without sending an `Origin`, and the browser adds the client certificate.
-        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
-        if let Some(origin) = origin {
-            let allowed = HeaderValue::from_static("accept, authorization, content-type, grpc-timeout, traceparent");
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
-            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
-            headers.insert(header::VARY, HeaderValue::from_static("origin"));
-        }
+        guard_response(&mut response, &head, origin, "accept, authorization, content-type, grpc-timeout, traceparent");
         response
     }
 
@@ -107,17 +92,22 @@ impl Gateway {
         }
         let is_get = matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS);
         let page = rest.trim_end_matches('/');
+        if matches!(first, "v1" | "v3" | "v3beta") {
+            if self.grpc.is_none() {
+                return text(StatusCode::NOT_FOUND, ONLY_PROBES);
+            }
+            if let Err(refusal) = self.web_rules().check_host(head) {
+                return refused(refusal);
+            }
+        }
         // The gRPC services count the calls of the APIs.
         match first {
-            "v1" | "v3" | "v3beta" if self.grpc.is_none() => text(StatusCode::NOT_FOUND, ONLY_PROBES),
-            "v1" | "v3" | "v3beta" if !self.is_for_this_host(head) => {
-                let reason = "the member does not answer for this host name; see http-hosts";
-                self.refuse(head, StatusCode::MISDIRECTED_REQUEST, reason, head.headers.get(header::HOST))
-            }
             "v3" | "v3beta" => etcd::serve(self, page, head, body).await,
             "v1" if is_get && page == "openapi.json" => {
                 response(StatusCode::OK, JSON, whole(openapi::DOCUMENT.clone()))
             }
+            "v1" if page == targets::PATH && is_get => targets::serve(self, head).await,
+            "v1" if page == targets::PATH => not_allowed("GET"),
             "v1" => native::serve(self, rest, head, body).await,
             _ => self.probe((first, page), is_get, head).await,
         }
@@ -144,34 +134,13 @@ impl Gateway {
         }
     }
 
-    /// Refuses a request because of a header, and notes that in the audit log.
-    fn refuse(&self, head: &Parts, status: StatusCode, reason: &str, header: Option<&HeaderValue>) -> Response<Body> {
-        let header = header.map(HeaderValue::as_bytes).unwrap_or_default().escape_ascii();
-        self.connection.refused(head.uri.path(), &format!("{header}: {reason}"));
-        text(status, format!("{reason}\n"))
-    }
-
-    /// A web page can point its own host name at this member (DNS rebinding), and then read without an `Origin`. The
-    /// certificate prevents that with TLS, and browsers use HTTP/2 only with TLS.
-    fn is_for_this_host(&self, head: &Parts) -> bool {
-        let Some(named) = head.headers.get(header::HOST).filter(|_| !self.has_tls) else { return true };
-        let host = named.to_str().ok().and_then(host_of).unwrap_or_default();
-        is_listed(&self.access.hosts, &host) || is_fixed(&host)
+    fn web_rules(&self) -> WebRules<'_> {
+        WebRules { access: &self.access, connection: &self.connection, has_tls: self.has_tls }
     }
 }
 
-/// In lower case.
-fn host_of(authority: &str) -> Option<String> {
-    Some(Authority::try_from(authority).ok()?.host().trim_matches(['[', ']']).to_ascii_lowercase())
-}
-
-/// Whether no DNS server decides where this host is.
-fn is_fixed(host: &str) -> bool {
-    host == "localhost" || host.parse::<IpAddr>().is_ok()
-}
-
-fn is_listed(list: &[String], name: &str) -> bool {
-    list.iter().any(|listed| listed == "*" || listed.eq_ignore_ascii_case(name))
+fn refused(WebRefusal { status, reason }: WebRefusal) -> Response<Body> {
+    text(status, format!("{reason}\n"))
 }
 
 /// The names and values of the query, in order.

@@ -12,6 +12,7 @@ use serde_json::{Map, Value as Json, json};
 use super::json::{BASE64, is_cursor, is_id, locate};
 use super::native::routes::{ROUTES, Route, Shape};
 use super::native::{PACKAGE, methods, path_of};
+use super::targets;
 
 pub static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| document().to_string().into());
 
@@ -28,6 +29,7 @@ fn document() -> Json {
             paths[format!("/v1/{}", route.path.replace('*', ""))][route.verb.to_ascii_lowercase()] = operation;
         }
     }
+    paths[format!("/v1/{}", targets::PATH)]["get"] = targets::operation();
     let messages = descriptors::pool().all_messages().filter(|it| it.package_name() == PACKAGE && !it.is_map_entry());
     let mut schemas: Map<_, _> = messages.map(|message| (name_of(&message), schema_of(&message))).collect();
     schemas.insert("Error".to_owned(), error_schema());

@@ -9,23 +9,21 @@
 
 use std::convert::Infallible;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
 use quorate_base::error::Happened;
 use quorate_base::inbound::{SMALL_BYTES, descriptors};
-use quorate_member::Connection;
+use quorate_member::port::http::{BodyReader, basic_credentials};
+use quorate_proto::v1::ErrorDetail;
 use quorate_proto::v1::auth_client::AuthClient;
-use quorate_proto::v1::{ErrorDetail, LoginRequest};
 use serde_json::{Value as Json, json};
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -33,7 +31,6 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use super::body::BodyReader;
 use super::json::{self, Style};
 use super::status::{error_body, failure, failure_with};
 use super::{Gateway, GrpcServices, JSON, response};
@@ -73,7 +70,7 @@ impl Gateway {
         }
     }
 
-    pub(super) fn reader(&self, method: &MethodDescriptor, head: &Parts, body: Body) -> BodyReader {
+    pub(super) fn reader(&self, method: &MethodDescriptor, head: &Parts, body: Body) -> BodyReader<Refusal> {
         // Base64 needs four bytes for three.
         let bytes_max = self.connection.member().limits().request_bytes_max / 3 * 4 + MESSAGE_EXTRA_BYTES;
         let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES as u64);
@@ -106,7 +103,7 @@ impl Gateway {
         method: &MethodDescriptor,
         style: Style,
         head: &Parts,
-        body: BodyReader,
+        body: BodyReader<Refusal>,
     ) -> Result<Answers, Status> {
         let (refuse, refused) = oneshot::channel::<Refusal>();
         let state = (body, method.input(), refuse, Happened::No);
@@ -145,7 +142,7 @@ impl Gateway {
     }
 
     /// The headers of the gRPC call. A name and a password, as `curl -u` sends them, become the token of a session.
-    async fn headers(&self, head: &Parts) -> Result<HeaderMap, Status> {
+    pub(super) async fn headers(&self, head: &Parts) -> Result<HeaderMap, Status> {
         let mut headers = HeaderMap::new();
         for name in PASSED_ON {
             let value = head.headers.get(name).or_else(|| head.headers.get(format!("{METADATA_PREFIX}{name}")));
@@ -160,16 +157,6 @@ impl Gateway {
         }
         Ok(headers)
     }
-}
-
-/// The name ends at the first `:`, unless only a longer name is that of a user.
-fn basic_credentials(header: &HeaderValue, connection: &Connection) -> Option<LoginRequest> {
-    let (_, encoded) =
-        header.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    let mut splits = decoded.match_indices(':').take(16).map(|(at, _)| (&decoded[..at], &decoded[at + 1..]));
-    let (name, password) = splits.find(|(name, _)| connection.knows_user(name)).or(decoded.split_once(':'))?;
-    Some(LoginRequest { name: name.to_owned(), password: password.to_owned() })
 }
 
 fn message(descriptor: MessageDescriptor, json: &Json, style: Style) -> Result<DynamicMessage, Refusal> {

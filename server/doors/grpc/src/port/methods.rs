@@ -18,8 +18,12 @@ const NEED_NO_LOGIN: [&str; 8] = [
     "/grpc.health.",
     "/grpc.reflection.",
 ];
-const RENEWALS: [&str; 3] =
-    ["/quorate.v1.Lease/KeepAlive", "/quorate.v1.Discovery/Register", "/etcdserverpb.Lease/LeaseKeepAlive"];
+const RENEWALS: [&str; 4] = [
+    "/quorate.v1.Lease/KeepAlive",
+    "/quorate.v1.Discovery/Register",
+    "/quorate.v1.Discovery/ReportHealth",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+];
 const WAITING: [&str; 4] = ["Acquire", "Lock", "Campaign", "MemberPromote"];
 /// Changes of the leader and of settings have no command of the state machine, and a snapshot has everything.
 const ALWAYS_AUDITED: [&str; 3] = ["MoveLeader", "Reload", "Snapshot"];

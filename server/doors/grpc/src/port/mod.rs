@@ -1,20 +1,8 @@
-//! Serves gRPC and HTTP on the connections of the client port.
-//!
-//! Each client runtime has one thread. All streams that were woken queue their frames before the connection writes, so
-//! many small messages leave in one write call.
-//!
-//! Invariants:
-//! - A slow reader costs a bounded buffer: 32 KiB for each stream. While it is full, the stream's body is not polled.
-//! - A client that is slow, or cancels a call, affects that call only. The limits of HTTP/2 for a whole connection are
-//!   out of reach.
-//! - Draining answers the requests that are in flight, sends GOAWAY, and ends within its timeout.
-//! - When the member loses its leader, each open connection of HTTP/2 gets one GOAWAY. Its calls go on, and its client
-//!   opens another connection for new ones, which a load balancer may lead to another member.
+//! Serves gRPC and HTTP on the connections of the client port. [`quorate_member::port::http`] runs the connections.
 
 pub mod admission;
 mod authority;
 pub mod compatible_errors;
-pub mod heads;
 mod idle;
 pub mod methods;
 pub mod token;
@@ -22,25 +10,19 @@ pub mod token;
 use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt as _;
 use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_base::config::HttpAccess;
 use quorate_base::net::goodbye::say_goodbye;
 use quorate_base::net::open_files::Caller;
-use quorate_base::net::socket::GatheringSocket;
 use quorate_base::tls::Tls;
 use quorate_base::tls::socket::Socket;
-use quorate_member::{Accepted, Door, Member, Port, PortHandle, PortRules, PortThreads};
-use tokio::time::{timeout, timeout_at};
+use quorate_member::port::http::{Exchange, PendingResponse, serve_http};
+use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service as _;
@@ -51,30 +33,11 @@ use crate::native;
 use crate::port::authority::LenientSocket;
 use admission::Admitted;
 use compatible_errors::CompatibleErrors;
-use heads::{Exchange, ExchangeCount, HEAD_TIMEOUT, HeadSocket};
 use methods::Methods;
 
-/// hyper buffers at most this much for a stream whose client does not read.
-const SEND_BUFFER_BYTES_MAX: usize = 32 << 10;
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The largest window of HTTP/2. Each stream has its own window, so calls that are not read cannot fill this one. The
-/// HTTP/2 library also closes a connection once small frames that wait unread cost more than half of this window.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// The window follows the connection's limit of bytes, because unread bytes take memory too. But a few streams that are
-/// not read must not fill it.
-const CONNECTION_WINDOW_BYTES_MIN: u32 = 32 << 20;
-/// More than any client opens: jetcd opens a stream for each watcher. Beyond this limit clients wait without an error.
-const STREAMS_MAX: u32 = 1 << 20;
-/// Calls that a client cancels before this member has read them, and streams that are reset because of an error. The
-/// HTTP/2 library closes the connection beyond this limit.
-const RESETS_MAX: usize = 1 << 20;
 const CONNECTIONS_MAX: usize = 10_000;
 /// At the address of `metrics-listen`. These use files that are kept from clients, so probes work at a full member.
 const METRICS_CONNECTIONS_MAX: usize = 32;
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The head of a request in HTTP/1 must fit into this.
-const HTTP1_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Everything that the client port serves.
 #[derive(Clone)]
@@ -118,48 +81,26 @@ impl GrpcDoor {
 }
 
 impl Door for GrpcDoor {
-    async fn serve(&self, Accepted { connection, socket, port }: Accepted) -> io::Result<()> {
-        let (member, has_tls, turn) = (Arc::clone(connection.member()), socket.has_tls(), ExchangeCount::default());
-        let mut socket = HeadSocket::new(socket, turn.clone());
-        let greeted = tokio::select! {
-            biased;
-            greeted = timeout(HEAD_TIMEOUT, socket.speaks_http1()) => greeted.ok().and_then(Result::ok),
-            _ = port.closing() => None,
-        };
-        let Some(is_http1) = greeted else { return Ok(()) };
+    async fn serve(&self, accepted: Accepted) -> io::Result<()> {
+        let (connection, port, has_tls) =
+            (accepted.connection.clone(), accepted.port.clone(), accepted.socket.has_tls());
         let grpc = self
             .services
             .clone()
             .map(|services| CompatibleErrors(Admitted { services, connection: connection.clone() }));
-        let (gateway, place) = (
-            Arc::new(Gateway { grpc, access: Arc::clone(&self.access), console: self.console, connection, has_tls }),
-            port.clone(),
-        );
-        let service = service_fn(move |request: Request<Incoming>| {
+        let gateway =
+            Arc::new(Gateway { grpc, access: Arc::clone(&self.access), console: self.console, connection, has_tls });
+        let answer = move |request: Request<Incoming>, exchange: Option<Exchange>| -> PendingResponse {
             // A client of probes and metrics may always be displaced, because it only reads.
             if let Some(grpc) = &gateway.grpc {
-                place.stays();
+                port.stays();
                 if is_grpc(&request) {
                     return grpc.clone().call(request);
                 }
             }
-            serve_http(Arc::clone(&gateway), request, is_http1.then(|| turn.exchange()))
-                .map(Ok::<_, Infallible>)
-                .boxed()
-        });
-        let done = if is_http1 {
-            let mut builder = http1::Builder::new();
-            // An idle connection stays open. If the member closed it, a client might just be sending a write.
-            builder.header_read_timeout(None).max_buf_size(HTTP1_BUFFER_BYTES_MAX);
-            let connection = builder.serve_connection(TokioIo::new(socket), service);
-            run(&member, &port, connection, http1::Connection::graceful_shutdown, std::future::pending()).await
-        } else {
-            let socket = GatheringSocket::new(LenientSocket::new(socket));
-            let connection =
-                http2_builder(member.connection_bytes_max()).serve_connection(TokioIo::new(socket), service);
-            run(&member, &port, connection, http2::Connection::graceful_shutdown, leader_lost(&member)).await
+            serve_other(Arc::clone(&gateway), request, exchange).map(Ok::<_, Infallible>).boxed()
         };
-        done.map_err(io::Error::other)
+        serve_http(accepted, LenientSocket::new, answer).await
     }
 
     async fn refuse(socket: Socket, reason: String) {
@@ -167,47 +108,8 @@ impl Door for GrpcDoor {
     }
 }
 
-/// Completes when this member loses its leader. A loss before now does not count, so that a client which has no other
-/// member does not connect again and again.
-async fn leader_lost(member: &Member) {
-    let mut lost = member.contact_lost();
-    while lost.changed().await.is_ok() {
-        if *lost.borrow() {
-            return;
-        }
-    }
-    std::future::pending::<()>().await;
-}
-
-/// Runs a connection until it ends. After `retire`, and when the port closes, `finish` lets it end after the requests in
-/// flight.
-async fn run<C: Future<Output = Result<(), hyper::Error>>>(
-    member: &Member,
-    port: &PortHandle,
-    connection: C,
-    finish: fn(Pin<&mut C>),
-    retire: impl Future<Output = ()>,
-) -> C::Output {
-    let (mut connection, mut retire) = (pin!(connection), pin!(retire.fuse()));
-    let until = loop {
-        tokio::select! {
-            biased;
-            () = retire.as_mut() => finish(connection.as_mut()),
-            done = connection.as_mut() => return done,
-            until = port.closing() => break until,
-        }
-    };
-    let Some(until) = until else { return Ok(()) };
-    finish(connection.as_mut());
-    tokio::select! {
-        biased;
-        done = timeout_at(until, connection) => done.unwrap_or(Ok(())),
-        () = member.tasks().stopped() => Ok(()),
-    }
-}
-
 /// Serves a request that is not gRPC. The socket learns when a request in HTTP/1 begins and ends.
-fn serve_http(
+fn serve_other(
     gateway: Arc<Gateway>,
     request: Request<Incoming>,
     exchange: Option<Exchange>,
@@ -221,21 +123,4 @@ fn serve_http(
             }))
         })
     })
-}
-
-/// `bytes_max` is the connection's limit for requests in progress.
-fn http2_builder(bytes_max: Option<u64>) -> http2::Builder<TokioExecutor> {
-    let window = bytes_max.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(CONNECTION_WINDOW_BYTES);
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder
-        .timer(TokioTimer::new())
-        .max_send_buf_size(SEND_BUFFER_BYTES_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(window.clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES))
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_pending_accept_reset_streams(RESETS_MAX)
-        .max_local_error_reset_streams(RESETS_MAX)
-        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-    builder
 }

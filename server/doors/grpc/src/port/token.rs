@@ -1,21 +1,14 @@
 //! Finds the token of a request.
 
 use http::HeaderMap;
+use quorate_member::port::http::bearer_token;
 
 /// The metadata with a token. etcd's clients send the second one.
 const TOKEN_HEADERS: [&str; 2] = ["authorization", "token"];
 
 pub fn token(headers: &HeaderMap) -> Option<&str> {
     let token = TOKEN_HEADERS.iter().filter_map(|name| headers.get(*name)).find(|token| !token.is_empty())?;
-    // A token that is not text is wrong. It must not count as missing.
-    Some(token.to_str().map_or("?", without_scheme))
-}
-
-fn without_scheme(token: &str) -> &str {
-    match token.split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
-        _ => token,
-    }
+    Some(bearer_token(token))
 }
 
 #[cfg(test)]

@@ -13,12 +13,12 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use quorate_base::error::LimitReached;
 use quorate_base::inbound::{Defect, Pace, SMALL_BYTES};
-use quorate_member::access::Meter;
 use serde_json::Value as Json;
 use tonic::body::Body;
 
-use crate::answers::errors::{Refusal, Result};
+use crate::access::Meter;
 
 /// Windows programs begin UTF-8 with these bytes.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -26,7 +26,19 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Enough for a transaction of 10 000 operations. An object with one small field takes about 600 bytes of memory.
 const VALUES_MAX: usize = 100_000;
 
-pub struct BodyReader {
+/// Why a body is refused. Nothing has happened.
+#[derive(Debug, thiserror::Error)]
+pub enum BodyError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    TooLarge(String),
+    #[error(transparent)]
+    Limited(#[from] LimitReached),
+}
+
+/// `E` is the error type of the door.
+pub struct BodyReader<E> {
     body: Body,
     buffer: BytesMut,
     bytes_max: usize,
@@ -35,79 +47,82 @@ pub struct BodyReader {
     scanner: Scanner,
     pace: Pace,
     /// Refuses a client without credentials. It runs once, when a message turns out to be large.
-    pub admission: Option<BoxFuture<'static, Result<()>>>,
+    pub admission: Option<BoxFuture<'static, Result<(), E>>>,
 }
 
-impl BodyReader {
+impl<E: From<BodyError>> BodyReader<E> {
     pub fn new(body: Body, bytes_max: usize, counted: Arc<Meter>) -> Self {
         let (scanner, pace) = Default::default();
         Self { body, buffer: BytesMut::new(), bytes_max, counted, scanner, pace, admission: None }
     }
 
     /// The whole body.
-    pub async fn bytes(mut self) -> Result<Bytes> {
+    pub async fn bytes(mut self) -> Result<Bytes, E> {
         self.check_size(usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX)).await?;
         while self.read_more(true).await? {}
         Ok(self.buffer.freeze())
     }
 
     /// The whole body as one document. An empty body is `null`.
-    pub async fn document(self) -> Result<Json> {
-        parse(&self.bytes().await?)
+    pub async fn document(self) -> Result<Json, E> {
+        Ok(parse_json(&self.bytes().await?)?)
     }
 
     /// The next object. `None`: the body has ended.
-    pub async fn next_object(&mut self) -> Result<Option<Json>> {
+    pub async fn next_object(&mut self) -> Result<Option<Json>, E> {
         loop {
             if let Some(end) = self.scanner.end_of_object(&self.buffer) {
-                let object = parse(&self.buffer[..end]);
+                let object = parse_json(&self.buffer[..end]);
                 self.buffer.advance(end);
                 if end > SMALL_BYTES && self.buffer.len() < end {
                     // A stream must not keep the memory of its largest message.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
                 (self.scanner, self.pace, self.counted) = (Scanner::default(), Pace::default(), self.counted.request());
-                return object.map(Some);
+                return Ok(Some(object?));
             }
             if !self.read_more(self.scanner.depth > 0 || self.buffer.len() > SMALL_BYTES).await? {
                 // The parser says what is wrong with a rest.
-                return Ok(Some(parse(&self.buffer.split())?).filter(|rest| !rest.is_null()));
+                return Ok(Some(parse_json(&self.buffer.split())?).filter(|rest| !rest.is_null()));
             }
         }
     }
 
     /// False: the body has ended. A stream may be silent unless a message `has_begun`.
-    async fn read_more(&mut self, has_begun: bool) -> Result<bool> {
+    async fn read_more(&mut self, has_begun: bool) -> Result<bool, E> {
         let frame = tokio::select! {
             biased;
             frame = self.body.frame() => frame,
             () = poll_fn(|cx| self.pace.poll_stalled(cx)), if has_begun => {
-                return Err(Refusal::invalid(Defect::Stalled.to_string()));
+                return Err(BodyError::Invalid(Defect::Stalled.to_string()).into());
             }
         };
         let Some(frame) = frame else { return Ok(false) };
-        let frame = frame.map_err(|error| Refusal::invalid(format!("the request broke off: {}", error.message())))?;
+        let frame = frame.map_err(|error| BodyError::Invalid(format!("the request broke off: {}", error.message())))?;
         if let Some(data) = frame.data_ref() {
             self.check_size(self.buffer.len() + data.len()).await?;
             self.pace.arrived(data.len());
-            self.counted.received(data.len())?;
+            self.counted.received(data.len()).map_err(BodyError::from)?;
             self.buffer.extend_from_slice(data);
         }
         Ok(true)
     }
 
-    async fn check_size(&mut self, bytes: usize) -> Result<()> {
+    async fn check_size(&mut self, bytes: usize) -> Result<(), E> {
         if let Some(admission) = self.admission.take_if(|_| bytes > SMALL_BYTES) {
             admission.await?;
         }
         if bytes > self.bytes_max {
-            return Err(Refusal::too_large(format!("the request has more than {} bytes; split it", self.bytes_max)));
+            return Err(
+                BodyError::TooLarge(format!("the request has more than {} bytes; split it", self.bytes_max)).into()
+            );
         }
         Ok(())
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Json> {
+/// An empty text is `null`. The parser refuses more than 128 levels of nesting.
+pub fn parse_json(bytes: &[u8]) -> Result<Json, BodyError> {
     let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).trim_ascii();
     if bytes.is_empty() {
         return Ok(Json::Null);
@@ -115,10 +130,10 @@ fn parse(bytes: &[u8]) -> Result<Json> {
     let mut scanner = Scanner::default();
     while scanner.end_of_object(bytes).is_some() {}
     if scanner.values > VALUES_MAX {
-        return Err(Refusal::too_large(format!("the request has more than {VALUES_MAX} JSON values; split it")));
+        return Err(BodyError::TooLarge(format!("the request has more than {VALUES_MAX} JSON values; split it")));
     }
     // The error names a position, and quotes nothing of the text.
-    serde_json::from_slice(bytes).map_err(|error| Refusal::invalid(format!("the body is not JSON in UTF-8: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| BodyError::Invalid(format!("the body is not JSON in UTF-8: {error}")))
 }
 
 /// Finds the brace that closes the first object of a text that grows.
@@ -160,7 +175,7 @@ mod tests {
 
     use super::*;
 
-    fn reader(text: &'static str, chunk_bytes: usize) -> BodyReader {
+    fn reader(text: &'static str, chunk_bytes: usize) -> BodyReader<BodyError> {
         let chunks = text.as_bytes().chunks(chunk_bytes).map(|chunk| Ok::<_, tonic::Status>(Frame::data(chunk.into())));
         BodyReader::new(Body::new(StreamBody::new(futures::stream::iter(chunks))), 64, Meter::unlimited())
     }
@@ -179,11 +194,12 @@ mod tests {
     fn many_small_values_are_refused_before_they_take_memory() {
         for item in ["0,", "{\"\":0},", "[],"] {
             let text = format!("[{}0]", item.repeat(VALUES_MAX));
-            let used =
-                allocation_counter::measure(|| assert!(parse(text.as_bytes()).unwrap_err().message.contains("split")));
+            let used = allocation_counter::measure(|| {
+                assert!(parse_json(text.as_bytes()).unwrap_err().to_string().contains("split"));
+            });
             assert!(used.bytes_max < 1_000, "{used:?}");
         }
-        assert!(parse(format!("[\"{}\"]", "{,[".repeat(VALUES_MAX)).as_bytes()).is_ok());
+        assert!(parse_json(format!("[\"{}\"]", "{,[".repeat(VALUES_MAX)).as_bytes()).is_ok());
     }
 
     #[tokio::test(start_paused = true)]
@@ -192,8 +208,8 @@ mod tests {
             let chunks = futures::stream::iter([Ok::<_, tonic::Status>(Frame::data(Bytes::from(text)))]);
             BodyReader { body: Body::new(StreamBody::new(chunks.chain(futures::stream::pending()))), ..reader("", 1) }
         };
-        assert!(left_open("").bytes().await.unwrap_err().message.contains("stopped arriving"));
-        assert!(left_open("{").next_object().await.unwrap_err().message.contains("stopped arriving"));
+        assert!(left_open("").bytes().await.unwrap_err().to_string().contains("stopped arriving"));
+        assert!(left_open("{").next_object().await.unwrap_err().to_string().contains("stopped arriving"));
         let mut stream = left_open("{}\n");
         stream.next_object().await.unwrap();
         tokio::time::timeout(std::time::Duration::from_hours(1), stream.next_object()).await.unwrap_err();
@@ -201,8 +217,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_incomplete_or_endless_object_is_refused() {
-        assert!(reader("{\"a\":", 3).next_object().await.unwrap_err().message.contains("EOF while parsing"));
+        assert!(reader("{\"a\":", 3).next_object().await.unwrap_err().to_string().contains("EOF while parsing"));
         let endless = "{\"a\":\"0123456789012345678901234567890123456789012345678901234567890123456789";
-        assert!(reader(endless, 3).next_object().await.unwrap_err().message.contains("more than 64 bytes"));
+        assert!(reader(endless, 3).next_object().await.unwrap_err().to_string().contains("more than 64 bytes"));
     }
 }

@@ -1,0 +1,108 @@
+//! The routes `agent/…` that register instances and change their checks. `reads` has the others.
+//!
+//! The cluster is one agent: ids are unique in it, and any member takes any request.
+//!
+//! Invariants:
+//! - These routes see only instances that were registered through this door.
+//! - An unknown id gives 404. Clients then register again.
+
+mod check_definition;
+mod definition;
+mod reads;
+
+use quorate_member::discovery::{DiscoveryError, Health};
+use serde::Deserialize;
+
+use crate::listed::{MAINTENANCE_CHECK_PREFIX, name_in_path};
+use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
+use check_definition::{CheckDefinition, parse_status};
+use definition::ServiceDefinition;
+pub(crate) use reads::{checks, health_by_id, health_by_name, host, own, service, services};
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct CheckUpdate {
+    status: String,
+    output: String,
+}
+
+pub(crate) async fn register(request: &ConsulRequest) -> Answered {
+    let replaces_checks = request.flag("replace-existing-checks")?;
+    let document = request.json::<ServiceDefinition>()?.into_document(request.caller())?;
+    request.call.services().register_consul(document, replaces_checks).await?;
+    Ok(ConsulReply::empty())
+}
+
+pub(crate) async fn deregister(request: &ConsulRequest) -> Answered {
+    let id = name_in_path(request, "service ID")?;
+    reply_to(request.call.services().deregister_consul(id).await, || unknown_service(id))
+}
+
+pub(crate) async fn maintenance(request: &ConsulRequest) -> Answered {
+    let id = name_in_path(request, "service ID")?;
+    let is_enabled =
+        match request.param("enable") {
+            None => return Err(ConsulError::invalid("Missing value for enable: add ?enable=true or ?enable=false")),
+            Some(value) => request.flag("enable").ok().filter(|_| !value.is_empty()).ok_or_else(|| {
+                ConsulError::invalid(format!("Invalid value for enable: {value:?}; use true or false"))
+            })?,
+        };
+    let reason = is_enabled.then(|| request.param("reason").unwrap_or_default());
+    reply_to(request.call.services().maintain_consul(id, reason).await, || unknown_service(id))
+}
+
+pub(crate) async fn register_check(request: &ConsulRequest) -> Answered {
+    let definition: CheckDefinition = request.json()?;
+    let (services, id) = (request.call.services(), definition.owner()?.to_owned());
+    let instance = services.find_consul(&id, request.fresh).await?.instance.ok_or_else(|| unknown_service(&id))?;
+    let check = definition.into_added_check(&instance.document.address)?;
+    reply_to(services.add_consul_check(&id, check).await, || unknown_service(&id))
+}
+
+pub(crate) async fn deregister_check(request: &ConsulRequest) -> Answered {
+    let (services, id) = (request.call.services(), name_in_path(request, "check ID")?);
+    let removed = match id.strip_prefix(MAINTENANCE_CHECK_PREFIX) {
+        Some(instance) => services.maintain_consul(instance, None).await,
+        None => services.remove_consul_check(id).await,
+    };
+    reply_to(removed, || unknown_check(id))
+}
+
+pub(crate) async fn pass(request: &ConsulRequest) -> Answered {
+    report(request, Health::Passing, request.param("note").unwrap_or_default()).await
+}
+
+pub(crate) async fn warn(request: &ConsulRequest) -> Answered {
+    report(request, Health::Warning, request.param("note").unwrap_or_default()).await
+}
+
+pub(crate) async fn fail(request: &ConsulRequest) -> Answered {
+    report(request, Health::Critical, request.param("note").unwrap_or_default()).await
+}
+
+pub(crate) async fn update(request: &ConsulRequest) -> Answered {
+    let CheckUpdate { status, output } = request.json()?;
+    report(request, parse_status(&status).map_err(ConsulError::invalid)?, &output).await
+}
+
+async fn report(request: &ConsulRequest, status: Health, output: &str) -> Answered {
+    let id = name_in_path(request, "check ID")?;
+    reply_to(request.call.services().report_consul(id, status, output).await, || unknown_check(id))
+}
+
+fn reply_to(written: Result<(), DiscoveryError>, unknown: impl FnOnce() -> ConsulError) -> Answered {
+    match written {
+        Ok(()) => Ok(ConsulReply::empty()),
+        Err(DiscoveryError::NotFound { .. }) => Err(unknown()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Clients look for the first words.
+fn unknown_service(id: &str) -> ConsulError {
+    ConsulError::not_found(format!("Unknown service ID {id:?}. agent/services lists the IDs that you may use."))
+}
+
+fn unknown_check(id: &str) -> ConsulError {
+    ConsulError::not_found(format!("Unknown check ID {id:?}. Register it again, or look for its ID in agent/checks."))
+}

@@ -1,0 +1,231 @@
+//! The one table from internal errors to the statuses and texts of this door.
+//!
+//! Invariants:
+//! - A missing quorum and a stopping member give 500, never 503. Lock holders repeat a request only after 500, and give
+//!   up their lock after any other status.
+//! - A write with an unknown outcome gives 424, which no client repeats.
+
+use http::header::{self, HeaderValue};
+use http::{Response, StatusCode};
+use quorate_base::error::shorten::{REFUSAL_BYTES_MAX, shortened};
+use quorate_base::error::{ConsensusError, Happened, LimitReached, RequestError};
+use quorate_member::Call;
+use quorate_member::discovery::DiscoveryError;
+use quorate_member::port::http::{BodyError, WebRefusal};
+use quorate_proto::KeyError;
+use quorate_state::outcome::{AccessError, Rejection};
+use quorate_state::view::ReadError;
+use tonic::Code;
+use tonic::body::Body;
+
+use crate::ConsulReply;
+
+pub(crate) type Answered<T = ConsulReply> = Result<T, ConsulError>;
+
+/// Why a request is refused. The client gets the text as the body.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct ConsulError {
+    status: StatusCode,
+    /// The result in the metrics and the audit log.
+    code: Code,
+    text: String,
+    header: Option<Box<(header::HeaderName, HeaderValue)>>,
+}
+
+impl ConsulError {
+    fn new(status: StatusCode, code: Code, text: impl Into<String>) -> Self {
+        Self { status, code, text: shortened(text.into(), REFUSAL_BYTES_MAX), header: None }
+    }
+
+    pub fn invalid(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, Code::InvalidArgument, text)
+    }
+
+    pub fn denied(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, Code::PermissionDenied, text)
+    }
+
+    pub fn not_found(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, Code::NotFound, text)
+    }
+
+    pub fn too_large(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::InvalidArgument, text)
+    }
+
+    /// The state of the cluster does not allow the request. Nothing has happened.
+    pub fn failed(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, Code::FailedPrecondition, text)
+    }
+
+    pub fn unsupported(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, Code::Unimplemented, text)
+    }
+
+    /// The path is known, but takes only the methods in `allowed`.
+    pub fn wrong_method(method: &http::Method, allowed: &str) -> Self {
+        let header = HeaderValue::from_str(allowed).ok().map(|allowed| Box::new((header::ALLOW, allowed)));
+        let text = format!("method {method} not allowed");
+        Self { header, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, Code::InvalidArgument, text) }
+    }
+
+    fn unavailable(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, Code::Unavailable, text)
+    }
+
+    fn unknown_outcome(reason: impl std::fmt::Display) -> Self {
+        let text = format!("The write may have happened, so read before you repeat it: {reason}");
+        Self::new(StatusCode::FAILED_DEPENDENCY, Code::Unavailable, text)
+    }
+
+    fn limited(text: String, retry_after_ms: u64) -> Self {
+        let header = Some(Box::new((header::RETRY_AFTER, retry_after_ms.div_ceil(1_000).into())));
+        Self { header, ..Self::new(StatusCode::TOO_MANY_REQUESTS, Code::ResourceExhausted, text) }
+    }
+
+    /// The same error of a request that may be repeated without harm.
+    pub fn repeatable(self) -> Self {
+        if self.status != StatusCode::FAILED_DEPENDENCY {
+            return self;
+        }
+        Self::unavailable(self.text.split_once(": ").map_or(&*self.text, |(_, reason)| reason))
+    }
+
+    pub fn is_denied(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN
+    }
+
+    /// Records this error as the result of the call.
+    pub fn end(&self, call: &Call) {
+        call.end(self.code, &self.text);
+    }
+
+    pub fn into_response(self) -> Response<Body> {
+        let mut response = ConsulReply::raw(self.text.into()).with_status(self.status).into_plain_response();
+        response.headers_mut().extend(self.header.map(|header| *header));
+        response
+    }
+}
+
+impl From<RequestError> for ConsulError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Consensus(error) => error.into(),
+            RequestError::Rejected(rejection) => rejection.into(),
+            RequestError::Unreadable(error) => error.into(),
+            RequestError::Invalid(reason) => Self::invalid(reason),
+            RequestError::TooLarge(reason) => Self::too_large(reason),
+            RequestError::Limited(reached) => reached.into(),
+        }
+    }
+}
+
+impl From<ConsensusError> for ConsulError {
+    fn from(error: ConsensusError) -> Self {
+        let text = error.to_string();
+        match error {
+            _ if error.happened() != Happened::No => Self::unknown_outcome(text),
+            ConsensusError::NoQuorum { .. } => Self::unavailable(format!("No cluster leader: {text}")),
+            ConsensusError::Deadline { .. } => Self { code: Code::DeadlineExceeded, ..Self::unavailable(text) },
+            ConsensusError::ShuttingDown { .. } | ConsensusError::MemberFailed { .. } => Self::unavailable(text),
+            ConsensusError::Overloaded { retry_after, .. } => {
+                Self::limited(text, u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
+            }
+            ConsensusError::DiskSpace { .. } => Self { code: Code::ResourceExhausted, ..Self::failed(text) },
+            ConsensusError::TooLarge { .. } => Self::too_large(text),
+            ConsensusError::StateVersion { .. } | ConsensusError::Membership { .. } => Self::failed(text),
+        }
+    }
+}
+
+impl From<Rejection> for ConsulError {
+    fn from(rejection: Rejection) -> Self {
+        let text = rejection.to_string();
+        match rejection {
+            Rejection::Access(refused) => {
+                // Clients look for these words.
+                let words = if refused == AccessError::TokenEnded { "ACL not found" } else { "Permission denied" };
+                let code = if refused.asks_for_login() { Code::Unauthenticated } else { Code::PermissionDenied };
+                Self { code, ..Self::denied(format!("{words}: {text}")) }
+            }
+            Rejection::RequestExpired | Rejection::RequestOfOther => Self::unknown_outcome(text),
+            Rejection::TooManyChanges { .. } => Self::too_large(text),
+            Rejection::NotAPath { .. }
+            | Rejection::DuplicateKey { .. }
+            | Rejection::Overlap { .. }
+            | Rejection::Invalid(_) => Self::invalid(text),
+            _ => Self::failed(text),
+        }
+    }
+}
+
+impl From<ReadError> for ConsulError {
+    fn from(error: ReadError) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
+impl From<LimitReached> for ConsulError {
+    fn from(reached: LimitReached) -> Self {
+        Self::limited(reached.to_string(), reached.retry_after_ms)
+    }
+}
+
+impl From<KeyError> for ConsulError {
+    fn from(error: KeyError) -> Self {
+        Self::invalid(format!("Invalid key name: {error}"))
+    }
+}
+
+impl From<DiscoveryError> for ConsulError {
+    fn from(error: DiscoveryError) -> Self {
+        match error {
+            DiscoveryError::Request(error) => error.into(),
+            DiscoveryError::Invalid(reason) => Self::invalid(reason),
+            DiscoveryError::TooLarge(reason) => Self::too_large(reason),
+            DiscoveryError::NotFound { .. } => Self::not_found(error.to_string()),
+            DiscoveryError::Unavailable(reason) => Self::unavailable(reason),
+            _ => Self::failed(error.to_string()),
+        }
+    }
+}
+
+impl From<BodyError> for ConsulError {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::Invalid(reason) => Self::invalid(format!("Request decode failed: {reason}")),
+            BodyError::TooLarge(reason) => Self::too_large(reason),
+            BodyError::Limited(reached) => reached.into(),
+        }
+    }
+}
+
+impl From<WebRefusal> for ConsulError {
+    fn from(WebRefusal { status, reason }: WebRefusal) -> Self {
+        Self::new(status, Code::PermissionDenied, reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_that_may_be_repeated_gets_500() {
+        for (happened, status) in [(Happened::No, 500), (Happened::Unknown, 424)] {
+            for error in [
+                ConsensusError::Deadline { waiting_for: "the leader", happened },
+                ConsensusError::NoQuorum { reason: String::new(), happened },
+                ConsensusError::ShuttingDown { happened },
+                ConsensusError::MemberFailed { reason: String::new(), happened },
+            ] {
+                let error = ConsulError::from(error);
+                assert_eq!(error.status, status, "{error}");
+                let repeatable = error.repeatable();
+                assert!(repeatable.status == 500 && !repeatable.text.contains("may have happened"), "{repeatable}");
+            }
+        }
+        assert_eq!(ConsulError::from(Rejection::RequestExpired).status, 424);
+    }
+}

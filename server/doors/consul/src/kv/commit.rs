@@ -1,0 +1,159 @@
+//! Submits the writes of `kv/…` and `txn`. A write that depends on a read is planned again if another writer was faster.
+//!
+//! Invariants:
+//! - A request that fails or changes nothing is answered from its read, which has checked all its rights.
+//! - Only a transaction that is known to have failed is repeated. So a request takes effect at most once.
+//! - Writers that lose a race take turns. Without that, `n` writers of one key would need about `n²` log entries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::error::RequestError;
+use quorate_base::runtime::chance;
+use quorate_member::{Call, Freshness, StoreView, Weight, unexpected};
+use quorate_proto::{Key, Revision};
+use quorate_state::command::{Command, Span, Txn};
+use quorate_state::outcome::{Done, Rejection, TxnDone, TxnResult};
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{Instant, sleep, timeout_at};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::effect::{plain_put, removal};
+use super::entry::KeyEntry;
+use super::names::KvRoot;
+use super::operation::KeyOperation;
+use super::plan::{KeyPlan, OpRefusal, PlannedResult};
+use crate::request::deadline;
+use crate::{Answered, ConsulError, ConsulRequest};
+
+/// Keys share this many queues. A key rarely waits for another one, because only contended queues are used.
+const QUEUES: usize = 1_024;
+/// A writer waits for its turn and repeats its write for this long. That is enough for thousands of writers of one key.
+const RACE_PATIENCE: Duration = Duration::from_secs(20);
+/// A turn begins with a random pause of up to this time. The gaps let the writers of slower members succeed.
+const PAUSE_MAX: Duration = Duration::from_millis(3);
+/// A request with more operations is planned on a blocking thread.
+const LIGHT_OPERATIONS_MAX: usize = 8;
+
+/// The queues in which this member's writers of a contended key wait.
+pub(crate) struct WriterTurns(Box<[Mutex<()>; QUEUES]>);
+
+/// The outcome of the operations of a request.
+pub(crate) struct KeyDecision {
+    pub results: Vec<KeyEntry>,
+    /// With the positions of the operations. If there is one, nothing was written.
+    pub refusals: Vec<(usize, OpRefusal)>,
+    pub revision: Revision,
+}
+
+impl Default for WriterTurns {
+    fn default() -> Self {
+        Self(Box::new(std::array::from_fn(|_| Mutex::new(()))))
+    }
+}
+
+impl WriterTurns {
+    fn queue(&self, key: &Key) -> &Mutex<()> {
+        &self.0[usize::try_from(xxh3_64(key.as_bytes()) % QUEUES as u64).unwrap_or(0)]
+    }
+}
+
+/// Puts a value without flags in one step. False: the key has a flags record, and nothing was written.
+pub(super) async fn put_plain(request: &ConsulRequest, key: &Key, value: Bytes) -> Answered<bool> {
+    let queue = request.door().turns.queue(key);
+    if queue.try_lock().is_err() {
+        // A stream of puts would make the writers in the queue lose for ever.
+        return Ok(false);
+    }
+    let (done, _) = submit(&request.call, plain_put(key, value)).await?;
+    match done.results.first() {
+        Some(TxnResult::Txn(nested)) => Ok(nested.succeeded),
+        _ => Err(unexpected(&Done::Txn(done)).into()),
+    }
+}
+
+pub(super) async fn delete_plain(request: &ConsulRequest, spans: Vec<Span>) -> Answered<()> {
+    submit(&request.call, Txn { then: spans.into_iter().flat_map(removal).collect(), ..Txn::default() }).await?;
+    Ok(())
+}
+
+/// Runs all operations in one revision, or none. `fresh` must be linearizable if one of them writes.
+pub(crate) async fn commit(
+    request: &ConsulRequest,
+    fresh: Freshness,
+    operations: Vec<KeyOperation>,
+) -> Answered<KeyDecision> {
+    let limits = request.call.member().limits();
+    operations.iter().try_for_each(|operation| operation.check_size(limits))?;
+    let queue = operations.iter().find_map(KeyOperation::written_key).map(|key| request.door().turns.queue(key));
+    let (operations, root) = (Arc::<[_]>::from(operations), KvRoot::of(request.settings()));
+    let end = Instant::now() + RACE_PATIENCE;
+    let mut is_contended = queue.is_some_and(|queue| queue.try_lock().is_err());
+    let mut turn = None;
+    while Instant::now() < end {
+        if let Some(queue) = queue.filter(|_| is_contended && turn.is_none()) {
+            let Ok(taken) = timeout_at(end, take_turn(queue)).await else { break };
+            turn = Some(taken);
+        }
+        if let Some(decision) = attempt(&request.call.clone().until(deadline()), fresh, &root, &operations).await? {
+            return Ok(decision);
+        }
+        is_contended = true;
+    }
+    Err(ConsulError::failed(format!(
+        "Other writers kept changing these keys for {} s, and nothing was written; try again",
+        RACE_PATIENCE.as_secs()
+    )))
+}
+
+async fn take_turn(queue: &Mutex<()>) -> MutexGuard<'_, ()> {
+    let turn = queue.lock().await;
+    sleep(PAUSE_MAX.mul_f64(chance::fraction())).await;
+    turn
+}
+
+/// `None`: the store has changed between the read and the write.
+async fn attempt(
+    call: &Call,
+    fresh: Freshness,
+    root: &KvRoot,
+    operations: &Arc<[KeyOperation]>,
+) -> Answered<Option<KeyDecision>> {
+    let reads_tree = operations.iter().any(|operation| matches!(operation, KeyOperation::GetTree(_)));
+    let weight = if reads_tree || operations.len() > LIGHT_OPERATIONS_MAX { Weight::Heavy } else { Weight::Light };
+    let rights = operations.iter().flat_map(KeyOperation::rights).collect();
+    let (root, operations) = (root.clone(), Arc::clone(operations));
+    let planner = move |view: &StoreView<'_>| KeyPlan::of(view, &root, &operations);
+    let plan = call.read_with(fresh, rights, weight, planner).await?;
+    plan.size.check()?;
+    let effect = if plan.refusals.is_empty() { plan.effect()? } else { None };
+    let revision = match effect {
+        None => plan.revision,
+        Some(txn) => match submit(call, txn).await {
+            Ok((done, revision)) if done.succeeded => revision,
+            // After the end of a session, the next plan refuses its operation.
+            Ok(_) | Err(RequestError::Rejected(Rejection::LeaseNotFound { .. })) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        },
+    };
+    let results = plan.results.into_iter().map(|result| with_revision(result, revision)).collect();
+    Ok(Some(KeyDecision { results, refusals: plan.refusals, revision }))
+}
+
+fn with_revision(PlannedResult { mut entry, exists }: PlannedResult, written: Revision) -> KeyEntry {
+    for revision in [&mut entry.created, &mut entry.modified] {
+        if exists && *revision == Revision::ZERO {
+            *revision = written;
+        }
+    }
+    entry
+}
+
+async fn submit(call: &Call, txn: Txn) -> Result<(TxnDone, Revision), RequestError> {
+    let written = call.write_decided(Command::Txn(txn)).await?;
+    match written.done {
+        Done::Txn(done) => Ok((done, Revision(written.header.revision))),
+        done => Err(unexpected(&done)),
+    }
+}

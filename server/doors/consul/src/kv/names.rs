@@ -1,0 +1,106 @@
+//! Translates the names of clients into keys of the store. With the root `/`, the name `a/b` is the key `/a/b`.
+//!
+//! Invariants:
+//! - A name is appended to the root as it is. `..` and `//` have no meaning, so no name leaves the root.
+//! - A prefix shorter than `/services/` leaves out the instances. Otherwise a recursive delete would remove them all.
+
+use bytes::Bytes;
+use quorate_member::watch::Scope;
+use quorate_proto::{Key, Path};
+use quorate_state::accounts::{Access, Right};
+use quorate_state::command::Span;
+
+use crate::{Answered, ConsulError, ConsulSettings};
+
+const INSTANCES: &[u8] = b"/services/";
+/// The first key after all instances: `0` follows `/`.
+const AFTER_INSTANCES: &[u8] = b"/services0";
+
+/// `start <= key < end`.
+pub(super) type KeyRange = (Bytes, Bytes);
+
+/// The setting `consul-kv-root`.
+#[derive(Debug, Clone)]
+pub(crate) struct KvRoot(Option<Path>);
+
+/// All keys that a client means with a prefix.
+#[derive(Debug, Clone)]
+pub(crate) struct KeyPrefix {
+    pub(super) root: KvRoot,
+    /// The root and the client's prefix.
+    pub(super) start: Key,
+    /// One range, or two around the instances. They are in order.
+    pub(super) ranges: Vec<KeyRange>,
+}
+
+impl KvRoot {
+    pub fn of(settings: &ConsulSettings) -> Self {
+        Self(settings.kv_root.clone())
+    }
+
+    fn directory(&self) -> &[u8] {
+        self.0.as_ref().map_or(b"", Path::as_bytes)
+    }
+
+    pub fn key(&self, name: &str) -> Answered<Key> {
+        Key::new([self.directory(), b"/", name.as_bytes()].concat()).map_err(|_| {
+            let bytes_max = Key::BYTES_MAX.saturating_sub(self.directory().len() + 1);
+            ConsulError::invalid(format!("Invalid key name: it has {} bytes; use at most {bytes_max}", name.len()))
+        })
+    }
+
+    pub fn prefix(&self, text: &str) -> Answered<KeyPrefix> {
+        let start = self.key(text)?;
+        // No name is empty, so the key at the root's own slash belongs to no prefix.
+        let first = if text.is_empty() { Key::after(start.as_bytes()).into() } else { start.to_bytes() };
+        // A prefix begins with `/`, so it has an end.
+        let end = Key::prefix_end(start.as_bytes()).unwrap_or_default();
+        let ranges = if hides_instances(&start) {
+            vec![(first, Bytes::from_static(INSTANCES)), (Bytes::from_static(AFTER_INSTANCES), end)]
+        } else {
+            vec![(first, end)]
+        };
+        Ok(KeyPrefix { root: self.clone(), start, ranges })
+    }
+
+    /// The name of a key below the root. `None` if JSON cannot show it, or if it is empty.
+    pub(super) fn name<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
+        std::str::from_utf8(key.get(self.directory().len() + 1..)?).ok().filter(|name| !name.is_empty())
+    }
+}
+
+fn hides_instances(start: &Key) -> bool {
+    INSTANCES.starts_with(start.as_bytes()) && start.as_bytes() != INSTANCES
+}
+
+impl KeyPrefix {
+    /// The longer prefix that this one leaves out.
+    pub(super) fn except(&self) -> Option<&'static [u8]> {
+        hides_instances(&self.start).then_some(INSTANCES)
+    }
+
+    /// Whether the client has sent the empty prefix.
+    pub(super) fn is_root(&self) -> bool {
+        self.root.name(self.start.as_bytes()).is_none()
+    }
+
+    pub(super) fn spans(&self) -> impl Iterator<Item = Span> {
+        self.ranges.iter().cloned().map(span_of)
+    }
+
+    pub(super) fn reading(&self) -> Vec<Right> {
+        self.spans().map(|span| Right::Keys { span, access: Access::Read }).collect()
+    }
+
+    pub(super) fn scope(&self) -> Scope {
+        Scope::AnyOf(self.ranges.iter().cloned().map(|(start, end)| Scope::Range { start, end: Some(end) }).collect())
+    }
+}
+
+pub(super) fn span_of((start, end): KeyRange) -> Span {
+    Span::Range { start, end: Some(end) }
+}
+
+pub(super) fn is_within(ranges: &[KeyRange], key: &Key) -> bool {
+    ranges.iter().any(|(start, end)| (&start[..]..&end[..]).contains(&key.as_bytes()))
+}

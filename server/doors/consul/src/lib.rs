@@ -1,0 +1,121 @@
+//! The door for clients of Consul's HTTP API. The whole cluster is one agent, and Consul's key `a/b` is the key `/a/b`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `connection`, `routes` | who sends a request, and which handler gets it |
+//! | `request`, `lenient`, `duration` | the query, the JSON body and the durations of a request |
+//! | `reply`, `error` | answers and refusals |
+//! | `blocking` | queries that wait for a change |
+//! | `kv`, `txn`, `sessions` | keys and locks |
+//! | `agent`, `catalog`, `health`, `listed`, `filter` | services and their checks |
+//! | `status` | the leader and the voters |
+//!
+//! Invariants:
+//! - Each request is a `Call`, so roles, limits, the audit log and metrics apply as at the other doors.
+//! - A route that is not served gets 501 with a reason. Clients read 404 as an empty answer.
+#![deny(clippy::disallowed_macros)]
+
+mod agent;
+mod blocking;
+mod catalog;
+mod connection;
+mod duration;
+mod error;
+mod filter;
+mod health;
+mod kv;
+mod lenient;
+mod listed;
+mod reply;
+mod request;
+mod routes;
+mod sessions;
+mod status;
+mod txn;
+
+use std::convert::identity;
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use quorate_base::config::HttpAccess;
+use quorate_base::net::goodbye::say_goodbye;
+use quorate_base::net::open_files::Caller;
+use quorate_base::tls::socket::Socket;
+use quorate_member::port::http::{Exchange, PendingResponse, serve_http};
+use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
+use quorate_proto::Path;
+
+use blocking::Indexed;
+use connection::AgentConnection;
+use duration::GoDuration;
+use error::{Answered, ConsulError};
+use reply::ConsulReply;
+use request::ConsulRequest;
+use routes::RouteMethods;
+
+/// As at the client port. In HTTP/1, each waiting query takes one connection.
+const CONNECTIONS_MAX: usize = 10_000;
+
+#[derive(Debug, Clone)]
+pub struct ConsulSettings {
+    pub datacenter: String,
+    /// The directory that has the keys of clients. `None` is `/`.
+    pub kv_root: Option<Path>,
+}
+
+pub struct ConsulDoor(Arc<DoorParts>);
+
+/// What all requests of the door share.
+struct DoorParts {
+    settings: ConsulSettings,
+    access: HttpAccess,
+    methods: RouteMethods,
+    turns: kv::WriterTurns,
+}
+
+impl Default for ConsulSettings {
+    fn default() -> Self {
+        Self { datacenter: "dc1".to_owned(), kv_root: None }
+    }
+}
+
+impl ConsulDoor {
+    /// Serves `listener` with the TLS settings of the client port.
+    pub fn open(
+        member: &Arc<Member>,
+        listener: TcpListener,
+        settings: ConsulSettings,
+        access: &HttpAccess,
+        threads: PortThreads,
+    ) -> io::Result<Port> {
+        let methods = RouteMethods::register(member);
+        let parts = DoorParts { settings, access: access.clone(), methods, turns: kv::WriterTurns::default() };
+        let tls = member.tls().clients.clone();
+        let rules = PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls, threads };
+        member.port(listener, rules, Self(Arc::new(parts)))
+    }
+}
+
+impl Door for ConsulDoor {
+    async fn serve(&self, accepted: Accepted) -> io::Result<()> {
+        let (connection, port) = (Arc::new(AgentConnection::new(&self.0, &accepted)), accepted.port.clone());
+        let answer = move |request: Request<Incoming>, exchange: Option<Exchange>| -> PendingResponse {
+            port.stays();
+            let connection = Arc::clone(&connection);
+            Box::pin(async move {
+                let response = connection.serve(request).await;
+                drop(exchange);
+                Ok(response)
+            })
+        };
+        serve_http(accepted, identity, answer).await
+    }
+
+    /// Lock holders repeat a request only after the status 500.
+    async fn refuse(socket: Socket, reason: String) {
+        say_goodbye(socket, StatusCode::INTERNAL_SERVER_ERROR, &reason).await;
+    }
+}

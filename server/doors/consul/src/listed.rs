@@ -1,0 +1,318 @@
+//! Instances as Consul's nodes, services and checks. `query` reads and selects them, and `shapes` has their selectors.
+//!
+//! Invariants:
+//! - The JSON of an instance depends on no other instance. So the index of its service covers it.
+//! - The worst check of an instance is as bad as its health in the native API.
+
+mod query;
+pub(crate) mod shapes;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use quorate_member::discovery::{Check, Health, ListedInstance};
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_128;
+
+pub(crate) use query::{ListNarrowing, answer_with, name_in_path, read_listing};
+
+/// Clients know these checks by their ids.
+pub(crate) const NODE_CHECK: &str = "serfHealth";
+pub(crate) const MAINTENANCE_CHECK_PREFIX: &str = "_service_maintenance:";
+/// The check that shows the health which an instance has from another API.
+pub(crate) const NATIVE_CHECK_PREFIX: &str = "quorate:";
+/// The key of `Meta` that is the zone of an instance.
+pub(crate) const ZONE: &str = "zone";
+const NO_REASON: &str =
+    "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
+/// A node is not stored, so it never changes.
+const NODE_INDEXES: IndexesJson = IndexesJson { create_index: 1, modify_index: 1 };
+
+#[derive(Serialize, Default)]
+pub(crate) struct EmptyJson {}
+
+#[derive(Serialize, Default, Clone, Copy)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct IndexesJson {
+    create_index: i64,
+    modify_index: i64,
+}
+
+/// The address of one or more instances.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct NodeJson<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: &'a str,
+    address: &'a str,
+    datacenter: &'a str,
+    tagged_addresses: EmptyJson,
+    meta: EmptyJson,
+    #[serde(flatten)]
+    indexes: IndexesJson,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ServiceJson<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    service: &'a str,
+    tags: &'a [String],
+    address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
+    meta: BTreeMap<&'a str, &'a str>,
+    port: u16,
+    weights: WeightsJson,
+    enable_tag_override: bool,
+    /// An agent shows none.
+    #[serde(flatten)]
+    indexes: Option<IndexesJson>,
+}
+
+/// A node and a service in one object, as the catalog shows them.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct FlatServiceJson<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: &'a str,
+    address: &'a str,
+    datacenter: &'a str,
+    tagged_addresses: EmptyJson,
+    node_meta: EmptyJson,
+    service_kind: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    service_address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service_tagged_addresses: BTreeMap<&'a str, AddressJson<'a>>,
+    service_meta: BTreeMap<&'a str, &'a str>,
+    service_port: u16,
+    service_weights: WeightsJson,
+    service_enable_tag_override: bool,
+    #[serde(flatten)]
+    indexes: Option<IndexesJson>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct AddressJson<'a> {
+    address: &'a str,
+    port: u16,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct WeightsJson {
+    passing: u16,
+    warning: u16,
+}
+
+#[derive(Serialize, Default)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct CheckJson<'a> {
+    pub node: &'a str,
+    #[serde(rename = "CheckID")]
+    pub id: Cow<'a, str>,
+    name: &'a str,
+    pub status: &'a str,
+    notes: &'a str,
+    output: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    #[serde(rename = "Type")]
+    kind: &'a str,
+    /// The target of a check stays hidden, as in Consul.
+    definition: EmptyJson,
+    #[serde(flatten)]
+    indexes: IndexesJson,
+}
+
+/// A UUID that is equal at all members.
+pub(crate) fn node_id(address: &str) -> String {
+    let hash = xxh3_128(address.as_bytes());
+    let part = |shift: u32, bits: u32| (hash >> shift) & ((1 << bits) - 1);
+    let parts = (part(96, 32), part(80, 16), part(64, 16), part(48, 16), part(0, 48));
+    format!("{:08x}-{:04x}-{:04x}-{:04x}-{:012x}", parts.0, parts.1, parts.2, parts.3, parts.4)
+}
+
+/// Whether `node` is the name or the id of the instance's node.
+pub(crate) fn is_at_node(instance: &ListedInstance, node: &str) -> bool {
+    const UUID_BYTES: usize = 36;
+    let address = &instance.document.address;
+    address.eq_ignore_ascii_case(node) || node.len() == UUID_BYTES && node_id(address).eq_ignore_ascii_case(node)
+}
+
+/// The status of a check with this health.
+pub(crate) fn status_word(health: Health) -> &'static str {
+    match health {
+        Health::Passing => "passing",
+        Health::Warning => "warning",
+        Health::Critical | Health::Maintenance => "critical",
+    }
+}
+
+/// The worst result of an instance. A document that a program wrote itself may name a better one than its checks.
+pub(crate) fn overall_health(instance: &ListedInstance) -> Health {
+    let document = &instance.document;
+    if document.maintenance.is_some() {
+        return Health::Maintenance;
+    }
+    let causes = document.checks.iter().map(|check| check.status).chain([document.reported.health]);
+    causes.filter(|_| document.consul.is_some()).fold(document.health(), Health::max)
+}
+
+impl IndexesJson {
+    fn of(instance: &ListedInstance) -> Self {
+        Self { create_index: instance.meta.create_revision.get(), modify_index: instance.meta.mod_revision.get() }
+    }
+}
+
+impl<'a> NodeJson<'a> {
+    pub fn new(address: &'a str, datacenter: &'a str) -> Self {
+        let (tagged_addresses, meta) = Default::default();
+        Self { id: node_id(address), node: address, address, datacenter, tagged_addresses, meta, indexes: NODE_INDEXES }
+    }
+}
+
+impl<'a> ServiceJson<'a> {
+    pub fn new(instance: &'a ListedInstance) -> Self {
+        Self { indexes: Some(IndexesJson::of(instance)), ..Self::of_agent(instance) }
+    }
+
+    pub fn of_agent(instance: &'a ListedInstance) -> Self {
+        let (document, origin) = (&instance.document, instance.document.consul.as_ref());
+        let mut meta: BTreeMap<_, _> = document.metadata.iter().map(|(key, value)| (&**key, &**value)).collect();
+        if !document.zone.is_empty() {
+            meta.entry(ZONE).or_insert(&document.zone);
+        }
+        let tagged = origin.into_iter().flat_map(|origin| &origin.tagged_addresses);
+        let warning = origin.map_or(document.weight, |origin| origin.warning_weight);
+        Self {
+            id: instance.shown_id(),
+            service: instance.shown_name(),
+            tags: &document.tags,
+            address: &document.address,
+            tagged_addresses: tagged
+                .map(|(tag, at)| (&**tag, AddressJson { address: &at.address, port: at.port }))
+                .collect(),
+            meta,
+            port: document.port,
+            weights: WeightsJson { passing: document.weight, warning },
+            enable_tag_override: origin.is_some_and(|origin| origin.enable_tag_override),
+            indexes: None,
+        }
+    }
+}
+
+impl<'a> FlatServiceJson<'a> {
+    pub fn new(instance: &'a ListedInstance, datacenter: &'a str) -> Self {
+        let service = ServiceJson::new(instance);
+        Self {
+            id: node_id(service.address),
+            node: service.address,
+            address: service.address,
+            datacenter,
+            tagged_addresses: EmptyJson {},
+            node_meta: EmptyJson {},
+            service_kind: "",
+            service_id: service.id,
+            service_name: service.service,
+            service_tags: service.tags,
+            service_address: service.address,
+            service_tagged_addresses: service.tagged_addresses,
+            service_meta: service.meta,
+            service_port: service.port,
+            service_weights: service.weights,
+            service_enable_tag_override: service.enable_tag_override,
+            indexes: service.indexes,
+        }
+    }
+}
+
+impl<'a> CheckJson<'a> {
+    /// No agent runs at a node, so this check always passes.
+    pub fn of_node(address: &'a str) -> Self {
+        Self {
+            node: address,
+            id: NODE_CHECK.into(),
+            name: "Serf Health Status",
+            status: status_word(Health::Passing),
+            output: "Agent alive and reachable",
+            indexes: NODE_INDEXES,
+            ..Self::default()
+        }
+    }
+
+    /// The checks of an instance by id, without that of its node.
+    pub fn all_of(instance: &'a ListedInstance) -> Vec<Self> {
+        let (document, id) = (&instance.document, instance.shown_id());
+        let mut checks = Vec::new();
+        if document.consul.is_some() {
+            checks.extend(document.checks.iter().zip(1..).map(|(check, at)| Self::registered(instance, check, at)));
+        }
+        if let Some((health, output)) = native_result(instance) {
+            let id = format!("{NATIVE_CHECK_PREFIX}{}:{}", instance.name.service, instance.name.id);
+            checks.push(Self { name: "Health in Quorate", output, ..Self::blank(instance, id.into(), health) });
+        }
+        if overall_health(instance) == Health::Maintenance {
+            let reason = document.maintenance.as_ref().map_or(&document.health_note, |maintenance| &maintenance.note);
+            checks.push(Self {
+                name: "Service Maintenance Mode",
+                notes: if reason.is_empty() { NO_REASON } else { reason },
+                kind: "maintenance",
+                ..Self::blank(instance, format!("{MAINTENANCE_CHECK_PREFIX}{id}").into(), Health::Critical)
+            });
+        }
+        checks.sort_by(|left, right| left.id.cmp(&right.id));
+        checks
+    }
+
+    fn registered(instance: &'a ListedInstance, check: &'a Check, position: usize) -> Self {
+        // Only a program that edits the document leaves out the id.
+        let id = match check.id.as_str() {
+            "" => format!("service:{}:{position}", instance.shown_id()).into(),
+            id => id.into(),
+        };
+        let kinds = [(&check.http, "http"), (&check.tcp, "tcp"), (&check.grpc, "grpc")];
+        let kind = kinds.into_iter().find(|(target, _)| target.is_some()).map_or("ttl", |(_, kind)| kind);
+        let blank = Self::blank(instance, id, check.status);
+        Self { name: &check.name, notes: &check.notes, output: &check.note, kind, ..blank }
+    }
+
+    fn blank(instance: &'a ListedInstance, id: Cow<'a, str>, health: Health) -> Self {
+        Self {
+            node: &instance.document.address,
+            id,
+            status: status_word(health),
+            service_id: instance.shown_id(),
+            service_name: instance.shown_name(),
+            service_tags: &instance.document.tags,
+            indexes: IndexesJson::of(instance),
+            ..Self::default()
+        }
+    }
+}
+
+/// The health and its note, as far as the checks of this door do not show them. An instance of another API always has
+/// such a result, because Fabio sees only instances with a check.
+fn native_result(instance: &ListedInstance) -> Option<(Health, &str)> {
+    let document = &instance.document;
+    let overall = (document.health(), document.health_note.as_str());
+    if document.consul.is_none() {
+        return Some(overall);
+    }
+    let reported = &document.reported;
+    let shown = document.checks.iter().map(|check| check.status).fold(reported.health, Health::max);
+    if overall.0 > shown && overall.0 != Health::Maintenance {
+        return Some(overall);
+    }
+    (reported.health != Health::Passing).then_some((reported.health, reported.note.as_str()))
+}

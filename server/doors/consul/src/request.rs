@@ -1,0 +1,170 @@
+//! A request as its handler gets it, with the parameters that all routes share.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::request::Parts;
+use percent_encoding::percent_decode_str;
+use quorate_member::{Call, Freshness};
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::blocking::WaitWish;
+use crate::routes::{ConsulRoute, RouteKind};
+use crate::{Answered, ConsulError, ConsulSettings, DoorParts, lenient};
+
+/// A read or a write waits this long for a leader. That is enough for several elections.
+const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+/// Parameters and headers that choose a part of a cluster. Quorate has only the default part.
+const TENANCIES: [(&str, Option<&str>); 3] =
+    [("ns", Some("x-consul-namespace")), ("partition", Some("x-consul-partition")), ("peer", None)];
+
+pub(crate) struct ConsulRequest {
+    pub call: Call,
+    pub body: Bytes,
+    pub fresh: Freshness,
+    /// `None`: the request does not wait.
+    pub wait: Option<WaitWish>,
+    door: Arc<DoorParts>,
+    rest: String,
+    query: QueryPairs,
+}
+
+/// The decoded names and values of a query, in order. There is no `Debug`, because a token is a secret.
+pub(crate) struct QueryPairs(Vec<(String, String)>);
+
+/// The deadline of a read or a write that begins now.
+pub(crate) fn deadline() -> Instant {
+    Instant::now() + LEADER_PATIENCE
+}
+
+/// The decoded path, with each run of slashes as one slash.
+pub(crate) fn normal_path(path: &str) -> Answered<Cow<'_, str>> {
+    let path = percent_decode_str(path).decode_utf8();
+    let path = path.map_err(|_| ConsulError::invalid("Invalid path: it is not UTF-8 after percent-decoding"))?;
+    if !path.contains("//") {
+        return Ok(path);
+    }
+    let mut previous = None;
+    Ok(path.chars().filter(|letter| previous.replace(*letter) != Some('/') || *letter != '/').collect())
+}
+
+impl QueryPairs {
+    pub fn parse(query: Option<&str>) -> Self {
+        Self(form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned().collect())
+    }
+
+    pub fn first(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// An empty value counts as none.
+    pub fn filled(&self, name: &str) -> Option<&str> {
+        self.first(name).filter(|value| !value.is_empty())
+    }
+
+    pub fn is_blocking(&self) -> bool {
+        self.filled("index").is_some_and(|index| index != "0")
+    }
+
+    fn freshness(&self) -> Answered<Freshness> {
+        let weaker = ["stale", "cached"].into_iter().find(|name| self.first(name).is_some());
+        if let Some(name) = weaker.filter(|_| self.first("consistent").is_some()) {
+            let reason = format!("Cannot specify ?{name} with ?consistent, conflicting semantics.");
+            return Err(ConsulError::invalid(reason));
+        }
+        Ok(Freshness::linearizable_if(weaker.is_none()))
+    }
+
+    /// Refuses a request for a namespace, a partition or a peer. Ignoring them would mix the data of several tenants.
+    fn check_tenancy(&self, head: &Parts) -> Answered<()> {
+        for (name, header) in TENANCIES {
+            let in_header = || head.headers.get(header?).map(|value| value.to_str().unwrap_or("?"));
+            if let Some(value) = self.filled(name).or_else(in_header).filter(|value| !matches!(*value, "" | "default"))
+            {
+                return Err(ConsulError::invalid(format!(
+                    "Invalid {name} {value:?}: Quorate has no namespaces, partitions or peers; leave it out"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ConsulRequest {
+    /// `rest` is the path behind the route.
+    pub fn new(
+        door: &Arc<DoorParts>,
+        call: Call,
+        route: &ConsulRoute,
+        head: &Parts,
+        (rest, query): (String, QueryPairs),
+        body: Bytes,
+    ) -> Answered<Self> {
+        query.check_tenancy(head)?;
+        let own = &door.settings.datacenter;
+        if let Some(other) = query.filled("dc").filter(|name| route.has_datacenter() && !name.eq_ignore_ascii_case(own))
+        {
+            return Err(ConsulError::failed(format!(
+                "No path to datacenter {other:?}: this cluster is {own:?}; see consul-datacenter"
+            )));
+        }
+        let wait = if route.kind == RouteKind::Read { WaitWish::of(&query)? } else { None };
+        let (call, fresh) = (call.until(deadline()), query.freshness()?);
+        Ok(Self { call, body, fresh, wait, door: Arc::clone(door), rest, query })
+    }
+
+    /// The decoded path behind the route. It may be empty.
+    pub fn rest(&self) -> &str {
+        &self.rest
+    }
+
+    /// Whether the query has this name, with any value.
+    pub fn has(&self, name: &str) -> bool {
+        self.param(name).is_some()
+    }
+
+    pub fn param(&self, name: &str) -> Option<&str> {
+        self.query.first(name)
+    }
+
+    pub fn params<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.query.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// A name without a value is true. The values are those that Go reads as booleans.
+    pub fn flag(&self, name: &str) -> Answered<bool> {
+        match self.param(name) {
+            None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
+            Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
+            Some(other) => {
+                Err(ConsulError::invalid(format!("Invalid value for ?{name}: {other:?}; use true or false")))
+            }
+        }
+    }
+
+    pub fn number(&self, name: &str) -> Answered<Option<u64>> {
+        let wrong = |text| ConsulError::invalid(format!("Invalid value for ?{name}: {text:?}; use a whole number"));
+        self.param(name).map(|text| text.parse().map_err(|_| wrong(text))).transpose()
+    }
+
+    /// The body: see [`lenient`].
+    pub fn json<T: DeserializeOwned>(&self) -> Answered<T> {
+        lenient::decode(&self.body)
+    }
+
+    pub fn caller(&self) -> Option<IpAddr> {
+        Some(self.call.meter()?.address()?.ip())
+    }
+
+    pub fn settings(&self) -> &ConsulSettings {
+        &self.door.settings
+    }
+
+    pub fn door(&self) -> &DoorParts {
+        &self.door
+    }
+}

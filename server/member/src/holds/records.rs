@@ -1,0 +1,269 @@
+//! The id of a session, and the values of its records. docs/formats.md describes every byte.
+//!
+//! Invariants:
+//! - A value that cannot be read is no record, and neither is one from before state version 6. It may be a user's
+//!   data, so it stays.
+//! - Two ids are equal only in all 128 bits. The lease alone names no session, because its id can be granted again.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_base::runtime::chance;
+use quorate_proto::{Key, LeaseId};
+use quorate_state::holds::SESSIONS_PREFIX;
+use quorate_state::outcome::{KeyValue, Meta};
+use quorate_state::view::ReadError;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::{StoreView, new_lease_id};
+
+/// The version of both JSON documents.
+const FORMAT: u32 = 1;
+/// Longer values are no records. A session with the longest texts, each byte escaped, is smaller.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+/// The digits in each group of a UUID.
+const GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
+/// Consul's longest lock delay.
+const DELAY_MS_MAX: u64 = 60_000;
+
+/// Written like a UUID. The first 64 bits are the lease, and the others are random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct SessionId {
+    lease: LeaseId,
+    tail: u64,
+}
+
+/// What happens to the keys of a session when it ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SessionBehavior {
+    #[default]
+    Release,
+    Delete,
+}
+
+/// The session that holds a key. The session's record ends with its lease, so this has all that finishing needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyHolder {
+    pub session: SessionId,
+    pub behavior: SessionBehavior,
+    pub delay_ms: u64,
+}
+
+/// What Consul's API stores about a key besides its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct FlagsRecord {
+    pub flags: u64,
+    /// The number of holders that the key has had.
+    pub lock_index: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<KeyHolder>,
+}
+
+/// A session as its client has described it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SessionRecord {
+    pub name: String,
+    /// Only a label.
+    pub node: String,
+    pub behavior: SessionBehavior,
+    pub lock_delay_ns: u64,
+    /// The client's own text, which it gets back. The lease has the time that counts.
+    pub ttl: String,
+    /// The session names the check `serfHealth`, which always passes.
+    pub has_node_check: bool,
+}
+
+/// A record behind the field that marks it as one.
+#[derive(Serialize, Deserialize)]
+struct Marked<T> {
+    hold: u32,
+    #[serde(flatten)]
+    record: T,
+}
+
+impl SessionId {
+    pub(super) fn random() -> Self {
+        Self { lease: new_lease_id(), tail: chance::draw() }
+    }
+
+    /// Takes digits in any case. `None`: no session can have this id.
+    pub fn parse(text: &str) -> Option<Self> {
+        if !text.split('-').map(str::len).eq(GROUPS) {
+            return None;
+        }
+        let mut digits = text.chars().filter(|digit| *digit != '-').map(|digit| digit.to_digit(16));
+        let mut half = || digits.by_ref().take(16).try_fold(0_u64, |sum, digit| Some(sum << 4 | u64::from(digit?)));
+        Some(Self { lease: LeaseId::new(half()?.cast_signed())?, tail: half()? })
+    }
+
+    pub fn lease(self) -> LeaseId {
+        self.lease
+    }
+
+    /// The value of the held records of this session.
+    pub fn held_value(self) -> Bytes {
+        self.to_string().into()
+    }
+
+    /// Whether a held record says that this session lives and holds the key.
+    pub fn holds(self, held: &KeyValue) -> bool {
+        held.meta.lease == Some(self.lease) && held.value == self.held_value()
+    }
+
+    /// The key of the session's record.
+    pub(super) fn key(self) -> Key {
+        Key::new(format!("{SESSIONS_PREFIX}{self}")).unwrap_or_else(|_| unreachable!("the key has 53 bytes"))
+    }
+
+    /// The session whose record has this key.
+    pub(super) fn of_key(key: &Key) -> Option<Self> {
+        let text = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(SESSIONS_PREFIX)?;
+        Self::parse(text).filter(|id| id.key() == *key)
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (head, tail) = (self.lease.get().cast_unsigned(), self.tail);
+        write!(f, "{:08x}-{:04x}-{:04x}-", head >> 32, head >> 16 & 0xffff, head & 0xffff)?;
+        write!(f, "{:04x}-{:012x}", tail >> 48, tail & 0xffff_ffff_ffff)
+    }
+}
+
+impl From<SessionId> for String {
+    fn from(id: SessionId) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for SessionId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Self::parse(&text).ok_or("no id of a session")
+    }
+}
+
+impl KeyHolder {
+    /// The lock delay that counts. A user who may write the key may have written any number.
+    pub(super) fn bounded_delay_ms(self) -> u64 {
+        self.delay_ms.min(DELAY_MS_MAX)
+    }
+}
+
+impl FlagsRecord {
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        decode(value)
+    }
+
+    /// Such a record is not stored.
+    pub fn is_unset(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// `None` also for a value from before state version 6. A user without a right on the key may have written it.
+    pub(super) fn trusted(view: &StoreView<'_>, record: &KeyValue) -> Result<Option<Self>, ReadError> {
+        let since = view.holds_since()?;
+        Ok(Self::decode(&record.value).filter(|_| record.meta.mod_revision > since))
+    }
+
+    /// The flags of a key. `None` if the record is older than the key: another API has deleted and created the key.
+    pub fn in_force(view: &StoreView<'_>, key: &Meta, record: &KeyValue) -> Result<Option<Self>, ReadError> {
+        if record.meta.mod_revision < key.create_revision { Ok(None) } else { Self::trusted(view, record) }
+    }
+}
+
+impl SessionRecord {
+    /// The longest name or node. Every user may create a session, so it must not serve as storage.
+    pub const TEXT_BYTES_MAX: usize = 512;
+
+    pub(super) fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        decode(value)
+    }
+
+    pub fn holder(&self, session: SessionId) -> KeyHolder {
+        let delay_ms = self.lock_delay_ns.div_ceil(1_000_000).min(DELAY_MS_MAX);
+        KeyHolder { session, behavior: self.behavior, delay_ms }
+    }
+}
+
+fn encode(record: &impl Serialize) -> Bytes {
+    // These records have only texts, numbers and flags, which JSON can always express.
+    serde_json::to_vec(&Marked { hold: FORMAT, record }).unwrap_or_default().into()
+}
+
+fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+    if value.len() > VALUE_BYTES_MAX {
+        return None;
+    }
+    let marked: Marked<T> = serde_json::from_slice(value).ok()?;
+    (marked.hold == FORMAT).then_some(marked.record)
+}
+
+#[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: &str = "00000000-0000-002f-f000-00000000001c";
+
+    #[test]
+    fn an_id_has_its_lease_and_exactly_the_form_of_a_uuid() {
+        let id = SessionId::parse(&ID.to_uppercase()).unwrap();
+        assert_eq!((id.lease().get(), id.to_string().as_str()), (0x2f, ID));
+        assert_eq!(SessionId::of_key(&id.key()), Some(id));
+        assert_ne!(SessionId::parse(&ID.replace("1c", "1d")).unwrap(), id);
+        let wrong = ["", &ID[1..], &ID.replace('-', ""), &ID.replace("2f", "00"), &ID.replace("1c", "\u{e9}")];
+        for text in wrong.into_iter().chain([&*ID.replace("f000", "+000"), &format!("{ID}-")]) {
+            assert_eq!(SessionId::parse(text), None, "{text}");
+        }
+        assert_eq!(SessionId::of_key(&Key::new(format!("{SESSIONS_PREFIX}{}", ID.to_uppercase())).unwrap()), None);
+    }
+
+    #[test]
+    fn the_bytes_of_records_do_not_change() {
+        let session = SessionRecord {
+            name: "job".to_owned(),
+            node: "10.0.0.7".to_owned(),
+            behavior: SessionBehavior::Delete,
+            lock_delay_ns: 120_000_000_000,
+            ttl: "15s".to_owned(),
+            has_node_check: true,
+        };
+        let golden = r#"{"hold":1,"name":"job","node":"10.0.0.7","behavior":"delete","lock_delay_ns":120000000000,"ttl":"15s","has_node_check":true}"#;
+        assert_eq!(session.encode(), golden);
+        assert_eq!(SessionRecord::decode(golden.as_bytes()).as_ref(), Some(&session));
+
+        let holder = Some(session.holder(SessionId::parse(ID).unwrap()));
+        let held = format!(r#","holder":{{"session":"{ID}","behavior":"delete","delay_ms":60000}}"#);
+        for (holder, text) in [(holder, held.as_str()), (None, "")] {
+            let record = FlagsRecord { flags: u64::MAX, lock_index: 2, holder };
+            let golden = format!(r#"{{"hold":1,"flags":18446744073709551615,"lock_index":2{text}}}"#);
+            assert_eq!(record.encode(), golden);
+            assert_eq!(FlagsRecord::decode(golden.as_bytes()), Some(record));
+        }
+    }
+
+    #[test]
+    fn other_values_are_no_records_and_the_longest_session_is_one() {
+        for value in ["", "{}", "[1,2,3]", r#"{"flags":1,"lock_index":0}"#, r#"{"hold":2,"flags":1,"lock_index":0}"#] {
+            assert_eq!(FlagsRecord::decode(value.as_bytes()), None, "{value}");
+        }
+        let text = || "\0".repeat(SessionRecord::TEXT_BYTES_MAX);
+        let longest = SessionRecord { name: text(), node: text(), ttl: text(), ..SessionRecord::default() };
+        assert_eq!(SessionRecord::decode(&longest.encode()), Some(longest));
+    }
+}

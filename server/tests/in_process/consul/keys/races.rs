@@ -1,0 +1,90 @@
+//! Many writers of one key, at three members.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::join_all;
+
+use super::*;
+use crate::test_server::cluster::TestCluster;
+
+const WRITERS: usize = 48;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writers_all_finish_and_see_each_other() {
+    let cluster = TestCluster::start().await;
+    cluster.leader().await;
+    let mut agents = Vec::new();
+    for server in cluster.members.values() {
+        agents.push(TestAgent::at(server).await);
+    }
+    each_kind_of_write_finishes(&agents).await;
+    a_tree_that_is_read_and_deleted_loses_no_key(&agents).await;
+    a_lock_has_one_holder(&agents).await;
+    drop(agents);
+    cluster.stop().await;
+}
+
+fn writers(agents: &[TestAgent], count: usize) -> impl Iterator<Item = (usize, &TestAgent)> {
+    agents.iter().cycle().take(count).enumerate()
+}
+
+async fn each_kind_of_write_finishes(agents: &[TestAgent]) {
+    join_all(writers(agents, WRITERS).map(async |(number, agent)| {
+        for round in 0..3 {
+            let value = format!("{number} {round}");
+            let answer = match number % 4 {
+                0 => agent.put("kv/hot", value).await,
+                1 => agent.put(&format!("kv/hot?flags={number}"), value).await,
+                2 => transact(agent, [bare("get-or-empty", "hot"), set("hot", &value)]).await,
+                _ => transact(agent, [set("hot", &value), set(&format!("own/{number}"), &value)]).await,
+            };
+            answer.json();
+        }
+    }))
+    .await;
+    // Each value is new, so each request has made exactly one version.
+    assert_eq!(
+        agents[0].get("kv/hot").await.index(),
+        entry(&agents[0], "hot").await["CreateIndex"].as_u64().unwrap() + 3 * WRITERS as u64 - 1
+    );
+    let created =
+        join_all(writers(agents, WRITERS).map(async |(_, agent)| agent.put("kv/once?cas=0", "").await.is_true()));
+    assert_eq!(created.await.into_iter().filter(|won| *won).count(), 1);
+}
+
+/// Each writer adds a key, and takes all that are there. Each key is taken once.
+async fn a_tree_that_is_read_and_deleted_loses_no_key(agents: &[TestAgent]) {
+    let taken = join_all(writers(agents, WRITERS).map(async |(number, agent)| {
+        assert!(agent.put(&format!("kv/queue/{number:02}"), "").await.is_true());
+        transact(agent, [bare("get-tree", "queue/"), bare("delete-tree", "queue/")]).await.json()
+    }))
+    .await;
+    let results = taken.iter().flat_map(|answer| answer["Results"].as_array().unwrap());
+    let mut names: Vec<_> = results.map(|result| result["KV"]["Key"].as_str().unwrap()).collect();
+    names.sort_unstable();
+    assert_eq!(names, (0..WRITERS).map(|number| format!("queue/{number:02}")).collect::<Vec<_>>());
+}
+
+/// The holders end their turn in each of the three ways.
+async fn a_lock_has_one_holder(agents: &[TestAgent]) {
+    let is_held = AtomicBool::new(false);
+    join_all(writers(agents, 12).map(async |(number, agent)| {
+        let id = session(agent, "0s").await;
+        while !agent.put(&format!("kv/lock?acquire={id}"), "").await.is_true() {}
+        assert!(!is_held.swap(true, Ordering::SeqCst));
+        let count = agent.get("kv/count?raw").await.text() + "x";
+        transact(agent, [op("check-session", "lock", json!({"Session": id})), set("count", &count)]).await.json();
+        is_held.store(false, Ordering::SeqCst);
+        let ended = match number / 3 % 3 {
+            0 => agent.put(&format!("kv/lock?release={id}"), "").await,
+            1 => agent.delete("kv/lock").await,
+            _ => agent.put(&format!("session/destroy/{id}"), "").await,
+        };
+        assert!(ended.is_true());
+        transact(agent, [op("check-session", "lock", json!({"Session": id})), set("count", "")])
+            .await
+            .is(409, "session");
+    }))
+    .await;
+    assert_eq!(agents[0].get("kv/count?raw").await.text(), "x".repeat(12));
+}
