@@ -1,5 +1,6 @@
 //! `quorate import etcd`: copies keys, leases, users and roles from a running etcd. Both sides are asked through etcd's
-//! API. `quorate import file` is in [`file`], and `quorate import zookeeper` in [`zookeeper`].
+//! API. `quorate import file` is in [`file`], `quorate import zookeeper` in [`zookeeper`], and `quorate import consul` in
+//! [`consul`].
 //!
 //! Invariants:
 //! - etcd is only read, and all its keys at one revision.
@@ -8,23 +9,24 @@
 //! - Rights and sizes are checked before the first write.
 //! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of etcd's.
 
+mod access;
 mod accounts;
+mod consul;
+mod digest;
 mod file;
 mod keys;
 mod leases;
 mod side;
 mod zookeeper;
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
-use quorate::{Client, Tls};
+use quorate::Client;
 use serde_json::json;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note};
-use crate::prompt;
+use access::{SourceLoginArgs, SourceTlsArgs};
 use leases::Leases;
 use side::{Product, Side};
 
@@ -34,7 +36,8 @@ Examples:
   quorate import etcd --from 10.0.0.5:2379
   quorate import etcd --from 10.0.0.5:2379 --overwrite
   quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password
-  quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181";
+  quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181
+  quorate import consul --from http://10.0.0.5:8500";
 
 const ETCD_EXAMPLES: &str = "\
 Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \
@@ -47,6 +50,9 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
+    /// Copy the keys of a running Consul or of its export with their flags, and check the copy
+    #[command(after_help = consul::EXAMPLES)]
+    Consul(consul::ConsulArgs),
     /// Copy keys, leases, users and roles from a running etcd, and check the copy
     #[command(after_help = ETCD_EXAMPLES)]
     Etcd(EtcdArgs),
@@ -66,25 +72,15 @@ pub struct EtcdArgs {
     /// Make the keys of this cluster equal to etcd's, even if it has some: replace them, and delete the others
     #[arg(long)]
     overwrite: bool,
-    /// Certificate of the authority that has signed etcd's, or etcd's own if it is self-signed
-    #[arg(long, value_name = "FILE")]
-    from_ca: Option<PathBuf>,
-    /// Client certificate for etcd
-    #[arg(long, value_name = "FILE", requires = "from_key")]
-    from_cert: Option<PathBuf>,
-    /// Key of that certificate
-    #[arg(long, value_name = "FILE", requires = "from_cert")]
-    from_key: Option<PathBuf>,
-    /// User of etcd with the role root
-    #[arg(long, value_name = "NAME")]
-    from_user: Option<String>,
-    /// File with the password of that user; without it, the command asks
-    #[arg(long, value_name = "FILE", requires = "from_user")]
-    from_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: SourceTlsArgs,
+    #[command(flatten)]
+    login: SourceLoginArgs,
 }
 
 pub async fn run(verb: ImportCommand, connection: &Connection, output: Output) -> Result<(), Failure> {
     match verb {
+        ImportCommand::Consul(args) => consul::run(args, connection, output).await,
         ImportCommand::Etcd(args) => from_etcd(args, connection, output).await,
         ImportCommand::File(args) => file::run(args, &connection.client()?, output).await,
         ImportCommand::ZooKeeper(args) => zookeeper::run(args, connection, output).await,
@@ -101,10 +97,10 @@ async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> R
         keys::copy(&etcd, &ours, theirs_now, &leases).await
     };
     let copied = tokio::select! {
-        copied = copy => copied.map_err(incomplete)?,
-        failure = leases.keep_alive() => return Err(incomplete(failure)),
+        copied = copy => copied.map_err(failed_midway)?,
+        failure = leases.keep_alive() => return Err(failed_midway(failure)),
     };
-    let accounts = accounts::copy(&etcd, &ours).await.map_err(incomplete)?;
+    let accounts = accounts::copy(&etcd, &ours).await.map_err(failed_midway)?;
     let (revision, keys, digest) =
         (theirs_now.revision, copied.content.keys, format!("{:016x}", copied.content.digest()));
     output.either(
@@ -146,13 +142,13 @@ async fn check(etcd: &Side, ours: &Side, overwrite: bool) -> Result<(), Failure>
     keys::check_sizes(etcd, ours, theirs_now).await
 }
 
-/// A failure after the first write.
-fn incomplete(failure: Failure) -> Failure {
+/// A failure after the first write. It must not have an exit code that says that nothing was changed.
+fn failed_midway(failure: Failure) -> Failure {
     let advice = "The import is not complete. Remove the cause, and repeat it with --overwrite";
     match failure {
-        Failure::Failed(text) => Failure::Failed(format!("{text}. {advice}")),
         Failure::Denied(text) => Failure::Denied(format!("{text}. {advice}")),
-        other => other,
+        Failure::OutcomeUnknown(text) => Failure::OutcomeUnknown(format!("{text}. {advice}")),
+        other => Failure::Failed(format!("{other}. {advice}")),
     }
 }
 
@@ -174,18 +170,10 @@ fn advise(accounts: &accounts::Copied, is_revision_lower: bool) {
 
 async fn source(args: &EtcdArgs, connection: &Connection) -> Result<Side, Failure> {
     let mut builder = Client::builder().endpoints([&args.from]);
-    if args.from_ca.is_some() || args.from_cert.is_some() {
-        let mut tls = args.from_ca.iter().fold(Tls::new(), Tls::ca_file);
-        if let (Some(certificate), Some(key)) = (&args.from_cert, &args.from_key) {
-            tls = tls.identity_files(certificate, key);
-        }
+    if let Some(tls) = args.tls.settings() {
         builder = builder.tls(tls);
     }
-    let login = match (&args.from_user, &args.from_password_file) {
-        (Some(user), Some(file)) => Some((user.clone(), prompt::from_file(file)?)),
-        (Some(user), None) => Some((user.clone(), prompt::password(&format!("Password of {user} at etcd: "))?)),
-        (None, _) => None,
-    };
+    let login = args.login.read("etcd")?;
     let client = builder.build()?;
     let address = client.endpoints().into_iter().next().unwrap_or_default();
     let channel = client.channel_of(&address)?;

@@ -190,7 +190,8 @@ async fn probe(changes: &[Change], client: &Client) -> Result<(), Error> {
     client.txn(with_changes(never, changes, client)).await.map(drop)
 }
 
-fn before_writing(error: Error) -> Failure {
+/// The failure of a transaction that cannot have changed anything.
+pub fn before_writing(error: Error) -> Failure {
     match error.into() {
         Failure::OutcomeUnknown(text) => Failure::Unavailable(format!("{text}; nothing was changed")),
         failure => failure,

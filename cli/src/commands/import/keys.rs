@@ -10,8 +10,8 @@ use quorate::Key;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::request_op::Request;
 use quorate_proto::etcd::mvccpb::KeyValue;
-use xxhash_rust::xxh3::Xxh3;
 
+use super::digest::Content;
 use super::leases::Leases;
 use super::side::{ALL, Side, Summary};
 use crate::failure::Failure;
@@ -33,28 +33,6 @@ pub struct Copied {
     pub deleted: u64,
     /// Keys whose lease has ended in etcd during the import.
     pub expired: u64,
-}
-
-/// The count and the digest of keys with their values and leases.
-#[derive(Default)]
-pub struct Content {
-    pub keys: u64,
-    hash: Xxh3,
-}
-
-impl Content {
-    fn add(&mut self, kv: &KeyValue) {
-        self.keys += 1;
-        for bytes in [&kv.key, &kv.value] {
-            self.hash.update(&(bytes.len() as u64).to_be_bytes());
-            self.hash.update(bytes);
-        }
-        self.hash.update(&kv.lease.to_be_bytes());
-    }
-
-    pub fn digest(&self) -> u64 {
-        self.hash.digest()
-    }
 }
 
 /// Reads all keys of etcd, and fails if this cluster would refuse one for its size. It changes nothing.
@@ -116,7 +94,7 @@ pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>
         }
         let Some(kv) = there else { break };
         check_key(&kv)?;
-        copied.content.add(&kv);
+        copied.content.add(&kv.key, &kv.value, kv.lease.cast_unsigned());
         progress.show(|| format!("{} of {} keys", copied.content.keys, theirs.keys));
         let old = here.take_if(|here| here.key == kv.key);
         if old.is_some() {
@@ -161,7 +139,7 @@ async fn create_in_order(
 async fn check(ours: &Side, copied: &Copied, theirs: Summary, progress: &mut Progress) -> Result<(), Failure> {
     let (mut pages, mut found, wanted) = (Pages::new(ours, 0), Content::default(), &copied.content);
     while let Some(kv) = pages.next().await? {
-        found.add(&kv);
+        found.add(&kv.key, &kv.value, kv.lease.cast_unsigned());
         progress.show(|| format!("checked {} of {} keys", found.keys, wanted.keys));
     }
     if found.keys + copied.expired == theirs.keys.unsigned_abs() && found.digest() == wanted.digest() {

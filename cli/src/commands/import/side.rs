@@ -18,6 +18,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use super::access::NO_ANSWER;
 use crate::failure::Failure;
 
 /// As the key and as the end of a range, this means all keys.
@@ -150,7 +151,7 @@ impl Side {
     }
 
     async fn in_time<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
-        let late = |_| Err(Status::unavailable("no answer in time; raise --timeout"));
+        let late = |_| Err(Status::unavailable(NO_ANSWER));
         tokio::time::timeout(self.timeout, call).await.unwrap_or_else(late).map(Response::into_inner)
     }
 

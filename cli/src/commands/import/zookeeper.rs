@@ -16,15 +16,15 @@ mod source;
 mod tree;
 mod walk;
 
-use std::path::PathBuf;
-
-use quorate::{Client, LeaseId, Tls};
+use quorate::{Client, LeaseId};
 use serde_json::json;
 
+use super::access::{SourceLoginArgs, SourceTlsArgs};
+use super::failed_midway;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
-use crate::{candidates, input, prompt};
+use crate::{candidates, input};
 use connect_string::ConnectString;
 use copy::{CopyCounts, TargetDirectory};
 use source::{Ensemble, Source};
@@ -55,21 +55,10 @@ pub struct ZooKeeperArgs {
     /// Make the keys of that directory, or of the chroot in it, equal to ZooKeeper's: replace them, and delete the others
     #[arg(long)]
     overwrite: bool,
-    /// Certificate of the authority that has signed ZooKeeper's, or its own if it is self-signed; turns on TLS
-    #[arg(long, value_name = "FILE")]
-    from_ca: Option<PathBuf>,
-    /// Client certificate for ZooKeeper
-    #[arg(long, value_name = "FILE", requires = "from_key")]
-    from_cert: Option<PathBuf>,
-    /// Key of that certificate
-    #[arg(long, value_name = "FILE", requires = "from_cert")]
-    from_key: Option<PathBuf>,
-    /// User for a digest login at ZooKeeper, usually its superuser
-    #[arg(long, value_name = "NAME")]
-    from_user: Option<String>,
-    /// File with the password of that user; without it, the command asks
-    #[arg(long, value_name = "FILE", requires = "from_user")]
-    from_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: SourceTlsArgs,
+    #[command(flatten)]
+    login: SourceLoginArgs,
 }
 
 pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
@@ -115,8 +104,8 @@ async fn import(args: &ZooKeeperArgs, source: &mut Source, client: &Client) -> R
     }
     tree.fill(source).await?;
     target.check_sizes(&tree)?;
-    let copied = target.copy(source, &mut tree).await.map_err(incomplete)?;
-    match tree.changes(source).await.map_err(incomplete)? {
+    let copied = target.copy(source, &mut tree).await.map_err(failed_midway)?;
+    match tree.changes(source).await.map_err(failed_midway)? {
         None => Ok((tree, copied)),
         Some((count, example)) => Err(Failure::Precondition(format!(
             "{} nodes are copied, but {count} have changed in ZooKeeper meanwhile, such as {example}. The copy is good \
@@ -127,31 +116,8 @@ async fn import(args: &ZooKeeperArgs, source: &mut Source, client: &Client) -> R
 }
 
 fn ensemble(args: &ZooKeeperArgs, connection: &Connection) -> Result<Ensemble, Failure> {
-    let tls = (args.from_ca.is_some() || args.from_cert.is_some()).then(|| {
-        let tls = args.from_ca.iter().fold(Tls::new(), Tls::ca_file);
-        match (&args.from_cert, &args.from_key) {
-            (Some(certificate), Some(key)) => tls.identity_files(certificate, key),
-            _ => tls,
-        }
-    });
-    let login = match (&args.from_user, &args.from_password_file) {
-        (Some(user), Some(file)) => Some(format!("{user}:{}", prompt::from_file(file)?)),
-        (Some(user), None) => {
-            Some(format!("{user}:{}", prompt::password(&format!("Password of {user} at ZooKeeper: "))?))
-        }
-        (None, _) => None,
-    };
-    Ok(Ensemble { servers: args.from.servers.clone(), tls, login: login.map(Into::into), timeout: connection.timeout })
-}
-
-/// A failure after the first write. It must not have an exit code that says that nothing was changed.
-fn incomplete(failure: Failure) -> Failure {
-    let advice = "The import is not complete. Remove the cause, and repeat it with --overwrite";
-    match failure {
-        Failure::Denied(text) => Failure::Denied(format!("{text}. {advice}")),
-        Failure::OutcomeUnknown(text) => Failure::OutcomeUnknown(format!("{text}. {advice}")),
-        other => Failure::Failed(format!("{other}. {advice}")),
-    }
+    let login = args.login.read("ZooKeeper")?.map(|(user, password)| format!("{user}:{password}").into());
+    Ok(Ensemble { servers: args.from.servers.clone(), tls: args.tls.settings(), login, timeout: connection.timeout })
 }
 
 fn advise(tree: &Tree, revision_above: Option<i64>) {

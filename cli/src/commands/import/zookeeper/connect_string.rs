@@ -3,10 +3,8 @@
 //! Invariants:
 //! - As in ZooKeeper's clients, the chroot is everything from the first `/`.
 
-use std::fmt;
-use std::net::Ipv6Addr;
-
 use super::walk::RESERVED;
+use crate::commands::import::access::Server;
 use crate::input;
 
 const DEFAULT_PORT: u16 = 2181;
@@ -17,13 +15,6 @@ pub struct ConnectString {
     pub servers: Vec<Server>,
     /// A path, or `/`.
     pub chroot: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server {
-    /// An IPv6 address has no brackets here.
-    pub host: String,
-    pub port: u16,
 }
 
 impl ConnectString {
@@ -42,7 +33,7 @@ impl ConnectString {
             return Err(format!("{RESERVED} belongs to the server and cannot be imported; name another chroot"));
         }
         let servers = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
-        let servers = servers.map(Server::parse).collect::<Result<Vec<_>, _>>()?;
+        let servers = servers.map(server).collect::<Result<Vec<_>, _>>()?;
         if servers.is_empty() {
             return Err("name at least one server, as in zk1:2181,zk2:2181".to_owned());
         }
@@ -50,31 +41,12 @@ impl ConnectString {
     }
 }
 
-impl Server {
-    fn parse(text: &str) -> Result<Self, String> {
-        if text.contains('@') {
-            return Err("give the login with --from-user and --from-password-file".to_owned());
-        }
-        let has_no_port = text.ends_with(']') || text.parse::<Ipv6Addr>().is_ok();
-        let (host, port) = match text.rsplit_once(':').filter(|_| !has_no_port) {
-            Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
-            None => (text, Some(DEFAULT_PORT)),
-        };
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
-        let is_host = host.parse::<Ipv6Addr>().is_ok() || (!host.is_empty() && host.chars().all(is_name));
-        match port {
-            Some(port) if is_host => Ok(Self { host: host.to_owned(), port }),
-            _ => Err(format!("{text:?} is not HOST or HOST:PORT; name client ports, and separate them by commas")),
-        }
+fn server(text: &str) -> Result<Server, String> {
+    if text.contains('@') {
+        return Err("give the login with --from-user and --from-password-file".to_owned());
     }
-}
-
-impl fmt::Display for Server {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
-    }
+    Server::parse(text, DEFAULT_PORT)
+        .ok_or_else(|| format!("{text:?} is not HOST or HOST:PORT; name client ports, and separate them by commas"))
 }
 
 #[cfg(test)]

@@ -5,17 +5,14 @@
 //! - Each session begins with a `sync`, so it never shows an older tree than the one before it.
 
 use std::collections::VecDeque;
-use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::Tls;
 use quorate_zookeeper_wire::{Client, ClientError, ConnectRequest, ErrorCode, Incoming, Request, Response};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::connect_string::Server;
+use crate::commands::import::access::{ConnectFault, NO_ANSWER, Server, Stream, is_of_settings};
 use crate::failure::Failure;
 use crate::output::printable;
 
@@ -27,7 +24,6 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// The import ends if this many connections in a row are lost before the same reply.
 const LOSSES_MAX: usize = 3;
 
-const NO_ANSWER: &str = "no answer in time; raise --timeout";
 /// The advice for a read that an ACL refuses.
 pub const NEEDS_SUPERUSER: &str = "log in as ZooKeeper's superuser with --from-user and --from-password-file. Its \
                                    servers need the property zookeeper.DigestAuthenticationProvider.superDigest for that";
@@ -41,9 +37,6 @@ pub struct Ensemble {
     /// Bounds the opening of a session, and the wait for each reply.
     pub timeout: Duration,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 type Session = Client<Box<dyn Stream>>;
 
@@ -176,7 +169,7 @@ impl Ensemble {
             match timeout(self.timeout, self.open(server)).await {
                 Ok(Ok(Ok(session))) => return Ok((index, session)),
                 Ok(Ok(Err(code))) => return Err(refused_login(server, code)),
-                Ok(Err(ClientError::Io(error))) if error.get_ref().is_some_and(is_of_settings) => {
+                Ok(Err(ClientError::Io(error))) if is_of_settings(&error) => {
                     return Err(Failure::Usage(error.to_string()));
                 }
                 Ok(Err(error)) => causes.push(format!("{server}: {}", self.explain(&error))),
@@ -188,12 +181,7 @@ impl Ensemble {
 
     /// The inner error is the server's refusal of the login or of the first request.
     async fn open(&self, server: &Server) -> Result<Result<Session, ErrorCode>, ClientError> {
-        let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
-        stream.set_nodelay(true)?;
-        let stream: Box<dyn Stream> = match &self.tls {
-            Some(tls) => Box::new(tls.secure(&server.host, stream).await?),
-            None => Box::new(stream),
-        };
+        let stream = server.connect(self.tls.as_ref()).await?;
         let mut session = Client::connect(stream, &ConnectRequest::new_session(SESSION_TIMEOUT_MS)).await?;
         let login = self.login.clone().map(|credentials| Request::Auth { scheme: "digest".to_owned(), credentials });
         for request in login.into_iter().chain([Request::Sync { path: "/".to_owned() }]) {
@@ -208,31 +196,22 @@ impl Ensemble {
     fn explain(&self, error: &ClientError) -> String {
         let text = error.to_string();
         let cause = text.split(';').next().unwrap_or_default();
-        let has = |part: &str| text.contains(part);
-        let advice = if has("Connection refused") || has("lookup address") {
-            "check --from"
-        } else if self.tls.is_none() {
-            "check that it is a client port, and that the ensemble has a quorum. For TLS, name the CA with --from-ca"
-        } else if has("another CA") || has("the certificate of a CA") {
-            "name ZooKeeper's CA, or its self-signed certificate, with --from-ca"
-        } else if has("is not for") {
-            "write such a name in --from"
-        } else if has("plain text") || has("handshake eof") {
-            "name the secureClientPort in --from, or leave out --from-ca and --from-cert"
-        } else if has("alert") || has("client certificate") || has("close_notify") {
-            "name a valid client certificate with --from-cert and --from-key"
-        } else if matches!(error, ClientError::Closed) {
-            "check that the ensemble has a quorum, and that it accepts the certificate of --from-cert"
-        } else {
-            return text;
+        let advice = match ConnectFault::of(&text) {
+            Some(ConnectFault::NoServer) => "check --from",
+            _ if self.tls.is_none() => {
+                "check that it is a client port, and that the ensemble has a quorum. For TLS, name the CA with --from-ca"
+            }
+            Some(ConnectFault::UnknownCa) => "name ZooKeeper's CA, or its self-signed certificate, with --from-ca",
+            Some(ConnectFault::OtherName) => "write such a name in --from",
+            Some(ConnectFault::NoTls) => "name the secureClientPort in --from, or leave out --from-ca and --from-cert",
+            Some(ConnectFault::ClientCertificate) => "name a valid client certificate with --from-cert and --from-key",
+            None if matches!(error, ClientError::Closed) => {
+                "check that the ensemble has a quorum, and that it accepts the certificate of --from-cert"
+            }
+            None => return text,
         };
         format!("{cause}; {advice}")
     }
-}
-
-/// Whether the cause is a file of the TLS settings, which no other server would change.
-fn is_of_settings(cause: &(dyn Error + Send + Sync + 'static)) -> bool {
-    cause.is::<quorate::Error>()
 }
 
 fn refused_login(server: &Server, code: ErrorCode) -> Failure {

@@ -1,0 +1,158 @@
+//! The keys of the source, from a file or from an agent, under the names that they get in this cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use quorate::Key;
+use quorate_member::holds::SessionId;
+use quorate_state::holds::KEY_BYTES_MAX;
+use serde::Deserialize;
+
+use super::super::digest::Content;
+use super::agent::{Agent, JSON_BYTES_MAX, too_large};
+use super::copy::{ExistingKeys, INSTANCES};
+use crate::commands::diff::subtree::counted;
+use crate::commands::export::formats::{folder, text};
+use crate::failure::Failure;
+use crate::input::prefix_below;
+use crate::output::note;
+use crate::render::short_value;
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct FlaggedValue {
+    pub value: Bytes,
+    pub flags: u64,
+}
+
+#[derive(Default)]
+pub struct SourceKeys {
+    pub keys: BTreeMap<Key, FlaggedValue>,
+    /// The number of copied keys that a session holds.
+    pub unlocked: usize,
+    /// The number of keys that are left out, because the end of their session would delete them.
+    pub ephemeral: usize,
+    sessions: BTreeSet<SessionId>,
+}
+
+/// An export has these names in lower case, and the API with a capital.
+#[derive(Deserialize)]
+#[serde(expecting = "an object with key, flags and value")]
+struct SourceEntry {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(alias = "Flags")]
+    flags: Option<u64>,
+    #[serde(alias = "Value")]
+    value: Option<String>,
+    #[serde(alias = "Session")]
+    session: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct SourceSession {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Behavior", default)]
+    behavior: String,
+}
+
+impl SourceKeys {
+    pub fn of_file(file: &Path, root: &str) -> Result<Self, Failure> {
+        let name = if file == "-" { "stdin".to_owned() } else { file.display().to_string() };
+        let bytes = folder::read_at_most(file, JSON_BYTES_MAX);
+        let bytes = bytes.map_err(|error| Failure::io(&format!("cannot read {name}"), &error))?;
+        let text = text::decode(&bytes.ok_or_else(|| too_large(&name))?);
+        let text = text.map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
+        if text.trim().is_empty() {
+            return Err(Failure::Usage(format!("{name} is empty; check that `consul kv export` has succeeded")));
+        }
+        let entries: Option<Vec<SourceEntry>> = serde_json::from_str(&text).map_err(|error| {
+            let cause = short_end(&error.to_string());
+            Failure::Usage(format!("{name} is not the output of `consul kv export`, a list of keys in JSON: {cause}"))
+        })?;
+        drop(text);
+        Self::of_entries(entries.unwrap_or_default(), root)
+    }
+
+    pub async fn of_agent(agent: &Agent, root: &str) -> Result<Self, Failure> {
+        let mut entries: Vec<SourceEntry> = agent.get("kv/?recurse&consistent").await?;
+        let (count, is_locked) = (entries.len(), entries.iter().any(|entry| entry.holder().is_some()));
+        let sessions: Vec<SourceSession> = if is_locked { agent.get("session/list?consistent").await? } else { vec![] };
+        let deletes: BTreeMap<&str, bool> = sessions.iter().map(|it| (&*it.id, it.behavior == "delete")).collect();
+        let unknown = entries.iter().filter_map(SourceEntry::holder).filter(|id| !deletes.contains_key(id)).count();
+        if unknown > 0 {
+            note(&format!(
+                "copying {} whose session Consul does not list; it has just ended, or the token may not read sessions",
+                counted(unknown, "key")
+            ));
+        }
+        let ids = entries.iter().filter_map(|entry| SessionId::parse(entry.holder()?)).collect();
+        entries.retain(|entry| entry.holder().is_none_or(|id| deletes.get(id) != Some(&true)));
+        Ok(Self { ephemeral: count - entries.len(), sessions: ids, ..Self::of_entries(entries, root)? })
+    }
+
+    /// Of two entries with one key, the later one counts, as in `consul kv import`.
+    fn of_entries(entries: Vec<SourceEntry>, root: &str) -> Result<Self, Failure> {
+        let (mut source, below) = (Self::default(), prefix_below(root));
+        for entry in entries {
+            source.unlocked += usize::from(entry.holder().is_some());
+            let (key, value) = entry.translated(&below).map_err(|cause| {
+                let name = short_value(entry.key.as_bytes());
+                Failure::Usage(format!("cannot import the key `{name}`: {cause}. Nothing was changed"))
+            })?;
+            source.keys.insert(key, value);
+        }
+        Ok(source)
+    }
+
+    pub fn content(&self) -> Content {
+        let mut content = Content::default();
+        self.keys.iter().for_each(|(key, it)| content.add(key.as_bytes(), &it.value, it.flags));
+        content
+    }
+
+    /// An import from this cluster's own Consul port would release all locks.
+    pub fn refuse_own_sessions(&self, here: &ExistingKeys) -> Result<(), Failure> {
+        if here.values().filter_map(|key| key.record.holder).any(|holder| self.sessions.contains(&holder.session)) {
+            return Err(Failure::Usage(
+                "--from names this cluster itself; name Consul there, and Quorate in --endpoints".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl SourceEntry {
+    fn holder(&self) -> Option<&str> {
+        self.session.as_deref().filter(|id| !id.is_empty())
+    }
+
+    fn translated(&self, below: &[u8]) -> Result<(Key, FlaggedValue), String> {
+        if self.key.is_empty() {
+            return Err("its name is empty".to_owned());
+        }
+        let (key, flags) = ([below, self.key.as_bytes()].concat(), self.flags.unwrap_or(0));
+        if key.starts_with(INSTANCES) {
+            return Err("/services/ has the instances of services. Import with --root /consul, and start the members \
+                        with --consul-kv-root /consul"
+                .to_owned());
+        }
+        let (bytes, bytes_max) = (key.len(), if flags == 0 { Key::BYTES_MAX } else { KEY_BYTES_MAX });
+        let key = Key::new(key).ok().filter(|_| bytes <= bytes_max);
+        let key = key.ok_or_else(|| format!("it has {bytes} bytes with the root; shorten it to {bytes_max}"))?;
+        let value = BASE64_STANDARD.decode(self.value.as_deref().unwrap_or_default().replace(['\r', '\n'], ""));
+        let value = value.map_err(|_| "its value is not base64, which `consul kv export` writes")?;
+        Ok((key, FlaggedValue { value: value.into(), flags }))
+    }
+}
+
+/// The message of the parser may quote a long text. Its end has the position.
+fn short_end(message: &str) -> String {
+    match message.rsplit_once(" at line ") {
+        Some((cause, position)) => format!("line {position}: {}", short_value(cause.as_bytes())),
+        None => short_value(message.as_bytes()),
+    }
+}
