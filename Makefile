@@ -16,14 +16,14 @@ help:
 	@echo "make example NAME=leader_election  run a program of examples/ against the cluster of QUORATE_ENDPOINTS"
 	@echo "make check   the quick tests: units, rules, members in one process, a few simulated runs"
 	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
-	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root"
+	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root and micromamba"
 	@echo "make sdk     build the wheel, the npm tarball and the jar in $(CARGO_TARGET_DIR)/sdk/*/dist"
 	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
 	@echo "make bench-sdk  compare each library with its bare stub"
 	@echo "make test-console  lint the web console, and drive it in Chromium; a part of test-slow"
 	@echo "make screenshots  renew the pictures of the console in docs/pictures"
 	@echo "make bench-console  compare the first page of a large directory with that of a small one"
-	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd and with ZooKeeper"
+	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd, ZooKeeper and Consul"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
@@ -36,7 +36,7 @@ help:
 	@echo "make release build the optimised binary, $(RELEASE)"
 	@echo "make release-tuned  the same with less CPU for each request; it takes twice as long, and needs llvm-profdata"
 	@echo "make package build a Debian package and a tarball in $(CARGO_TARGET_DIR)/package"
-	@echo "make bench   compare with etcd and ZooKeeper (AGAINST=zookeeper, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
+	@echo "make bench   compare with etcd, ZooKeeper and Consul (AGAINST=consul, QUICK=1, WORKS=put-64,get-64, PEER=/path/to/etcd, OUT=DIR)"
 	@echo "             SECURED=1 compares Quorate with TLS and users with Quorate without them"
 
 setup:
@@ -107,7 +107,8 @@ bench-sdk: build
 CONSOLE = scripts/setup console && $(MAKE) -C tests/console OUT=$(abspath $(CARGO_TARGET_DIR))/console QUORATE_BIN=$(abspath $(BIN))
 
 test-console: build
-	@$(CONSOLE) verify test
+	@scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients consul
+	@$(CONSOLE) verify test CONSUL_BIN=$(abspath $(CARGO_TARGET_DIR))/foreign-clients/consul/bin/consul
 
 screenshots: build
 	@$(CONSOLE) screenshots
@@ -126,7 +127,7 @@ foreign:
 
 SEEDS ?= 1000
 differential: build foreign
-	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does
+	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does as_consul_does
 
 SECONDS ?= 60
 fuzz: setup

@@ -5,7 +5,8 @@
 
 OUT ?= $(abspath ../../target/console)
 QUORATE_BIN ?= quorate
-export QUORATE_BIN OUT
+CONSUL_BIN ?= consul
+export QUORATE_BIN CONSUL_BIN OUT
 export NODE_PATH := $(OUT)/node_modules
 
 BIN := $(OUT)/node_modules/.bin

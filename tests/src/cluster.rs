@@ -20,6 +20,8 @@ use crate::wait::{PATIENCE, until};
 
 /// The ZooKeeper port serves once this state version is in force.
 const ZOOKEEPER_STATE_VERSION: u32 = 5;
+/// The same for the Consul port.
+const CONSUL_STATE_VERSION: u32 = 6;
 
 /// The addresses and the directory of a member, which may run or not.
 pub struct Place {
@@ -30,6 +32,8 @@ pub struct Place {
     pub peer_listen: Option<String>,
     /// Where the member listens for ZooKeeper's clients, if at all.
     pub zookeeper: Option<String>,
+    /// Where the member listens for Consul's clients, if at all.
+    pub consul: Option<String>,
     pub data: PathBuf,
     /// The program of the member.
     pub program: PathBuf,
@@ -65,6 +69,15 @@ impl Cluster {
         cluster.places.iter_mut().for_each(Place::open_zookeeper_port);
         cluster.run_all().await;
         cluster.wait_for_zookeeper().await;
+        cluster
+    }
+
+    /// The same with a Consul port on each member. Waits until all these ports serve.
+    pub async fn start_with_consul(size: usize, extra: &[&str]) -> Self {
+        let mut cluster = Self::prepare(size, extra);
+        cluster.places.iter_mut().for_each(Place::open_consul_port);
+        cluster.run_all().await;
+        cluster.wait_for_consul().await;
         cluster
     }
 
@@ -123,10 +136,19 @@ impl Cluster {
 
     /// Waits until the ZooKeeper ports of all running members serve, which takes a moment after the cluster's start.
     pub async fn wait_for_zookeeper(&self) {
+        self.wait_for_state_version(ZOOKEEPER_STATE_VERSION).await;
+    }
+
+    /// The same for the Consul ports.
+    pub async fn wait_for_consul(&self) {
+        self.wait_for_state_version(CONSUL_STATE_VERSION).await;
+    }
+
+    async fn wait_for_state_version(&self, wanted: u32) {
         for i in self.running() {
-            until("the state version of the ZooKeeper port", || async {
+            until("the state version that a port needs", || async {
                 let version = self.status(i).await?.state_version;
-                if version >= ZOOKEEPER_STATE_VERSION { Ok(()) } else { Err(version.to_string()) }
+                if version >= wanted { Ok(()) } else { Err(version.to_string()) }
             })
             .await;
         }
@@ -135,6 +157,11 @@ impl Cluster {
     /// `host:port` of the ZooKeeper port of member `i`.
     pub fn zookeeper(&self, i: usize) -> &str {
         self.places[i].zookeeper.as_deref().expect("the member has a ZooKeeper port")
+    }
+
+    /// `host:port` of the Consul port of member `i`.
+    pub fn consul(&self, i: usize) -> &str {
+        self.places[i].consul.as_deref().expect("the member has a Consul port")
     }
 
     /// The connect string for ZooKeeper's clients, with all members that have such a port.
@@ -310,13 +337,20 @@ impl Place {
         let name = format!("n{}", i + 1);
         let data = dir.path().join(&name);
         let (client, peer) = (at(address, 2379), at(address, 2380));
-        Self { client, peer, peer_listen: None, zookeeper: None, name, data, program: binary(), namespace: None }
+        let program = binary();
+        Self { client, peer, peer_listen: None, zookeeper: None, consul: None, name, data, program, namespace: None }
     }
 
     /// Gives the member a ZooKeeper port on its client address, from its next start on.
     pub fn open_zookeeper_port(&mut self) {
         let (host, _) = self.client.rsplit_once(':').expect("an address with a port");
         self.zookeeper = Some(format!("{host}:2181"));
+    }
+
+    /// The same for a Consul port.
+    pub fn open_consul_port(&mut self) {
+        let (host, _) = self.client.rsplit_once(':').expect("an address with a port");
+        self.consul = Some(format!("{host}:8500"));
     }
 
     /// The flags of this member that never change.
@@ -329,6 +363,9 @@ impl Place {
         }
         if let Some(zookeeper) = &self.zookeeper {
             flags.extend(["--zookeeper-listen", zookeeper]);
+        }
+        if let Some(consul) = &self.consul {
+            flags.extend(["--consul-listen", consul]);
         }
         flags.into_iter().map(str::to_owned).collect()
     }

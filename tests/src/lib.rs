@@ -12,6 +12,7 @@ pub use quorate_checkers as checkers;
 pub mod address;
 pub mod certificates;
 pub mod cluster;
+pub mod consul;
 pub mod copy;
 pub mod deposed;
 pub mod etcd;

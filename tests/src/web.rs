@@ -103,8 +103,12 @@ impl Reply {
     }
 
     pub async fn rest(self) -> Result<String, String> {
+        Ok(String::from_utf8_lossy(&self.rest_bytes().await?).into_owned())
+    }
+
+    pub async fn rest_bytes(self) -> Result<Bytes, String> {
         let body = timeout(PATIENCE, self.body.collect()).await.expect("the end of the body in time");
-        Ok(String::from_utf8_lossy(&body.map_err(|error| error.to_string())?.to_bytes()).into_owned())
+        Ok(body.map_err(|error| error.to_string())?.to_bytes())
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_tests::checkers::history::Outcome;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
 use quorate_tests::wait::until;
+use quorate_tests::web::Web;
 use quorate_tests::{turn, zookeeper};
 use quorate_zookeeper_wire::ClientError;
 
@@ -57,8 +58,13 @@ async fn a_rolling_upgrade_fails_no_retryable_request() {
             accounts_need_all_members(&cluster.places[second].client).await;
         }
         zookeeper_port_needs_all_members(&run, &cluster, first).await;
+        let (status, text) = Web::new(cluster.consul(first)).text("PUT /v1/kv/upgraded/", "").await;
+        assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
         upgrade(&run, &mut cluster, old_leader).await;
-        cluster.wait_for_zookeeper().await;
+        cluster.wait_for_consul().await;
+        let door = Web::new(cluster.consul(first));
+        assert_eq!(door.text("GET /v1/kv/upgraded/", "").await.0, 404, "the refused put has no effect");
+        assert_eq!(door.text("GET /v1/catalog/services", "").await.0, 200);
         zookeeper::session(cluster.zookeeper(first)).await.unwrap();
         end(run, &cluster).await;
     }
@@ -147,6 +153,7 @@ async fn restart_with(run: &Run, cluster: &mut Cluster, member: usize, arguments
 async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize) {
     cluster.places[member].program = binary();
     cluster.places[member].open_zookeeper_port();
+    cluster.places[member].open_consul_port();
     restart(run, cluster, member).await;
 }
 

@@ -23,6 +23,8 @@ use crate::support;
 const CLUSTER: &str = "## Three members";
 /// The tests of `recipes.rs` run this document, section by section.
 pub const RECIPES: &str = "docs/recipes.md";
+/// This document needs other people's programs, so a slow test of `consul/clients.rs` runs it.
+pub const CONSUL: &str = "docs/consul.md";
 /// Creates the programs that the documents assume.
 const PROGRAMS: &str = "for each in backup.sh orders; do printf '#!/bin/sh\\n' > $each; chmod +x $each; done";
 /// Failures that this test causes before the commands below a heading. The first three jobs are the members of [`CLUSTER`].
@@ -129,17 +131,22 @@ pub fn run(document: &Path, page: &str, prelude: &str) -> Result<(), String> {
     Err(format!("{}: {failed}\n    {}", document.display(), last.join("\n    ")))
 }
 
+/// The commands that start the three members of `install.md`.
+pub fn three_members() -> String {
+    let text = std::fs::read_to_string(root().join("docs/install.md")).unwrap();
+    commands(text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0)
+}
+
 #[test]
 fn every_command_of_the_documents_works_as_it_stands() {
     turn::alone();
     let readme = root().join("README.md");
     let install = root().join("docs/install.md");
-    let text = std::fs::read_to_string(&install).unwrap();
-    let cluster = text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0;
-    let cluster = commands(cluster);
+    let cluster = three_members();
     let mut documents: Vec<PathBuf> =
         std::fs::read_dir(root().join("docs")).unwrap().map(|each| each.unwrap().path()).collect();
-    documents.retain(|path| path.extension().is_some_and(|extension| extension == "md") && !path.ends_with(RECIPES));
+    documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    documents.retain(|path| !path.ends_with(RECIPES) && !path.ends_with(CONSUL));
     documents.sort();
     let mut wrong = String::new();
     for document in std::iter::once(&readme).chain(&documents) {

@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod migration;
+mod program;
+mod sequences;
 mod support;
 
 mod access;
@@ -11,6 +14,7 @@ mod arguments;
 mod broken_output;
 mod chaos;
 mod conformance;
+mod consul;
 mod demo;
 mod differential;
 mod discovery;

@@ -6,6 +6,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
 
+use quorate::MemberId;
 use quorate_tests::cluster::Cluster;
 pub use quorate_tests::process::without_settings;
 use quorate_tests::wait::until;
@@ -59,4 +60,16 @@ pub fn start(cluster: &Cluster, arguments: &[&str]) -> (Child, String) {
 /// Sends a signal only to the started process, not to its children.
 pub fn signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).unwrap();
+}
+
+/// Transfers the leadership to a member, and waits until all running members know it.
+pub async fn make_leader(cluster: &Cluster, member: usize) {
+    let id = cluster.status(member).await.unwrap().member.unwrap().id;
+    let native = cluster.client().await;
+    // A member that has just returned may still be behind.
+    until("the chosen leader", || async {
+        let transferred = native.transfer_leader(MemberId::new(id)).await;
+        if cluster.wait_for_leader().await == member { Ok(()) } else { Err(transferred) }
+    })
+    .await;
 }

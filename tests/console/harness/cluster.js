@@ -283,7 +283,7 @@ function killGroup(child) {
 }
 
 /** @param {number} count */
-async function freePorts(count) {
+export async function freePorts(count) {
   const servers = Array.from({ length: count }, () => createServer().listen(0, HOST));
   await Promise.all(servers.map((server) => once(server, "listening")));
   const ports = servers.map((server) => /** @type {import("node:net").AddressInfo} */ (server.address()).port);

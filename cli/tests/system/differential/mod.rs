@@ -32,6 +32,8 @@ use scenarios::SCENARIOS;
 use tamper::{TAMPERINGS, Tampering};
 use target::Target;
 
+use crate::sequences::seeds;
+
 /// The default number of sequences.
 const SEEDS: u64 = 240;
 
@@ -45,21 +47,6 @@ async fn target(name: &'static str, etcd: &Etcd) -> Target {
     let mut target = Target::connect(name, &[etcd.endpoint().to_owned()]).await;
     target.loses_compacted_tombstones = true;
     target
-}
-
-/// The seeds to run: `QUORATE_SEED`, or `count` of them.
-fn seeds(count: u64) -> std::ops::Range<u64> {
-    let asked = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    if let Some(seed) = asked("QUORATE_SEED") {
-        return seed..seed + 1;
-    }
-    match asked("QUORATE_SEEDS") {
-        Some(many) => {
-            let first = u64::from(rand::random::<u32>());
-            first..first + many * count / SEEDS
-        }
-        None => 0..count,
-    }
 }
 
 /// Runs the seeds from `next` until there are enough mismatches. Prints the shortest sequence of each.
@@ -89,7 +76,7 @@ async fn two_etcds_have_equal_responses() {
     let (one, other) = tokio::join!(Etcd::start(), Etcd::start());
     let mut pair = Pair::new(target("etcd", &one).await, target("other", &other).await, OF_ETCD_ITSELF);
     let began = Instant::now();
-    let seeds = seeds(40);
+    let seeds = seeds(40, SEEDS);
     assert_none(&run(&mut pair, &AtomicU64::new(seeds.start), seeds.end).await);
     println!(
         "{} sequences, {} steps, {:?}, etcd {}",
@@ -104,7 +91,7 @@ async fn two_etcds_have_equal_responses() {
 #[ignore = "slow: compares many sequences"]
 async fn quorate_answers_as_etcd_does() {
     turn::for_members(WORKERS);
-    let seeds = seeds(SEEDS);
+    let seeds = seeds(SEEDS, SEEDS);
     let next = AtomicU64::new(seeds.start);
     let began = Instant::now();
     let work = (0..WORKERS).map(|_| async {
@@ -144,7 +131,7 @@ async fn servers() -> Servers {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_servers_have_equal_responses() {
-    for seed in seeds(4) {
+    for seed in seeds(4, SEEDS) {
         if let Err(found) = servers().await.pair.generate(seed, true).await {
             panic!("seed {seed} on fresh servers:\n{}", found.story());
         }
@@ -158,7 +145,7 @@ async fn a_cluster_answers_as_etcd_does_through_any_member() {
     let cluster = Cluster::start(3).await;
     let right = Target::connect("cluster", &cluster.endpoints()).await;
     let mut pair = Pair::new(target("etcd", &etcd).await, right, EXCEPTIONS);
-    let seeds = seeds(40);
+    let seeds = seeds(40, SEEDS);
     let began = Instant::now();
     assert_none(&run(&mut pair, &AtomicU64::new(seeds.start), seeds.end).await);
     println!("{} sequences, {} steps, {:?}", seeds.end - seeds.start, pair.steps_taken, began.elapsed());

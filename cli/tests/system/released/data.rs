@@ -1,4 +1,5 @@
-//! Data directories and snapshots of released versions can be opened, and accept writes. ZooKeeper's clients can use them too.
+//! Data directories and snapshots of released versions can be opened, and accept writes. The clients of ZooKeeper and Consul
+//! can use them too.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use quorate::{LeaseId, Revision};
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::process::{binary, without_settings};
 use quorate_tests::wait::until;
+use quorate_tests::web::Web;
 use quorate_tests::zookeeper;
 use quorate_zookeeper_wire::{ClientError, Create, Mode, Request, Response, Stat};
 use serde_json::Value;
@@ -89,6 +91,33 @@ async fn nodes_are_read_and_extended(cluster: &Cluster) {
     assert_eq!((stat.num_children, stat.cversion), (children, children + 4));
 }
 
+/// The released directories give Consul's clients an index. It is equal at all members, and follows a folder that comes and goes.
+async fn prefixes_have_indexes(cluster: &Cluster) {
+    cluster.wait_for_consul().await;
+    let doors: Vec<Web> = (0..cluster.places.len()).map(|member| Web::new(cluster.consul(member))).collect();
+    let read = async |door: &Web| {
+        let reply = door.send("GET /v1/kv/config/?recurse", "").await.unwrap();
+        let index: i64 = reply.headers["x-consul-index"].to_str().unwrap().parse().unwrap();
+        (index, reply.rest().await.unwrap())
+    };
+    let (mut index, released) = read(&doors[0]).await;
+    assert!(released.contains("config/versioned"), "{released}");
+    for (line, is_as_released) in [("PUT /v1/kv/config/folder/", false), ("DELETE /v1/kv/config/folder/", true)] {
+        assert_eq!(doors[0].ok(line, "").await, true);
+        let now = read(&doors[0]).await;
+        assert!(now.0 > index && (now.1 == released) == is_as_released, "{line}: {now:?} after the index {index}");
+        for door in &doors[1..] {
+            assert_eq!(read(door).await, now);
+        }
+        index = now.0;
+    }
+}
+
+fn open_ports(place: &mut Place) {
+    place.open_zookeeper_port();
+    place.open_consul_port();
+}
+
 async fn writes_succeed(cluster: &Cluster) {
     let client = cluster.client().await;
     let before = client.get("/config/versioned").await.unwrap().kv.unwrap();
@@ -112,10 +141,11 @@ async fn a_released_member_opens() {
         std::fs::rename(data.join("one/n1"), &cluster.places[0].data).unwrap();
         // The name is part of the directory.
         cluster.places[0].name = "quorate".to_owned();
-        cluster.places[0].open_zookeeper_port();
+        open_ports(&mut cluster.places[0]);
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "one");
         nodes_are_read_and_extended(&cluster).await;
+        prefixes_have_indexes(&cluster).await;
         writes_succeed(&cluster).await;
         cluster.stop(0);
         cluster.run_all().await;
@@ -127,7 +157,7 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
     for release in releases() {
         let mut cluster = Cluster::prepare(3, &[]);
         let data = unpack(&release, cluster.dir());
-        cluster.places.iter_mut().for_each(Place::open_zookeeper_port);
+        cluster.places.iter_mut().for_each(open_ports);
         for (i, place) in cluster.places.iter_mut().enumerate() {
             std::fs::rename(data.join("three").join(&place.name), &place.data).unwrap();
             // The members know each other by these addresses.
@@ -144,9 +174,12 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
         cluster.wait_for_leader().await;
         let refused = zookeeper::session(cluster.zookeeper(0)).await.err();
         assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
+        let (status, text) = Web::new(cluster.consul(0)).text("GET /v1/kv/config/versioned", "").await;
+        assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "three");
         nodes_are_read_and_extended(&cluster).await;
+        prefixes_have_indexes(&cluster).await;
         writes_succeed(&cluster).await;
     }
 }
@@ -164,10 +197,11 @@ async fn a_released_snapshot_is_restored() {
             .output()
             .unwrap();
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
-        cluster.places[0].open_zookeeper_port();
+        open_ports(&mut cluster.places[0]);
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "one");
         nodes_are_read_and_extended(&cluster).await;
+        prefixes_have_indexes(&cluster).await;
         writes_succeed(&cluster).await;
     }
 }

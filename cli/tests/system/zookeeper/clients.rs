@@ -17,7 +17,8 @@ use quorate_tests::wait::PATIENCE;
 use serde_json::Value as Json;
 use tokio::process::Command;
 
-use self::program::{Program, ZkCli, python};
+use self::program::{ZkCli, python};
+use crate::program::Program;
 use crate::support;
 
 /// No session of these tests may end, however busy the machine is.

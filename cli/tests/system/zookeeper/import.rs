@@ -7,8 +7,6 @@ use bytes::{Bytes, BytesMut};
 use quorate_tests::address::{free, loopback};
 use quorate_tests::certificates::{Authority, wanted};
 use quorate_tests::cluster::Cluster;
-use quorate_tests::foreign;
-use quorate_tests::wait::PATIENCE;
 use quorate_tests::zookeeper::Reference;
 use quorate_zookeeper_wire::{
     ANY_VERSION, Acl, Client, ConnectRequest, Create, CreateOp, Incoming, Mode, REQUEST_BYTES_MAX, Request, Response,
@@ -17,9 +15,8 @@ use quorate_zookeeper_wire::{
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::process::Command;
 
-use crate::{documents, support};
+use crate::migration::{assert_ends, begins_as_shown, guide, shell};
 
 /// The hash is that of `super:secret`.
 const SUPERUSER: &str = "-Dzookeeper.DigestAuthenticationProvider.superDigest=super:lK75jTNcA+U9vtVEw5vB51mj/w4=";
@@ -143,22 +140,8 @@ async fn fill(source: &mut Session) {
     source.all(changes).await;
 }
 
-/// Runs a line in a shell, with the endpoints of the cluster. Returns the exit code, and stdout followed by stderr.
-async fn shell(cluster: &Cluster, dir: &Path, line: &str) -> (i32, String) {
-    let mut command = Command::from(support::without_settings(std::process::Command::new("bash")));
-    let line = format!("quorate() {{ '{}' \"$@\"; }}; {line}", env!("CARGO_BIN_EXE_quorate"));
-    command.args(["-c", &line]).current_dir(dir).env("QUORATE_ENDPOINTS", &cluster.places[0].client);
-    let output = foreign::output(command.env("QUORATE_TIMEOUT", "1m"), 3 * PATIENCE).await;
-    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
-
 async fn import(cluster: &Cluster, flags: &str) -> (i32, String) {
     shell(cluster, cluster.dir(), &format!("quorate import zookeeper {flags}")).await
-}
-
-#[track_caller]
-fn assert_ends(ended: &(i32, String), code: i32, text: &str) {
-    assert!(ended.0 == code && ended.1.contains(text), "expected {code} and `{text}`: {ended:#?}");
 }
 
 /// The counts of a successful import with JSON output: nodes, written, deleted and ephemeral.
@@ -167,17 +150,6 @@ fn counts((code, said): &(i32, String)) -> Json {
     assert_eq!(*code, 0, "{said}");
     let all: Json = serde_json::Deserializer::from_str(said).into_iter().next().unwrap().unwrap();
     json!(["nodes", "written", "deleted", "ephemeral"].map(|name| &all[name]))
-}
-
-/// The commands of the guide, each with the lines of output that it shows.
-fn guide() -> Vec<(String, Vec<String>)> {
-    let page = std::fs::read_to_string(documents::root().join("docs/migration.md")).unwrap();
-    let section = page.split_once("\n## From ZooKeeper to Quorate").unwrap().1;
-    let commands = section.split("   $ ").skip(1).map(|rest| {
-        let mut lines = rest.split("```").next().unwrap().trim().lines().map(|line| line.trim().to_owned());
-        (lines.next().unwrap(), lines.collect())
-    });
-    commands.collect()
 }
 
 /// Starts ZooKeeper with a superuser. Its port also accepts TLS, with the certificates that this writes to `dir`.
@@ -220,12 +192,10 @@ async fn the_guide_leads_from_zookeeper_to_a_restored_cluster() {
     let run = async |(command, shown): &(String, Vec<String>), zxid: &str| {
         let command = command.replace("zk1:2181,zk2:2181,zk3:2181", from).replace("10.0.0.1", &host);
         let (code, said) = shell(&cluster, dir, &command.replace("4294970375", zxid)).await;
-        let words = |line: &str| line.split(' ').filter(|word| !word.contains(char::is_numeric)).collect::<String>();
-        let is_shown = shown.iter().map(|line| words(line)).eq(said.lines().take(shown.len()).map(words));
-        assert!(code == 0 && is_shown, "{command}: {said}");
+        assert!(code == 0 && begins_as_shown(&said, shown), "{command}: {said}");
         said
     };
-    let [first, last, save, restore] = &guide()[..] else { panic!("the guide has other commands") };
+    let [first, last, save, restore] = &guide("ZooKeeper")[..] else { panic!("the guide has other commands") };
     run(first, "").await;
     let mut trial = Session::open(cluster.zookeeper(0)).await;
     assert_eq!(trial.assert_same(&mut theirs, "/").await, 1_380);

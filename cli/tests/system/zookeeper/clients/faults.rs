@@ -12,14 +12,16 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use quorate::{Client, ClientBuilder, LeaseId, MemberId, Txn};
+use quorate::{Client, ClientBuilder, LeaseId, Txn};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::foreign;
-use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::wait::PATIENCE;
 use tokio::process::Command;
 use tokio::sync::SetOnce;
 
-use super::program::{Program, ZkCli, built, java, python};
+use super::program::{ZkCli, built, java, python};
+use crate::program::Program;
+use crate::support::make_leader;
 
 /// A client leaves a paused member after two thirds of this. It then has 5 s to move, of which Java sleeps up to 1 s.
 const SESSION_TIMEOUT_MS: &str = "15000";
@@ -96,17 +98,6 @@ async fn locks_sessions_and_watches_survive_killed_leaders_and_paused_members() 
         assert_eq!(native.prefix(parent).count().await.unwrap(), 0, "closed sessions have left nodes in {parent}");
     }
     cluster.assert_same_digests().await;
-}
-
-async fn make_leader(cluster: &Cluster, member: usize) {
-    let id = cluster.status(member).await.unwrap().member.unwrap().id;
-    let native = cluster.client().await;
-    // A member that has just returned may still be behind.
-    until("the chosen leader", || async {
-        let transferred = native.transfer_leader(MemberId::new(id)).await;
-        if cluster.wait_for_leader().await == member { Ok(()) } else { Err(transferred) }
-    })
-    .await;
 }
 
 impl Clients {

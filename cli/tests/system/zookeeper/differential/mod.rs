@@ -30,6 +30,8 @@ use quorate_tests::zookeeper::Reference;
 use quorate_zookeeper_wire::{EventType, Mode, Op, Reply, Stat};
 use step::Seen;
 
+use crate::sequences::seeds;
+
 /// The default number of sequences.
 const SEEDS: u64 = 40;
 /// A run ends after this many mismatches.
@@ -91,7 +93,7 @@ async fn three_members_answer_as_zookeeper_does() {
     let pair = Pair::new(reference.address(), (0..3).map(|i| cluster.zookeeper(i).to_owned()).collect());
     let mut stories = scenarios(&pair).await;
     let follower = cluster.zookeeper((cluster.wait_for_leader().await + 1) % 3);
-    let seeds = seeds(SEEDS);
+    let seeds = seeds(SEEDS, SEEDS);
     let (expected, got, found) =
         tokio::join!(scripts::all(reference.address()), scripts::all(follower), sequences(&pair, seeds.clone()));
     stories.extend(found);
@@ -121,7 +123,7 @@ async fn a_member_with_a_root_answers_as_zookeeper_does() {
         cluster.client().await.put(key, "hidden").await.unwrap();
     }
     let pair = Pair::new(reference.address(), vec![cluster.zookeeper(0).to_owned()]);
-    assert_none(&[scenarios(&pair).await, sequences(&pair, seeds(SEEDS / 5)).await].concat());
+    assert_none(&[scenarios(&pair).await, sequences(&pair, seeds(SEEDS / 5, SEEDS)).await].concat());
 }
 
 #[test]
@@ -144,19 +146,6 @@ async fn servers(members: usize, flags: &[&str]) -> (Reference, Cluster) {
     ];
     let flags = [flags, &["--zookeeper-sasl-file", path]].concat();
     tokio::join!(Reference::start_with(&java), Cluster::start_with_zookeeper(members, &flags))
-}
-
-/// The seeds to run: `QUORATE_SEED`, or `count` of them.
-fn seeds(count: u64) -> Range<u64> {
-    let asked = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    match (asked("QUORATE_SEED"), asked("QUORATE_SEEDS")) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, Some(many)) => {
-            let first = u64::from(rand::random::<u32>());
-            first..first + many * count / SEEDS
-        }
-        (None, None) => 0..count,
-    }
 }
 
 async fn scenarios(pair: &Pair) -> Vec<String> {

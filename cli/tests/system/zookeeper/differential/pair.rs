@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_zookeeper_wire::{ItemResult, Request, Response};
@@ -17,9 +17,7 @@ use super::compare::Comparison;
 use super::exceptions::Exception;
 use super::step::{Outcome, Seen, Step, shown};
 use super::target::Target;
-
-/// The time limit for shortening a sequence.
-const SHRINKING_MAX: Duration = Duration::from_secs(20);
+use crate::sequences::{SHORTENING_MAX, shorten};
 
 pub struct Pair {
     reference: String,
@@ -78,19 +76,9 @@ impl Pair {
     }
 
     /// Leaves out steps, then requests and items, for as long as a difference remains.
-    pub async fn shrink(&self, mut best: Mismatch) -> Mismatch {
-        let deadline = Instant::now() + SHRINKING_MAX;
-        let mut piece = best.steps.len();
-        while piece > 1 {
-            piece = piece.div_ceil(2);
-            let mut from = 0;
-            while from + piece < best.steps.len() && Instant::now() < deadline {
-                match self.run(&[&best.steps[..from], &best.steps[from + piece..]].concat()).await {
-                    Err(shorter) => best = shorter,
-                    Ok(()) => from += piece,
-                }
-            }
-        }
+    pub async fn shrink(&self, found: Mismatch) -> Mismatch {
+        let mut best = shorten(found, |found| &found.steps, async |steps: &[Step]| self.run(steps).await).await;
+        let deadline = Instant::now() + SHORTENING_MAX;
         let (mut at, mut variant) = (0, 0);
         while at < best.steps.len() && Instant::now() < deadline {
             let Some(simpler) = best.steps[at].simpler().into_iter().nth(variant) else {

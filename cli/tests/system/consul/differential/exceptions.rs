@@ -1,0 +1,257 @@
+//! The differences that the comparison tolerates, and the facts of a sequence that decide where they apply.
+//!
+//! Invariants:
+//! - `docs/consul-compatibility.md` lists each exception, and each one occurs in a run with the default seeds.
+//! - An exception without a rule here applies only to the steps of `scenarios.txt` that name it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_tests::consul::NODE;
+use serde_json::{Value as Json, json};
+
+use super::compare::Difference;
+use super::step::{Step, operations};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exception {
+    IdsAreUnique,
+    NodeIsAddress,
+    NoServiceConsul,
+    DefaultWeight,
+    ServicesAreNoKeys,
+    RefusedRoutes,
+    RefusedFields,
+    LockIndexStays,
+    IndexRisesMore,
+    IndexRisesLess,
+    NetEffect,
+    LongerTxn,
+    InstanceIndexes,
+    ChecksFollowInstance,
+    Maintenance,
+    TagsAreASet,
+    RawIsText,
+    SessionNode,
+    WrongInput,
+    UnknownIds,
+    LessStrict,
+    OtherFields,
+    NoRedirect,
+    MoreFilters,
+}
+
+impl Exception {
+    /// Each exception, with the words that begin its entry in the document.
+    pub const LISTED: &[(Self, &str)] = &[
+        (Self::IdsAreUnique, "Ids of instances and checks are unique in the cluster"),
+        (Self::NodeIsAddress, "A node is only an address"),
+        (Self::NoServiceConsul, "There is no service `consul`"),
+        (Self::DefaultWeight, "The default weight is 100"),
+        (Self::ServicesAreNoKeys, "The keys below `services/` are the instances"),
+        (Self::RefusedRoutes, "Routes get 501"),
+        (Self::RefusedFields, "Fields get 400"),
+        (Self::LockIndexStays, "A plain put keeps `LockIndex`"),
+        (Self::IndexRisesMore, "An index may rise without a change of the answer"),
+        (Self::IndexRisesLess, "An index may stay where Consul's rises"),
+        (Self::NetEffect, "A transaction writes only its net effect"),
+        (Self::LongerTxn, "A transaction has up to 128 operations"),
+        (Self::InstanceIndexes, "An instance, its checks and its node share their indexes"),
+        (Self::ChecksFollowInstance, "A check shows the current name and tags of its instance"),
+        (Self::Maintenance, "Maintenance outlasts `?replace-existing-checks`"),
+        (Self::TagsAreASet, "Empty and repeated tags are dropped"),
+        (Self::RawIsText, "`?raw` is always `text/plain`"),
+        (Self::SessionNode, "The `Node` of a session is only a label"),
+        (Self::WrongInput, "Wrong input gets 400"),
+        (Self::UnknownIds, "An unknown instance or check gets 404"),
+        (Self::LessStrict, "Requests may be less exact"),
+        (Self::OtherFields, "Fields without content differ"),
+        (Self::NoRedirect, "There are no redirects"),
+        (Self::MoreFilters, "Filters accept more"),
+    ];
+
+    pub fn named(name: &str) -> Self {
+        Self::LISTED.iter().map(|(exception, _)| *exception).find(|it| format!("{it:?}") == name).expect(name)
+    }
+
+    /// The exception for these statuses of Consul and Quorate. Neither server has changed anything.
+    pub fn of_statuses(step: &Step, expected: &Json, statuses: [u16; 2]) -> Option<Self> {
+        let says = |words: &str| expected["body"].as_str().is_some_and(|text| text.contains(words));
+        match statuses {
+            [500, 404] if says("does not have associated TTL") || says("does not exist") => Some(Self::UnknownIds),
+            // The next read shows whether Consul has known the id.
+            [200, 404] if step.route().ends_with("/deregister") => Some(Self::UnknownIds),
+            [404, 404] if step.route() == "agent/health/service" => Some(Self::UnknownIds),
+            _ => None,
+        }
+    }
+}
+
+/// The facts that the requests and Consul's answers have shown so far.
+#[derive(Default)]
+pub struct History {
+    /// The keys that a session has acquired, and those of them that got a plain put afterwards.
+    locked: BTreeSet<String>,
+    overwritten: BTreeSet<String>,
+    /// The keys that the last write has changed several times.
+    repeated: BTreeSet<String>,
+    /// The last registration of each instance.
+    registrations: BTreeMap<String, Json>,
+}
+
+impl History {
+    pub fn learn(&mut self, step: &Step, answer: &Json) {
+        if step.verb == "GET" {
+            return;
+        }
+        self.repeated.clear();
+        if answer["status"] != 200 || answer["body"] == false {
+            return;
+        }
+        match step.route().as_str() {
+            "kv" if step.verb == "PUT" && step.param("release").is_none() => {
+                self.learn_put(step.subject(), step.param("acquire").is_some());
+            }
+            "txn" => self.learn_txn(&step.body),
+            "agent/service/register" => {
+                let body: Json = serde_json::from_str(&step.body).unwrap();
+                let id = ["ID", "Name", "name"].iter().find_map(|name| body[name].as_str()).unwrap().to_owned();
+                self.registrations.insert(id, body);
+            }
+            _ => {}
+        }
+    }
+
+    fn learn_txn(&mut self, body: &str) {
+        let (mut changed, mut trees) = (Vec::new(), Vec::new());
+        for (verb, key) in operations(body) {
+            if ["set", "cas", "lock"].contains(&verb) {
+                self.learn_put(key, verb == "lock");
+            }
+            if verb == "delete-tree" {
+                trees.push(key);
+            } else if ["set", "cas", "lock", "unlock", "delete", "delete-cas"].contains(&verb) {
+                if changed.contains(&key) || trees.iter().any(|tree| key.starts_with(tree)) {
+                    self.repeated.insert(key.to_owned());
+                }
+                changed.push(key);
+            }
+        }
+    }
+
+    fn learn_put(&mut self, key: &str, is_lock: bool) {
+        if is_lock {
+            self.locked.insert(key.to_owned());
+        } else if self.locked.contains(key) {
+            self.overwritten.insert(key.to_owned());
+        }
+    }
+
+    pub fn excuse(&self, difference: &Difference) -> Option<Exception> {
+        if difference.pointer == "/index/relation" {
+            return excuse_index(difference);
+        }
+        if difference.field() == "Content-Type" && difference.step.param("raw").is_some() {
+            return (difference.got? == "text/plain").then_some(Exception::RawIsText);
+        }
+        if is_without_content(difference) {
+            return Some(Exception::OtherFields);
+        }
+        match (difference.parent["Key"].as_str(), difference.step.route().split('/').next()?) {
+            (Some(key), _) => self.excuse_key(key, difference),
+            (None, "session") => (difference.field() == "Node").then_some(Exception::SessionNode),
+            (None, "agent" | "catalog" | "health") => {
+                excuse_node(difference).or_else(|| self.excuse_service(difference))
+            }
+            _ => None,
+        }
+    }
+
+    fn excuse_key(&self, key: &str, difference: &Difference) -> Option<Exception> {
+        let (is_modify, has_not_risen) = (difference.field() == "ModifyIndex", difference.is("higher", "equal"));
+        let stays = is_modify && has_not_risen;
+        let is_higher = difference.got?.as_u64() > difference.expected?.as_u64();
+        if (stays && difference.step.route() == "txn") || (has_not_risen && self.repeated.contains(key)) {
+            return Some(Exception::NetEffect);
+        }
+        let follows_reset = stays || (difference.field() == "LockIndex" && is_higher);
+        (follows_reset && self.overwritten.contains(key)).then_some(Exception::LockIndexStays)
+    }
+
+    fn excuse_service(&self, difference: &Difference) -> Option<Exception> {
+        let Difference { parent, expected, got, .. } = difference;
+        if parent["CheckID"].is_string() {
+            let registered = parent["ServiceID"].as_str().and_then(|id| self.registrations.get(id));
+            let field =
+                [("ServiceTags", "Tags"), ("ServiceName", "Name")].into_iter().find(|it| it.0 == difference.field());
+            if field.zip(registered).is_some_and(|((_, name), registered)| Some(&registered[name]) == *got) {
+                return Some(Exception::ChecksFollowInstance);
+            }
+        }
+        match difference.field() {
+            "CreateIndex" | "ModifyIndex" if (*got)? != "lower" => Some(Exception::InstanceIndexes),
+            "Passing" | "Warning" if (*expected, *got) == (Some(&json!(1)), Some(&json!(100))) => {
+                Some(Exception::DefaultWeight)
+            }
+            _ => None,
+        }
+    }
+}
+
+fn excuse_index(difference: &Difference) -> Option<Exception> {
+    let Difference { step, answers: [expected, got], .. } = difference;
+    let is_empty = expected["status"] == 404 || is_empty(Some(&expected["body"]));
+    let is_exact = step.reads_one_key() || step.path == "kv/~/?recurse" || step.route() == "health/service";
+    if difference.is("equal", "higher") && (is_empty || !is_exact) {
+        return Some(Exception::IndexRisesMore);
+    }
+    let is_unchanged = got["index"]["changed"] == false && (*difference.got?) == "equal";
+    // Consul's index of an answer even falls at times.
+    (is_unchanged || difference.is("lower", "higher")).then_some(Exception::IndexRisesLess)
+}
+
+fn excuse_node(difference: &Difference) -> Option<Exception> {
+    let Difference { step, parent, pointer, expected, got, .. } = difference;
+    let is_node = parent["Node"] == NODE && parent["Address"].is_string();
+    let is_of_node = match difference.field() {
+        "Node" if expected.is_some_and(|name| name == NODE) => got.is_some_and(Json::is_string),
+        "ID" | "Address" if is_node => got.is_some_and(Json::is_string),
+        // Consul's node stays without instances.
+        "body" => step.route().contains("/node") && is_empty(*got) && !(*expected)?.to_string().contains('~'),
+        "lan" | "lan_ipv4" | "wan" | "wan_ipv4" => parent["lan"].is_string(),
+        "consul-network-segment" => true,
+        _ => false,
+    };
+    let is_only_serf = |checks: &Json| checks.as_array().is_some_and(|all| all.len() == 1 && all[0]["ServiceID"] == "");
+    let has_no_node = pointer == "/body" && is_empty(*got) && expected.is_some_and(is_only_serf);
+    (is_of_node || has_no_node).then_some(Exception::NodeIsAddress)
+}
+
+/// Whether the field says nothing in both answers, or is one that only Consul's agent needs.
+fn is_without_content(difference: &Difference) -> bool {
+    let Difference { pointer, expected, got, .. } = difference;
+    let is_optional = match difference.field() {
+        "Type" | "ServiceTags" if difference.step.route() == "agent/health/service" => return is_empty(*expected),
+        "ContentHash" | "Index" | "LastContact" | "KnownLeader" | "ConsistencyLevel" => return got.is_none(),
+        "Definition"
+        | "Proxy"
+        | "Connect"
+        | "ServiceProxy"
+        | "ServiceConnect"
+        | "ServiceKind"
+        | "Meta"
+        | "TaggedAddresses"
+        | "ServiceTaggedAddresses" => true,
+        _ => pointer.contains("/Definition/"),
+    };
+    is_optional && is_empty(*expected) && is_empty(*got)
+}
+
+fn is_empty(value: Option<&Json>) -> bool {
+    match value {
+        None | Some(Json::Null | Json::Bool(false)) => true,
+        Some(Json::String(text)) => ["", "0s"].contains(&text.as_str()),
+        Some(Json::Array(elements)) => elements.is_empty(),
+        Some(Json::Object(fields)) => fields.values().all(|field| is_empty(Some(field))),
+        Some(_) => false,
+    }
+}

@@ -1,0 +1,5 @@
+//! The Consul port, compared with Consul itself and used by Consul's clients.
+
+mod clients;
+mod differential;
+mod import;
