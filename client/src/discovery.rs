@@ -14,6 +14,7 @@ use crate::client::Client;
 use crate::error::Result;
 
 mod balance;
+mod check;
 mod discover;
 mod instance;
 mod live;
@@ -26,8 +27,9 @@ pub use balance::{
     BalancePolicy, Balanced, BreakerState, ChannelSnapshot, Idempotent, InstanceStatus, Resilient, ResilientLayer,
     ServiceChannel, Transport,
 };
+pub use check::{CheckKind, HealthCheck};
 pub use discover::ServiceDiscover;
-pub use instance::{CheckKind, Health, HealthCheck, Instance};
+pub use instance::{Health, Instance};
 pub use live::{Instances, LiveSet};
 pub use register::{Register, Registration, RegistrationState, RegistrationStatus};
 pub use service::{Resolved, Service};

@@ -6,7 +6,7 @@ use quorate_member::discovery::ListedInstance;
 use serde::Serialize;
 
 use crate::listed::{
-    FlatServiceJson, ListNarrowing, NodeJson, ServiceJson, answer_with, is_at_node, name_in_path, read_listing, shapes,
+    FlatServiceJson, ListNarrowing, NodeJson, ServiceJson, answer_with, is_at_node, name_in_path, read_listing, schemas,
 };
 use crate::{Answered, ConsulReply, ConsulRequest};
 
@@ -24,7 +24,7 @@ pub(crate) async fn datacenters(request: &ConsulRequest) -> Answered {
 
 /// The names of the services, each with the tags of its instances.
 pub(crate) async fn services(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &shapes::FLAT_SERVICE)?;
+    let narrowing = ListNarrowing::new(request, &schemas::FLAT_SERVICE)?;
     let listing = read_listing(request, None).await?;
     let index = listing.index;
     if narrowing.keeps_all() {
@@ -45,7 +45,7 @@ pub(crate) async fn services(request: &ConsulRequest) -> Answered {
 
 pub(crate) async fn service(request: &ConsulRequest) -> Answered {
     let name = name_in_path(request, "service name")?;
-    let narrowing = ListNarrowing::new(request, &shapes::FLAT_SERVICE)?;
+    let narrowing = ListNarrowing::new(request, &schemas::FLAT_SERVICE)?;
     let listing = read_listing(request, Some(name)).await?;
     let index = listing.index;
     let write = move |instances: &[&ListedInstance], datacenter: &str| {
@@ -57,7 +57,7 @@ pub(crate) async fn service(request: &ConsulRequest) -> Answered {
 }
 
 pub(crate) async fn nodes(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &shapes::NODE)?;
+    let narrowing = ListNarrowing::new(request, &schemas::NODE)?;
     let listing = read_listing(request, None).await?;
     let index = listing.index;
     let write = move |instances: &[&ListedInstance], datacenter: &str| {
@@ -97,7 +97,7 @@ pub(crate) async fn node_services(request: &ConsulRequest) -> Answered {
 /// `write` gets the instances that match the filter, those of this door first. An unknown node is `null`.
 async fn one_node(request: &ConsulRequest, write: fn(NodeJson<'_>, Vec<&ListedInstance>) -> ConsulReply) -> Answered {
     let name = name_in_path(request, "node name")?.to_owned();
-    let narrowing = ListNarrowing::new(request, &shapes::SERVICE)?;
+    let narrowing = ListNarrowing::new(request, &schemas::SERVICE)?;
     let listing = read_listing(request, None).await?;
     let index = listing.index;
     let write = move |instances: &[&ListedInstance], datacenter: &str| {

@@ -18,13 +18,13 @@ use serde_json::{Number, Value};
 
 /// The fields that a filter may select. A field that an element lacks counts as empty.
 #[derive(Debug)]
-pub(crate) enum Shape {
+pub(crate) enum Schema {
     Text,
     Number,
     Flag,
-    List(&'static Shape),
-    Map(&'static Shape),
-    Object(&'static [(&'static str, Shape)]),
+    List(&'static Schema),
+    Map(&'static Schema),
+    Object(&'static [(&'static str, Schema)]),
 }
 
 #[derive(Debug)]
@@ -67,8 +67,8 @@ enum FieldTest {
 
 impl Expression {
     /// A blank text matches every element. The error says what is wrong.
-    pub(crate) fn parse(text: &str, shape: &'static Shape) -> Result<Self, String> {
-        parse::clause(text, shape).map(Self).map_err(|cause| format!("Invalid filter: {cause}"))
+    pub(crate) fn parse(text: &str, schema: &'static Schema) -> Result<Self, String> {
+        parse::clause(text, schema).map(Self).map_err(|cause| format!("Invalid filter: {cause}"))
     }
 
     pub(crate) fn matches(&self, element: &Value) -> bool {

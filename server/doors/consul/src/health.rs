@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::listed::{
     CheckJson, ListNarrowing, NodeJson, ServiceJson, answer_with, is_at_node, name_in_path, overall_health,
-    read_listing, shapes,
+    read_listing, schemas,
 };
 use crate::{Answered, ConsulReply, ConsulRequest};
 
@@ -59,7 +59,7 @@ pub(crate) async fn service(request: &ConsulRequest) -> Answered {
     let name = name_in_path(request, "service name")?;
     // `passing` also leaves out instances with a warning.
     let worst = if request.flag("passing")? { Health::Passing } else { Health::Maintenance };
-    let narrowing = ListNarrowing::new(request, &shapes::HEALTH_ENTRY)?;
+    let narrowing = ListNarrowing::new(request, &schemas::HEALTH_ENTRY)?;
     let listing = read_listing(request, Some(name)).await?;
     let index = listing.index;
     let write = move |instances: &[&ListedInstance], datacenter: &str| {
@@ -84,7 +84,7 @@ pub(crate) async fn state(request: &ConsulRequest) -> Answered {
 }
 
 async fn list_checks(request: &ConsulRequest, service: Option<&str>, choice: CheckChoice) -> Answered {
-    let narrowing = ListNarrowing::new(request, &shapes::CHECK)?;
+    let narrowing = ListNarrowing::new(request, &schemas::CHECK)?;
     let listing = read_listing(request, service).await?;
     let index = listing.index;
     let write = move |instances: &[&ListedInstance], _: &str| {

@@ -1,11 +1,11 @@
-//! Instances as Consul's nodes, services and checks. `query` reads and selects them, and `shapes` has their selectors.
+//! Instances as Consul's nodes, services and checks. `query` reads and selects them, and `schemas` has their selectors.
 //!
 //! Invariants:
 //! - The JSON of an instance depends on no other instance. So the index of its service covers it.
 //! - The worst check of an instance is as bad as its health in the native API.
 
 mod query;
-pub(crate) mod shapes;
+pub(crate) mod schemas;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

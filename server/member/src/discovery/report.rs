@@ -18,7 +18,7 @@ use super::register::Found;
 use super::{ATTEMPTS_MAX, Services, maintenance, put, ttl_keys};
 
 /// The positions of the TTL checks that a change of a document renews.
-type Renewed = Vec<usize>;
+type RenewedChecks = Vec<usize>;
 
 impl Services {
     /// Stores the health that an instance reports. All its TTL checks pass. Returns its overall health.
@@ -29,7 +29,7 @@ impl Services {
     ) -> Result<(v1::Header, Health), DiscoveryError> {
         let report = self.rewrite(name, Vec::new(), |document| {
             document.reported = reported.clone();
-            let mut renewed = Renewed::new();
+            let mut renewed = RenewedChecks::new();
             for (at, check) in document.checks.iter_mut().enumerate().filter(|(_, check)| check.ttl_ms.is_some()) {
                 (check.status, check.note) = (Health::Passing, String::new());
                 renewed.push(at);
@@ -59,7 +59,7 @@ impl Services {
         &self,
         name: &InstanceName,
         compares: Vec<Compare>,
-        change: impl Fn(&mut Document) -> Result<Renewed, DiscoveryError>,
+        change: impl Fn(&mut Document) -> Result<RenewedChecks, DiscoveryError>,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
         // The loop repeats a write that met another one. With compares it cannot know whether they failed instead.
         let attempts = if compares.is_empty() { ATTEMPTS_MAX } else { 1 };
@@ -102,7 +102,7 @@ pub(super) fn set_result(
     document: &mut Document,
     id: &str,
     reported: &Reported,
-) -> Result<Renewed, DiscoveryError> {
+) -> Result<RenewedChecks, DiscoveryError> {
     let found = document.checks.iter_mut().enumerate().find(|(_, check)| check.id == id && !id.is_empty());
     let (at, check) =
         found.ok_or_else(|| DiscoveryError::NotFound { name: format!("check {:?} of {name}", note(id)) })?;

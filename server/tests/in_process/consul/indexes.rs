@@ -166,16 +166,16 @@ async fn observe(history: &History, since: Option<Revision>) -> (Revision, Vec<C
 
 async fn check(seed: u64, coverage: &mut Coverage) {
     let mut history = History::begin(seed).await;
-    let (mut revision, _, mut seen) = observe(&history, None).await;
+    let (mut revision, _, mut earlier) = observe(&history, None).await;
     for round in 0..ROUNDS {
         if round == ROUNDS / 2 {
             history.restart_follower_and_end_watched_session().await;
         }
         for kind in history.shuffled_kinds() {
             history.write(kind, revision).await;
-            let (new_revision, changed, new_seen) = observe(&history, Some(revision)).await;
+            let (new_revision, changed, later) = observe(&history, Some(revision)).await;
             coverage.effective_writes.extend((!changed.is_empty()).then_some(kind));
-            for (&(query, related), (before, after)) in QUERIES.iter().zip(seen.iter().zip(&new_seen)) {
+            for (&(query, related), (before, after)) in QUERIES.iter().zip(earlier.iter().zip(&later)) {
                 let is_related = changed.iter().any(|change| related.includes(change, &history.watched_session));
                 if let Some(rule) = broken_rule(before, after, is_related) {
                     panic!("{query} breaks the rule that {rule}:\n{before:?}\n{after:?}\n{changed:?}\nafter {history}");
@@ -188,7 +188,7 @@ async fn check(seed: u64, coverage: &mut Coverage) {
                     coverage.caught.extend(forgetful.into_iter().chain(busy));
                 }
             }
-            (revision, seen) = (new_revision, new_seen);
+            (revision, earlier) = (new_revision, later);
         }
     }
     history.end().await;

@@ -143,7 +143,7 @@ impl HttpAnswer {
 
     #[track_caller]
     pub fn any_json(&self) -> Value {
-        serde_json::from_slice(&self.body).expect(&self.text())
+        serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("{}", self.text()))
     }
 
     #[track_caller]

@@ -84,7 +84,7 @@ async fn parameters_and_filters_select_from_each_list() {
         (filtered(web, " "), id, "a b c"),
         (filtered(web, "Service.Meta.env != prod"), id, "b c"),
         (filtered(web, r#"Service.Kind == "" and v2 in Service.Tags"#), id, "b"),
-        (filtered(web, r#"Checks.Status == critical or Service.Weights.Passing == 5"#), id, "a c"),
+        (filtered(web, "Checks.Status == critical or Service.Weights.Passing == 5"), id, "a c"),
         (filtered(web, r#"Node.Node matches "^Host""#) + "&passing", id, ""),
         ("catalog/service/WEB?tag=v2".to_owned(), "/ServiceID", "a b"),
         (filtered("catalog/service/web", "ServicePort == 81"), "/ServiceID", "b"),

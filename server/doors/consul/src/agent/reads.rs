@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::unknown_service;
 use crate::listed::{
-    CheckJson, EmptyJson, ListNarrowing, ServiceJson, answer_with, name_in_path, node_id, overall_health, shapes,
+    CheckJson, EmptyJson, ListNarrowing, ServiceJson, answer_with, name_in_path, node_id, overall_health, schemas,
     status_word,
 };
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
@@ -51,7 +51,7 @@ pub(crate) async fn host(request: &ConsulRequest) -> Answered {
 }
 
 pub(crate) async fn services(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &shapes::SERVICE)?;
+    let narrowing = ListNarrowing::new(request, &schemas::SERVICE)?;
     let write = move |instances: &[&ListedInstance], _: &str| {
         let services = of_this_door(instances).map(|instance| (instance.shown_id(), ServiceJson::of_agent(instance)));
         ConsulReply::json(&services.filter(|(_, service)| narrowing.keeps(service)).collect::<BTreeMap<_, _>>())
@@ -60,7 +60,7 @@ pub(crate) async fn services(request: &ConsulRequest) -> Answered {
 }
 
 pub(crate) async fn checks(request: &ConsulRequest) -> Answered {
-    let narrowing = ListNarrowing::new(request, &shapes::CHECK)?;
+    let narrowing = ListNarrowing::new(request, &schemas::CHECK)?;
     let write = move |instances: &[&ListedInstance], _: &str| {
         let checks = of_this_door(instances).flat_map(CheckJson::all_of).filter(|check| narrowing.keeps(check));
         ConsulReply::json(&checks.map(|check| (check.id.clone(), check)).collect::<BTreeMap<_, _>>())

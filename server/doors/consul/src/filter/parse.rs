@@ -1,4 +1,4 @@
-//! Builds the clauses of a filter, and checks its selectors against the shape of the answer.
+//! Builds the clauses of a filter, and checks its selectors against the schema of the answer.
 //!
 //! ```text
 //! any        = all {"or" all}
@@ -11,7 +11,7 @@
 use regex_lite::RegexBuilder;
 
 use super::tokens::{FilterToken, cut};
-use super::{Clause, FieldComparison, FieldTest, Hop, Shape};
+use super::{Clause, FieldComparison, FieldTest, Hop, Schema};
 
 pub(super) const FILTER_BYTES_MAX: usize = 8 << 10;
 /// Brackets and `not` inside each other. It bounds the stack.
@@ -22,11 +22,11 @@ const PATTERN_BYTES_MAX: usize = 16 << 10;
 
 struct FilterParser<'a> {
     tokens: &'a [FilterToken<'a>],
-    shape: &'static Shape,
+    schema: &'static Schema,
     patterns: usize,
 }
 
-pub(super) fn clause(text: &str, shape: &'static Shape) -> Result<Clause, String> {
+pub(super) fn clause(text: &str, schema: &'static Schema) -> Result<Clause, String> {
     if text.len() > FILTER_BYTES_MAX {
         return Err(format!("it has {} bytes, at most {FILTER_BYTES_MAX} are allowed", text.len()));
     }
@@ -34,7 +34,7 @@ pub(super) fn clause(text: &str, shape: &'static Shape) -> Result<Clause, String
     if tokens.is_empty() {
         return Ok(Clause::All(Vec::new()));
     }
-    let mut parser = FilterParser { tokens: &tokens, shape, patterns: 0 };
+    let mut parser = FilterParser { tokens: &tokens, schema, patterns: 0 };
     let clause = parser.any(0)?;
     if parser.tokens.is_empty() { Ok(clause) } else { Err(parser.expected("\"and\", \"or\" or the end")) }
 }
@@ -100,21 +100,23 @@ impl<'a> FilterParser<'a> {
         value: String,
         is_negated: bool,
     ) -> Result<FieldComparison, String> {
-        let ((selector, shape), path) = (resolve(names, self.shape)?, names.join("."));
-        let test = match (operator, shape) {
-            ("==" | "!=", Shape::Text) => FieldTest::IsText(value),
-            ("==" | "!=", Shape::Number) => FieldTest::IsNumber(
+        let ((selector, schema), path) = (resolve(names, self.schema)?, names.join("."));
+        let test = match (operator, schema) {
+            ("==" | "!=", Schema::Text) => FieldTest::IsText(value),
+            ("==" | "!=", Schema::Number) => FieldTest::IsNumber(
                 value.parse().map_err(|_| format!("{path} is a whole number, but {value:?} is not"))?,
             ),
-            ("==" | "!=", Shape::Flag) => FieldTest::IsFlag(match value.to_ascii_lowercase().as_str() {
+            ("==" | "!=", Schema::Flag) => FieldTest::IsFlag(match value.to_ascii_lowercase().as_str() {
                 "true" | "t" | "1" => true,
                 "false" | "f" | "0" => false,
                 _ => return Err(format!("{path} is true or false, but {value:?} is neither")),
             }),
-            ("in" | "contains", Shape::Text | Shape::List(Shape::Text) | Shape::Map(_)) => FieldTest::Contains(value),
-            ("is empty", Shape::Text | Shape::List(_) | Shape::Map(_)) => FieldTest::IsEmpty,
-            ("matches", Shape::Text) => self.pattern(&value)?,
-            _ => return Err(format!("{operator:?} does not apply to {path}; {}", advice(shape))),
+            ("in" | "contains", Schema::Text | Schema::List(Schema::Text) | Schema::Map(_)) => {
+                FieldTest::Contains(value)
+            }
+            ("is empty", Schema::Text | Schema::List(_) | Schema::Map(_)) => FieldTest::IsEmpty,
+            ("matches", Schema::Text) => self.pattern(&value)?,
+            _ => return Err(format!("{operator:?} does not apply to {path}; {}", advice(schema))),
         };
         Ok(FieldComparison { selector, test, is_negated })
     }
@@ -187,37 +189,37 @@ fn spells(token: &FilterToken<'_>, wanted: &str) -> bool {
     }
 }
 
-/// Follows the names through the shape, and returns the shape at their end.
-fn resolve(names: &[&str], mut shape: &'static Shape) -> Result<(Vec<Hop>, &'static Shape), String> {
+/// Follows the names through the schema, and returns the schema at their end.
+fn resolve(names: &[&str], mut schema: &'static Schema) -> Result<(Vec<Hop>, &'static Schema), String> {
     let mut selector = Vec::new();
     for name in names {
-        while let Shape::List(element) = shape {
+        while let Schema::List(element) = schema {
             selector.push(Hop::AnyElement);
-            shape = element;
+            schema = element;
         }
-        let found = match shape {
-            Shape::Map(value) => Some((Hop::MapKey((*name).to_owned()), *value)),
-            Shape::Object(fields) => {
-                fields.iter().find(|(field, _)| field == name).map(|(field, shape)| (Hop::Field(field), shape))
+        let found = match schema {
+            Schema::Map(value) => Some((Hop::MapKey((*name).to_owned()), *value)),
+            Schema::Object(fields) => {
+                fields.iter().find(|(field, _)| field == name).map(|(field, schema)| (Hop::Field(field), schema))
             }
             _ => None,
         };
-        let unknown = || format!("the selector {} has the unknown field {name:?}; {}", names.join("."), advice(shape));
+        let unknown = || format!("the selector {} has the unknown field {name:?}; {}", names.join("."), advice(schema));
         let (hop, next) = found.ok_or_else(unknown)?;
         selector.push(hop);
-        shape = next;
+        schema = next;
     }
-    Ok((selector, shape))
+    Ok((selector, schema))
 }
 
-/// What a filter can do with a value of this shape.
-fn advice(shape: &Shape) -> String {
-    match shape {
-        Shape::Text => "a text takes ==, !=, in, contains, matches and is empty".to_owned(),
-        Shape::Number | Shape::Flag => "a number or a boolean takes == and !=".to_owned(),
-        Shape::List(Shape::Text) | Shape::Map(_) => "a list or a map takes in, contains and is empty".to_owned(),
-        Shape::List(element) => advice(element),
-        Shape::Object(fields) => {
+/// What a filter can do with a value of this schema.
+fn advice(schema: &Schema) -> String {
+    match schema {
+        Schema::Text => "a text takes ==, !=, in, contains, matches and is empty".to_owned(),
+        Schema::Number | Schema::Flag => "a number or a boolean takes == and !=".to_owned(),
+        Schema::List(Schema::Text) | Schema::Map(_) => "a list or a map takes in, contains and is empty".to_owned(),
+        Schema::List(element) => advice(element),
+        Schema::Object(fields) => {
             format!("select one of {}", fields.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", "))
         }
     }

@@ -5,17 +5,17 @@ use serde_json::json;
 use super::parse::{FILTER_BYTES_MAX, NESTING_MAX, PATTERNS_MAX};
 use super::*;
 
-const SERVICE: Shape = Shape::Object(&[
-    ("ID", Shape::Text),
-    ("Kind", Shape::Text),
-    ("Port", Shape::Number),
-    ("Flag", Shape::Flag),
-    ("Tags", Shape::List(&Shape::Text)),
-    ("Meta", Shape::Map(&Shape::Text)),
-    ("Addresses", Shape::Map(&Shape::Object(&[("Port", Shape::Number)]))),
+const SERVICE: Schema = Schema::Object(&[
+    ("ID", Schema::Text),
+    ("Kind", Schema::Text),
+    ("Port", Schema::Number),
+    ("Flag", Schema::Flag),
+    ("Tags", Schema::List(&Schema::Text)),
+    ("Meta", Schema::Map(&Schema::Text)),
+    ("Addresses", Schema::Map(&Schema::Object(&[("Port", Schema::Number)]))),
 ]);
-pub(super) const ENTRY: Shape =
-    Shape::Object(&[("Service", SERVICE), ("Checks", Shape::List(&Shape::Object(&[("Status", Shape::Text)])))]);
+pub(super) const ENTRY: Schema =
+    Schema::Object(&[("Service", SERVICE), ("Checks", Schema::List(&Schema::Object(&[("Status", Schema::Text)])))]);
 
 pub(super) fn elements() -> [Value; 2] {
     let meta = json!({"env": "prod", "a.b": "1", "none": "", "say": "\"ä\"\n"});

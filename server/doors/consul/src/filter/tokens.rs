@@ -15,9 +15,8 @@ pub(super) enum FilterToken<'a> {
 impl fmt::Display for FilterToken<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Word(text) => write!(f, "{text:?}"),
+            Self::Word(text) | Self::Sign(text) => write!(f, "{text:?}"),
             Self::Quoted(text) => write!(f, "{text:?}"),
-            Self::Sign(text) => write!(f, "{text:?}"),
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_base::runtime::tasks::Work;
 use quorate_member::discovery::{ListedInstance, ServiceListing, listing_scope};
 use serde::Serialize;
 
-use crate::filter::{Expression, Shape};
+use crate::filter::{Expression, Schema};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, Indexed};
 
 /// A longer list is written on another thread, so that it does not delay the other connections of this one.
@@ -26,11 +26,11 @@ pub(crate) struct ListNarrowing {
 }
 
 impl ListNarrowing {
-    /// `shape` describes the elements that `?filter` tests.
-    pub fn new(request: &ConsulRequest, shape: &'static Shape) -> Answered<Self> {
+    /// `schema` describes the elements that `?filter` tests.
+    pub fn new(request: &ConsulRequest, schema: &'static Schema) -> Answered<Self> {
         let filter = request.param("filter").filter(|text| !text.trim().is_empty());
         Ok(Self {
-            filter: filter.map(|text| Expression::parse(text, shape)).transpose().map_err(ConsulError::invalid)?,
+            filter: filter.map(|text| Expression::parse(text, schema)).transpose().map_err(ConsulError::invalid)?,
             tags: request.params("tag").map(str::to_lowercase).collect(),
             wants_node_meta: request.params("node-meta").any(|pair| !pair.is_empty()),
         })

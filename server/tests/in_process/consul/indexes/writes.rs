@@ -268,7 +268,7 @@ impl History {
                 leased.extend(is_wanted.iter().any(|prefix| key.starts_with(prefix)).then(|| (key.to_vec(), lease)));
                 Ok(())
             })?;
-            Ok(Vec::from_iter(leased.into_values()))
+            Ok(leased.into_values().collect::<Vec<_>>())
         });
         let (leased, pick) = (leased.await.unwrap(), usize::from(self.random.random::<u16>()));
         if let Some(lease) = leased.get(pick % leased.len().max(1)) {

@@ -3,16 +3,16 @@
 //! They include the fields of the service mesh and of tenants, which are always empty here. So a filter that leaves out
 //! proxies works unchanged.
 
-use crate::filter::Shape::{self, Flag, List, Map, Number, Object, Text};
+use crate::filter::Schema::{self, Flag, List, Map, Number, Object, Text};
 
-const TEXTS: Shape = List(&Text);
-const PAIRS: Shape = Map(&Text);
-const ADDRESSES: Shape = Map(&Object(&[("Address", Text), ("Port", Number)]));
-const WEIGHTS: Shape = Object(&[("Passing", Number), ("Warning", Number)]);
-const LOCALITY: Shape = Object(&[("Region", Text), ("Zone", Text)]);
-const CONNECT: Shape = Object(&[("Native", Flag)]);
-const GATEWAY: Shape = Object(&[("Mode", Text)]);
-const UPSTREAM: Shape = Object(&[
+const TEXTS: Schema = List(&Text);
+const PAIRS: Schema = Map(&Text);
+const ADDRESSES: Schema = Map(&Object(&[("Address", Text), ("Port", Number)]));
+const WEIGHTS: Schema = Object(&[("Passing", Number), ("Warning", Number)]);
+const LOCALITY: Schema = Object(&[("Region", Text), ("Zone", Text)]);
+const CONNECT: Schema = Object(&[("Native", Flag)]);
+const GATEWAY: Schema = Object(&[("Mode", Text)]);
+const UPSTREAM: Schema = Object(&[
     ("Datacenter", Text),
     ("DestinationName", Text),
     ("DestinationNamespace", Text),
@@ -21,7 +21,7 @@ const UPSTREAM: Shape = Object(&[
     ("LocalBindPort", Number),
     ("MeshGateway", GATEWAY),
 ]);
-const PROXY: Shape = Object(&[
+const PROXY: Schema = Object(&[
     ("DestinationServiceID", Text),
     ("DestinationServiceName", Text),
     ("LocalServiceAddress", Text),
@@ -32,7 +32,7 @@ const PROXY: Shape = Object(&[
     ("Upstreams", List(&UPSTREAM)),
 ]);
 
-pub(crate) const NODE: Shape = Object(&[
+pub(crate) const NODE: Schema = Object(&[
     ("Address", Text),
     ("Datacenter", Text),
     ("ID", Text),
@@ -44,7 +44,7 @@ pub(crate) const NODE: Shape = Object(&[
     ("TaggedAddresses", PAIRS),
 ]);
 
-pub(crate) const SERVICE: Shape = Object(&[
+pub(crate) const SERVICE: Schema = Object(&[
     ("Address", Text),
     ("Connect", CONNECT),
     ("EnableTagOverride", Flag),
@@ -64,7 +64,7 @@ pub(crate) const SERVICE: Shape = Object(&[
     ("Weights", WEIGHTS),
 ]);
 
-pub(crate) const CHECK: Shape = Object(&[
+pub(crate) const CHECK: Schema = Object(&[
     ("CheckID", Text),
     ("Name", Text),
     ("Namespace", Text),
@@ -80,9 +80,9 @@ pub(crate) const CHECK: Shape = Object(&[
     ("Type", Text),
 ]);
 
-pub(crate) const HEALTH_ENTRY: Shape = Object(&[("Checks", List(&CHECK)), ("Node", NODE), ("Service", SERVICE)]);
+pub(crate) const HEALTH_ENTRY: Schema = Object(&[("Checks", List(&CHECK)), ("Node", NODE), ("Service", SERVICE)]);
 
-pub(crate) const FLAT_SERVICE: Shape = Object(&[
+pub(crate) const FLAT_SERVICE: Schema = Object(&[
     ("Address", Text),
     ("Datacenter", Text),
     ("ID", Text),
