@@ -25,14 +25,17 @@ pub fn reading(span: Span) -> Right {
     Right::Keys { span, access: Access::Read }
 }
 
-/// The result of a write, if an earlier attempt had this unknown outcome. [`Call::refuse_stranger`] knows only the
-/// last attempt, so its refusal does not say that nothing has happened.
+/// The result of a write, if an earlier attempt had this unknown outcome. [`Call::refuse_stranger`] and a failed read of
+/// the rights concern only the last attempt, so they do not say that nothing has happened.
 pub(super) fn last_attempt(
     done: Result<Written, RequestError>,
     unknown: Option<ConsensusError>,
 ) -> Result<Written, RequestError> {
     match (done, unknown) {
-        (Err(RequestError::Rejected(Rejection::Access(AccessError::NoUser))), Some(unknown)) => Err(unknown.into()),
+        (
+            Err(RequestError::Rejected(Rejection::Access(AccessError::NoUser)) | RequestError::Unreadable(_)),
+            Some(unknown),
+        ) => Err(unknown.into()),
         (done, _) => done,
     }
 }
@@ -189,5 +192,25 @@ impl Call {
             .time_to_live(lease, self.deadline)
             .await
             .map_err(|error| self.member.explain(error))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::error::Happened;
+    use quorate_state::outcome::Fault;
+
+    use super::*;
+
+    #[test]
+    fn a_failure_before_the_last_attempt_leaves_the_outcome_unknown() {
+        let unknown = ConsensusError::ShuttingDown { happened: Happened::Unknown };
+        for error in [RequestError::Unreadable(Fault::Latched.into()), Rejection::Access(AccessError::NoUser).into()] {
+            let done = last_attempt(Err(error), Some(unknown.clone()));
+            assert!(
+                matches!(&done, Err(RequestError::Consensus(it)) if it.happened() == Happened::Unknown),
+                "{done:?}"
+            );
+        }
     }
 }
