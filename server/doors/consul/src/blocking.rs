@@ -5,6 +5,8 @@
 //! - Each answer comes from a read that has checked the caller's rights. A change of accounts starts such a read.
 //! - The first read of a linearizable query passes a read barrier. A read after a change is newer still, so it needs
 //!   none. The read after a time-out passes one, because "nothing has changed" is false at a member that is cut off.
+//! - A query rests after a change that has left its answer as it was. Otherwise each write of a value would make each
+//!   waiting `?keys` list all names again, and no rate limit would count that.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use quorate_base::runtime::chance;
 use quorate_member::watch::{OnContactLoss, Scope};
 use quorate_member::{Call, ChangeWait, Freshness};
 use quorate_proto::Revision;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::request::{QueryPairs, deadline};
 use crate::{Answered, ConsulError, ConsulRequest, GoDuration};
@@ -23,6 +25,11 @@ const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Up to this share is added to a wait at random, so that queries which began together do not end together.
 const JITTER: f64 = 1.0 / 16.0;
+/// A rest is this many times as long as the read before it, so a query takes at most a fifth of a thread.
+const REST_FACTOR: u32 = 4;
+/// The bounds of a rest. It delays the answer if a real change follows at once.
+const REST_MIN: Duration = Duration::from_millis(50);
+const REST_MAX: Duration = Duration::from_secs(1);
 
 /// The result of one read.
 pub(crate) struct Indexed<T> {
@@ -76,6 +83,7 @@ impl ConsulRequest {
         let (mut call, mut fresh) = (self.call.clone(), self.fresh);
         let mut first_index = None;
         loop {
+            let reread_since = first_index.is_some().then(Instant::now);
             let found = read(call, fresh).await?;
             let Some((known, end, changes)) = &mut waiting else { return Ok(found) };
             // Clients never see the index 0.
@@ -86,8 +94,9 @@ impl ConsulRequest {
             let revision = found.revision.max(Revision(fresh.min_revision));
             // A waiting query must not keep a large answer in memory.
             drop(found);
+            let rest = reread_since.map(|since| (since.elapsed() * REST_FACTOR).clamp(REST_MIN, REST_MAX));
             // Boxed, so that the futures of reads that do not wait stay small.
-            let woken = Box::pin(self.until_woken(changes, scope.clone(), revision, *end)).await?;
+            let woken = Box::pin(self.until_woken(changes, scope.clone(), revision, rest, *end)).await?;
             if !matches!(woken, Woken::Change(_)) {
                 waiting = None;
             }
@@ -103,7 +112,7 @@ impl ConsulRequest {
         self.call.wait_until_fresh(self.fresh).await?;
         // An index from another cluster may be far ahead.
         let revision = wish.index.min(self.call.member().revision());
-        let woken = Box::pin(self.until_woken(&mut changes, scope, revision, wish.end())).await?;
+        let woken = Box::pin(self.until_woken(&mut changes, scope, revision, None, wish.end())).await?;
         self.next_read(&woken).await
     }
 
@@ -117,14 +126,21 @@ impl ConsulRequest {
         changes: &mut ChangeWait,
         scope: Scope,
         after: Revision,
+        rest: Option<Duration>,
         end: Instant,
     ) -> Answered<Woken> {
+        let changed = async {
+            if let Some(rest) = rest {
+                sleep(rest).await;
+            }
+            changes.after(scope, after).await
+        };
         let (closing, time_out) = (pin!(self.call.member().closing()), pin!(sleep_until(end)));
         tokio::select! {
             biased;
             () = closing => Ok(Woken::Closing),
             () = time_out => Ok(Woken::TimeOut),
-            revision = changes.after(scope, after) => Ok(Woken::Change(revision?)),
+            revision = changed => Ok(Woken::Change(revision?)),
         }
     }
 

@@ -18,6 +18,8 @@ use crate::{Answered, ConsulError, ConsulSettings, DoorParts, lenient};
 
 /// A read or a write waits this long for a leader. That is enough for several elections.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+/// Enough to name each tag of an instance. A waiting query keeps its parameters, and each takes far more than its text.
+const PARAMETERS_MAX: usize = 512;
 /// Parameters and headers that choose a part of a cluster. Quorate has only the default part.
 const TENANCIES: [(&str, Option<&str>); 3] =
     [("ns", Some("x-consul-namespace")), ("partition", Some("x-consul-partition")), ("peer", None)];
@@ -53,8 +55,10 @@ pub(crate) fn normal_path(path: &str) -> Answered<Cow<'_, str>> {
 }
 
 impl QueryPairs {
+    /// Stops after one parameter too many. [`ConsulRequest::new`] refuses such a query.
     pub fn parse(query: Option<&str>) -> Self {
-        Self(form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned().collect())
+        let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+        Self(pairs.into_owned().take(PARAMETERS_MAX + 1).collect())
     }
 
     pub fn first(&self, name: &str) -> Option<&str> {
@@ -104,6 +108,11 @@ impl ConsulRequest {
         (rest, query): (String, QueryPairs),
         body: Bytes,
     ) -> Answered<Self> {
+        if query.0.len() > PARAMETERS_MAX {
+            return Err(ConsulError::invalid(format!(
+                "The query has more than {PARAMETERS_MAX} parameters; send fewer"
+            )));
+        }
         query.check_tenancy(head)?;
         let own = &door.settings.datacenter;
         if let Some(other) = query.filled("dc").filter(|name| route.has_datacenter() && !name.eq_ignore_ascii_case(own))

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A wait shows no key and no value, so it needs no right. The read after it checks the rights.
-//! - A wait counts as one watch for the limits of its client.
+//! - From its first wait on, a call counts as one watch for the limits of its client. So no later wait is refused.
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::latest;
@@ -19,13 +19,14 @@ pub struct ChangeWait {
     call: Call,
     accounts: latest::Receiver<AuthStatus>,
     on_contact_loss: OnContactLoss,
-    has_waited: bool,
+    /// `None` until the first wait.
+    counted: Option<OpenWatches>,
 }
 
 impl Call {
     /// Call it before the first read, so that no change of rights after that read is missed.
     pub fn change_wait(&self, on_contact_loss: OnContactLoss) -> ChangeWait {
-        ChangeWait { call: self.clone(), accounts: self.member.hub.accounts(), on_contact_loss, has_waited: false }
+        ChangeWait { call: self.clone(), accounts: self.member.hub.accounts(), on_contact_loss, counted: None }
     }
 }
 
@@ -33,12 +34,16 @@ impl ChangeWait {
     /// Waits for a change in `scope` after `revision`, or for a change of accounts. Returns the revision that the next
     /// read must have. Fails when the credentials of the caller end. Safe to drop.
     pub async fn after(&mut self, scope: Scope, revision: Revision) -> Result<Revision, RequestError> {
-        let mut counted = OpenWatches::new(self.call.meter.clone());
-        counted.add_unrecorded()?;
+        let is_first = self.counted.is_none();
+        if is_first {
+            let mut counted = OpenWatches::new(self.call.meter.clone());
+            counted.add_unrecorded()?;
+            self.counted = Some(counted);
+        }
         let session = self.call.clone().of_cluster().session(self.on_contact_loss);
         let mut session = session.until(self.call.end_of_credentials());
         session.create(0, WatchSpec::new(scope, Some(revision.next())));
-        if !std::mem::replace(&mut self.has_waited, true) {
+        if is_first {
             self.call.member.tasks.metrics.blocking_queries.inc();
         }
         loop {

@@ -84,6 +84,7 @@ async fn each_refusal_has_its_cause_and_none_looks_empty() {
     assert_eq!(agent.send("POST", "kv/a", "").await.header("allow"), "GET,PUT,DELETE");
     agent.with_header("x-consul-partition", "east").get("kv/a").await.is(400, "partition");
 
+    agent.put(&format!("kv/a?{}cas=7", "x&".repeat(512)), "1").await.is(400, "more than 512 parameters");
     agent.put("kv/a", vec![0; 1_025]).await.is(413, "value-bytes-max");
     agent.put("txn", "[".repeat(1_000)).await.is(400, "recursion limit");
     agent.put("txn", format!("[{}0]", "0,".repeat(200_000))).await.is(413, "JSON values");
@@ -140,7 +141,9 @@ async fn with_tls_the_door_speaks_http2_and_a_certificate_names_the_user() {
     let server = Server::start(Config { data_dir, client_tls, disk_reserve_bytes: 1 << 20, ..config }).await.unwrap();
     let address = server.consul_address().unwrap();
     let status = async |user: &str| {
-        authority.sign(&quorate_tests::certificates::wanted(user, &[])).write(&tls(user).dir, &authority.certificate());
+        authority
+            .sign(&quorate_tests::certificates::wanted(user, &["127.0.0.1"]))
+            .write(&tls(user).dir, &authority.certificate());
         let endpoint = Endpoint::new(format!("http://{address}")).unwrap();
         let client = Tls::open(PortKind::Clients, Some(&tls(user))).unwrap().channel(endpoint, Duration::from_secs(20));
         let request =

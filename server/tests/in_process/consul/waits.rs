@@ -47,6 +47,25 @@ async fn a_wait_ends_with_a_change_its_time_its_client_or_its_member() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_that_leave_the_answer_as_it_is_do_not_each_cause_a_read() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server).await;
+    agent.put("kv/d/a", "").await;
+    let waiting = agent.begin_wait("kv/d/?keys", agent.get("kv/d/?keys").await.index()).await;
+    let reads = || u128::from(server.member.tasks().metrics.read_seconds.get_sample_count());
+    let (began, before) = (std::time::Instant::now(), reads());
+    for value in 0..100 {
+        assert!(agent.put("kv/d/a", value.to_string()).await.is_true());
+    }
+    // Each rest lasts at least 50 ms, so this holds at any speed of the machine.
+    let (count, count_max) = (reads() - before, 2 + began.elapsed().as_millis() / 50);
+    assert!(count <= count_max, "{count} reads, at most {count_max}");
+    agent.put("kv/d/b", "").await;
+    assert_eq!(waiting.answer().await.json(), serde_json::json!(["d/a", "d/b"]));
+    server.stop().await;
+}
+
 /// A balancer makes all clients come from one address.
 #[tokio::test(flavor = "multi_thread")]
 async fn five_thousand_queries_of_one_address_wait_within_the_default_limits() {
