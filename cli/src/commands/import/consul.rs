@@ -11,7 +11,7 @@ mod copy;
 mod entries;
 mod services;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::Client;
@@ -21,14 +21,18 @@ use super::access::SourceTlsArgs;
 use super::failed_midway;
 use crate::commands::diff::apply::on_thread;
 use crate::commands::diff::subtree::counted;
+use crate::commands::export::formats::{folder, text};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
-use crate::{candidates, input, prompt};
+use crate::{candidates, input};
 use agent::{Agent, AgentUrl};
 use copy::Differences;
 use entries::SourceKeys;
 use services::SourceInstances;
+
+/// A token is a UUID. A larger file than this has something else.
+const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
 
 pub const EXAMPLES: &str = "\
 Keeps values and flags. Keys get new indexes. Sessions, locks and tokens are not copied.
@@ -134,9 +138,18 @@ fn token(args: &ConsulArgs) -> Result<Option<String>, Failure> {
         return Ok(args.from_token.clone());
     }
     match args.from_token_file.clone().or_else(|| variable("CONSUL_HTTP_TOKEN_FILE").map(PathBuf::from)) {
-        Some(file) => prompt::from_file(&file).map(Some),
+        Some(file) => token_in(&file).map(Some),
         None => Ok(variable("CONSUL_HTTP_TOKEN")),
     }
+}
+
+/// The first line with text. Windows PowerShell writes such a file in UTF-16.
+fn token_in(file: &Path) -> Result<String, Failure> {
+    let bytes = folder::read_at_most(file, TOKEN_FILE_BYTES_MAX);
+    let bytes = bytes.map_err(|error| Failure::io(&format!("cannot read {}", file.display()), &error))?;
+    let text = bytes.and_then(|bytes| text::decode(&bytes).ok()).unwrap_or_default();
+    let token = text.trim().lines().next().map(str::to_owned);
+    token.ok_or_else(|| Failure::Usage(format!("{} has no token; write the token of Consul into it", file.display())))
 }
 
 /// Returns the numbers of written and of deleted keys.

@@ -15,6 +15,11 @@ async fn import(cluster: &Cluster, flags: &str) -> (i32, String) {
     shell(cluster, cluster.dir(), &format!("quorate import consul {flags}")).await
 }
 
+/// Windows PowerShell redirects output as UTF-16.
+fn as_of_powershell(line: &str) -> Vec<u8> {
+    format!("\u{feff}{line}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
 /// The names, values and flags of all keys.
 async fn keys(web: &Web) -> Vec<Json> {
     let entries = web.ok("GET /v1/kv/?recurse", "").await;
@@ -54,6 +59,8 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
         write(text.as_bytes());
         assert_ends(&import(&cluster, "--file kv.json").await, code, cause);
     }
+    write(b" \r\n");
+    assert_ends(&import(&cluster, &format!("--from {} --from-token-file kv.json", free())).await, 2, "has no token");
     assert_ends(&import(&cluster, "--file missing.json").await, 1, "cannot read missing.json");
     assert_ends(&import(&cluster, "--file kv.json --services").await, 2, "cannot be used with");
     assert_ends(&import(&cluster, &format!("--from {}", free())).await, 5, "check --from");
@@ -82,12 +89,11 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
         2,
         "this cluster itself",
     );
-    // Windows PowerShell redirects output as UTF-16.
-    write(&format!("\u{feff}{}", json!(entries)).encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    write(&as_of_powershell(&json!(entries).to_string()));
     assert_ends(&import(&cluster, "--file kv.json --overwrite").await, 0, "written: 3, deleted: 1,");
     assert_eq!(keys(&ours).await, imported);
     assert_eq!(ours.ok("GET /v1/kv/many/07", "").await[0]["Session"], Json::Null);
-    assert_ends(&import(&cluster, "--file kv.json --overwrite -o json").await, 0, "\"written\":0");
+    assert_ends(&import(&cluster, "--file kv.json --overwrite -o json").await, 0, "\"written\": 0");
 
     write(b"[]");
     assert_ends(&import(&cluster, "--file kv.json --overwrite").await, 2, "the source has no keys");
@@ -97,7 +103,7 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
     assert!(client.get("/services/web/a").await.unwrap().kv.is_some());
 }
 
-/// Puts 304 keys, of which two are locked, and registers five instances. Returns the requests that end the locks.
+/// Puts 304 keys, of which two are locked, and registers six instances. Returns the requests that end the locks.
 async fn fill(theirs: &Web) -> [String; 2] {
     for batch in 0..5 {
         let set = |number| json!({"KV": {"Verb": "set", "Key": format!("app/{batch}/{number}"), "Flags": number, "Value": "AP8="}});
@@ -109,6 +115,9 @@ async fn fill(theirs: &Web) -> [String; 2] {
         let instance = json!({"Node": node, "Address": address, "Service": {"Service": "db", "Port": 5432}});
         send(theirs, "PUT /v1/catalog/register", &instance).await;
     }
+    let (service, check) = (json!({"Service": "db", "Port": 5432}), json!({"Name": "ping", "Status": "critical"}));
+    let dead = json!({"Node": "dead", "Address": "10.0.0.9", "Service": service, "Check": check});
+    send(theirs, "PUT /v1/catalog/register", &dead).await;
     let weights = json!({"Passing": 3, "Warning": 2});
     for instance in [
         json!({"Name": "Cache", "ID": "cache:1", "Address": "10.0.0.3", "Port": 6379, "Tags": ["a"], "Meta": {"zone": "z"}, "Weights": weights}),
@@ -157,8 +166,12 @@ async fn the_guide_leads_from_consul_to_quorate() {
     };
     let said = run(first).await;
     assert_ends(&said, 0, "written: 303, deleted: 0, unlocked: 1, left out because they end with a session: 1");
-    for text in ["instances copied: 3, left out: 2", "web of web on n1: it has checks", "portless on n1: the port is 0"]
-    {
+    for text in [
+        "instances copied: 3, left out: 3",
+        "db of db on dead: its node fails a check",
+        "web of web on n1: it has checks",
+        "portless on n1: the port is 0",
+    ] {
         assert_ends(&said, 0, text);
     }
     run(register).await;
@@ -197,7 +210,7 @@ async fn a_consul_with_tls_and_acls_needs_its_certificate_and_its_token() {
     );
     let reference = Reference::start_with(&["-hcl", &settings]).await;
     Web::new(reference.address()).ok("PUT /v1/kv/a", "1").await;
-    std::fs::write(file("consul.token"), "secret\n").unwrap();
+    std::fs::write(file("consul.token"), as_of_powershell("secret")).unwrap();
     let (plain, secure) = (reference.address(), reference.address().replace(":8500", ":8501"));
     let with_ca = format!("--from https://{secure} --from-ca ca.crt");
     let with_name = format!("{with_ca} --from-server-name server.dc1.consul");

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - An instance here is replaced only with `--overwrite`, and never if it has a lease or checks: its program owns it.
+//! - An instance whose node is critical is left out. Here it would pass for ever, and get requests.
 //! - Consul's ids are unique on one node, and Quorate's in the cluster. An id that several nodes use gets the node's name.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +99,8 @@ struct CatalogWeights {
 struct CatalogCheck {
     #[serde(rename = "ServiceID", default)]
     service_id: String,
+    #[serde(rename = "Status", default)]
+    status: String,
 }
 
 impl SourceInstances {
@@ -203,6 +206,9 @@ impl CatalogEntry {
         let Self { node, service, checks } = self;
         if checks.iter().flatten().any(|check| !check.service_id.is_empty()) {
             return Err(HAS_CHECKS.to_owned());
+        }
+        if checks.iter().flatten().any(|check| check.status == "critical") {
+            return Err("its node fails a check, or is in maintenance".to_owned());
         }
         if !service.kind.is_empty() {
             return Err(format!("Quorate has no service mesh, and its kind is {}", service.kind));
