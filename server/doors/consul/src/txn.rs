@@ -13,6 +13,8 @@ use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 
 /// An error shows this much of an unknown verb.
 const VERB_CHARACTERS_MAX: usize = 64;
+/// One of these verbs makes a transaction a write, also if its operation is malformed.
+const WRITING_VERBS: [&str; 7] = ["set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -58,8 +60,9 @@ struct ShownRefusal<'a> {
 }
 
 pub(crate) async fn run(request: &ConsulRequest) -> Answered {
-    let operations = operations_of(request)?;
-    let is_write = operations.iter().any(KeyOperation::is_write);
+    let sent: Vec<SentOperation> = request.json()?;
+    let is_write = sent.iter().filter_map(|sent| sent.kv.as_ref()).any(|kv| WRITING_VERBS.contains(&kv.verb.as_str()));
+    let operations = operations_of(request, sent)?;
     let decision = commit(request, if is_write { Freshness::LINEARIZABLE } else { request.fresh }, operations).await?;
     let reply = if decision.refusals.is_empty() {
         let results = decision.results.iter().map(|kv| ShownResult { kv }).collect();
@@ -73,8 +76,7 @@ pub(crate) async fn run(request: &ConsulRequest) -> Answered {
     Ok(if is_write { reply } else { reply.with_index(decision.revision) })
 }
 
-fn operations_of(request: &ConsulRequest) -> Answered<Vec<KeyOperation>> {
-    let sent: Vec<SentOperation> = request.json()?;
+fn operations_of(request: &ConsulRequest, sent: Vec<SentOperation>) -> Answered<Vec<KeyOperation>> {
     let (count, count_max) = (sent.len(), request.call.member().limits().txn_ops_max);
     if count > count_max {
         return Err(ConsulError::too_large(format!(

@@ -121,10 +121,10 @@ async fn each_route_needs_its_right_and_no_more() {
     let instance = json!({"Name": "web", "ID": "web-1", "Address": "10.0.0.7", "Port": 80, "Check": check});
     agent.put_json("agent/service/register", &instance).await.is(200, "");
     secure(&server).await;
-    // These rights are on the neighbours of the keys, and on all records of the cluster itself.
+    // These rights are on the neighbours of the keys, and on the cluster's records. Reading those would show sessions.
     let range = |start: &'static str, end: &'static str| Span::Range { start: start.into(), end: Some(end.into()) };
-    let others =
-        [range("/app0", "/services/web/"), range("q", "r")].map(|span| Right::Keys { span, access: Access::ReadWrite });
+    let others = [(range("/app0", "/services/web/"), Access::ReadWrite), (range("q", "r"), Access::Write)]
+        .map(|(span, access)| Right::Keys { span, access });
     let callers = [
         (Needs::Nothing, agent.clone()),
         (Needs::User, agent.as_user(&add_role(&server, "user", &others).await.1)),

@@ -187,7 +187,7 @@ async fn a_session_is_a_lease_of_its_caller_for_rights_limits_and_the_audit_log(
     let server = TestServer::single_that_counts(&config).await;
     let agent = TestAgent::at(&server).await;
     secure(&server).await;
-    let (owner, other) = (writer_of(&server, &agent, "a", "/a").await, writer_of(&server, &agent, "q", "q").await);
+    let (owner, other) = (writer_of(&server, &agent, "a", "/a").await, writer_of(&server, &agent, "b", "/b").await);
     let (holder, idle) = (owner.session_with(json!({})).await, owner.session_with(json!({})).await);
     owner.put("session/create", "").await.is(429, "leases");
     assert!(owner.acquires("a", &holder).await);
@@ -199,6 +199,11 @@ async fn a_session_is_a_lease_of_its_caller_for_rights_limits_and_the_audit_log(
     assert!(all.text().contains(&idle) && all.text().contains(&holder), "{all:?}");
     for (verb, route) in [("GET", "info"), ("PUT", "renew"), ("PUT", "destroy")] {
         other.send(verb, &format!("session/{route}/{holder}"), "").await.is(403, "Permission denied");
+    }
+    // A grant that covers the records reads them through any API, but changes none.
+    let of_records = writer_of(&server, &agent, "q", "q").await;
+    for route in ["renew", "destroy"] {
+        of_records.put(&format!("session/{route}/{holder}"), "").await.is(403, "Permission denied");
     }
     agent.get(&format!("session/list?index={}", all.index())).await.is(403, "Permission denied");
     assert_eq!(owner.entry_of("a").await["Session"], holder);

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A request that fails or changes nothing is answered from its read, which has checked all its rights.
 //! - Only a transaction that is known to have failed is repeated. So a request takes effect at most once.
-//! - Writers that lose a race take turns. Without that, `n` writers of one key would need about `n²` log entries.
+//! - Writers that keep losing races take turns. Without that, `n` writers of one key would need about `n²` log entries.
+//! - A new writer waits only for the turns before it, and then runs beside the other new ones. So a queue ends with its races.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use quorate_member::{Call, Freshness, StoreView, Weight, unexpected};
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Command, Span, Txn};
 use quorate_state::outcome::{Done, Rejection, TxnDone, TxnResult};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,8 +28,14 @@ use super::plan::{KeyPlan, OpRefusal, PlannedResult};
 use crate::request::deadline;
 use crate::{Answered, ConsulError, ConsulRequest};
 
-/// Keys share this many queues. A key rarely waits for another one, because only contended queues are used.
+/// Keys share this many queues. A key rarely waits for another one, because only a turn makes others wait.
 const QUEUES: usize = 1_024;
+/// A new writer takes one permit of its queue, and a turn takes all. A member never has this many requests.
+const PERMITS: u32 = 1 << 24;
+/// A writer makes this many attempts before its first turn. Most losers of a `cas` or a lock only read in the second one.
+const SHARED_ATTEMPTS: usize = 2;
+/// A turn has this many attempts. A writer that always loses to other members or APIs must not block its queue.
+const TURN_ATTEMPTS: usize = 8;
 /// A writer waits for its turn and repeats its write for this long. That is enough for thousands of writers of one key.
 const RACE_PATIENCE: Duration = Duration::from_secs(20);
 /// A turn begins with a random pause of up to this time. The gaps let the writers of slower members succeed.
@@ -37,7 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(3);
 const LIGHT_OPERATIONS_MAX: usize = 8;
 
 /// The queues in which this member's writers of a contended key wait.
-pub(crate) struct WriterTurns(Box<[Mutex<()>; QUEUES]>);
+pub(crate) struct WriterTurns(Box<[Semaphore; QUEUES]>);
 
 /// The outcome of the operations of a request.
 pub(crate) struct KeyDecision {
@@ -49,23 +56,20 @@ pub(crate) struct KeyDecision {
 
 impl Default for WriterTurns {
     fn default() -> Self {
-        Self(Box::new(std::array::from_fn(|_| Mutex::new(()))))
+        Self(Box::new(std::array::from_fn(|_| Semaphore::new(PERMITS as usize))))
     }
 }
 
 impl WriterTurns {
-    fn queue(&self, key: &Key) -> &Mutex<()> {
+    fn queue(&self, key: &Key) -> &Semaphore {
         &self.0[usize::try_from(xxh3_64(key.as_bytes()) % QUEUES as u64).unwrap_or(0)]
     }
 }
 
-/// Puts a value without flags in one step. False: the key has a flags record, and nothing was written.
+/// Puts a value without flags in one step. False: the key has a flags record or is contended, and nothing was written.
 pub(super) async fn put_plain(request: &ConsulRequest, key: &Key, value: Bytes) -> Answered<bool> {
-    let queue = request.door().turns.queue(key);
-    if queue.try_lock().is_err() {
-        // A stream of puts would make the writers in the queue lose for ever.
-        return Ok(false);
-    }
+    // A stream of puts would make the writers in the queue lose for ever.
+    let Ok(_permit) = request.door().turns.queue(key).try_acquire() else { return Ok(false) };
     let (done, _) = submit(&request.call, plain_put(key, value)).await?;
     match done.results.first() {
         Some(TxnResult::Txn(nested)) => Ok(nested.succeeded),
@@ -89,17 +93,15 @@ pub(crate) async fn commit(
     let queue = operations.iter().find_map(KeyOperation::written_key).map(|key| request.door().turns.queue(key));
     let (operations, root) = (Arc::<[_]>::from(operations), KvRoot::of(request.settings()));
     let end = Instant::now() + RACE_PATIENCE;
-    let mut is_contended = queue.is_some_and(|queue| queue.try_lock().is_err());
-    let mut turn = None;
+    let mut is_turn = false;
     while Instant::now() < end {
-        if let Some(queue) = queue.filter(|_| is_contended && turn.is_none()) {
-            let Ok(taken) = timeout_at(end, take_turn(queue)).await else { break };
-            turn = Some(taken);
+        let Ok(_permits) = timeout_at(end, enter(queue, is_turn)).await else { break };
+        for _ in 0..if is_turn { TURN_ATTEMPTS } else { SHARED_ATTEMPTS } {
+            if let Some(decision) = attempt(&request.call.clone().until(deadline()), fresh, &root, &operations).await? {
+                return Ok(decision);
+            }
         }
-        if let Some(decision) = attempt(&request.call.clone().until(deadline()), fresh, &root, &operations).await? {
-            return Ok(decision);
-        }
-        is_contended = true;
+        is_turn = true;
     }
     Err(ConsulError::failed(format!(
         "Other writers kept changing these keys for {} s, and nothing was written; try again",
@@ -107,10 +109,13 @@ pub(crate) async fn commit(
     )))
 }
 
-async fn take_turn(queue: &Mutex<()>) -> MutexGuard<'_, ()> {
-    let turn = queue.lock().await;
-    sleep(PAUSE_MAX.mul_f64(chance::fraction())).await;
-    turn
+/// Waits in the order of arrival. A request that only reads has no queue.
+async fn enter(queue: Option<&Semaphore>, is_turn: bool) -> Option<SemaphorePermit<'_>> {
+    let permits = queue?.acquire_many(if is_turn { PERMITS } else { 1 }).await.ok();
+    if is_turn {
+        sleep(PAUSE_MAX.mul_f64(chance::fraction())).await;
+    }
+    permits
 }
 
 /// `None`: the store has changed between the read and the write.

@@ -71,13 +71,9 @@ impl KeyOperation {
         }
     }
 
-    pub fn is_write(&self) -> bool {
-        self.written_key().is_some()
-    }
-
     /// The rights do not depend on the result, so a caller learns nothing from an operation that changes nothing.
     pub(super) fn rights(&self) -> Vec<Right> {
-        let access = if self.is_write() { Access::ReadWrite } else { Access::Read };
+        let access = if self.written_key().is_some() { Access::ReadWrite } else { Access::Read };
         let spans = match self {
             Self::OnKey(key, _) => vec![Span::Key(key.clone())],
             Self::GetTree(prefix) | Self::DeleteTree(prefix) => prefix.spans().collect(),

@@ -1,6 +1,6 @@
-//! Many writers of one key, at three members.
+//! Many writers of one key, at three members and through two doors.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures::future::join_all;
 
@@ -87,4 +87,63 @@ async fn a_lock_has_one_holder(agents: &[TestAgent]) {
     }))
     .await;
     assert_eq!(agents[0].get("kv/count?raw").await.text(), "x".repeat(12));
+}
+
+/// Each attempt of a write reads once. A plain put does not read, unless its key is contended.
+fn reads(server: &TestServer) -> u64 {
+    server.member.tasks().metrics.read_seconds.get_sample_count()
+}
+
+/// Runs `work` while 16 writers put new values without a pause.
+async fn during_puts(put: impl AsyncFn(String), work: impl Future<Output = ()>) {
+    let (count, ends) = (AtomicU64::new(0), AtomicBool::new(false));
+    let writers = join_all((0..16).map(async |_| {
+        while !ends.load(Ordering::SeqCst) {
+            put(count.fetch_add(1, Ordering::SeqCst).to_string()).await;
+        }
+    }));
+    tokio::join!(writers, async {
+        work.await;
+        ends.store(true, Ordering::SeqCst);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_that_loses_races_does_not_hold_up_the_others() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server).await;
+    let put = async |value: String| assert!(agent.put("kv/busy", value).await.is_true());
+    // The third read of a transaction belongs to its first turn.
+    let until_a_turn = async || {
+        loop {
+            let before = reads(&server);
+            transact(&agent, [bare("get-or-empty", "busy"), set("busy", "swapped")]).await.json();
+            if reads(&server) > before + 2 {
+                return;
+            }
+        }
+    };
+
+    let after_the_race = async {
+        until_a_turn().await;
+        let puts_without_reads = || async {
+            let before = reads(&server);
+            for number in 0..10 {
+                put(format!("after {number}")).await;
+            }
+            if reads(&server) == before { Ok(()) } else { Err(before) }
+        };
+        until("puts that need no read", puts_without_reads).await;
+    };
+    during_puts(&put, after_the_race).await;
+
+    // The puts of another door do not wait for a turn, so the transaction may lose for as long as they last.
+    let before = reads(&server);
+    let beside_the_loser = async {
+        until("lost races", || async { if reads(&server) > before + 2 { Ok(()) } else { Err(before) } }).await;
+        put("beside".to_owned()).await;
+    };
+    let native = async |value: String| native_put(&server, "/busy", value).await;
+    tokio::join!(during_puts(native, beside_the_loser), until_a_turn());
+    server.stop().await;
 }

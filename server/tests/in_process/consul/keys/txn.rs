@@ -51,6 +51,9 @@ async fn a_transaction_takes_effect_in_one_revision_or_names_each_failure() {
         failing.iter().enumerate().map(|(at, (_, what))| json!({"OpIndex": at, "What": what})).collect();
     assert_eq!((failed.status, failed.any_json()), (409, json!({"Results": null, "Errors": errors})));
     assert_eq!(agent.get("kv/never").await.status, 404);
+    for (verb, is_read) in [("get", true), ("set", false)] {
+        assert_eq!(transact(&agent, [bare(verb, "")]).await.headers.contains_key("x-consul-index"), is_read, "{verb}");
+    }
 
     let fenced =
         [op("check-session", "l", json!({"Session": id})), op("cas", "a", json!({"Index": index, "Value": "2"}))];
