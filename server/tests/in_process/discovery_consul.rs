@@ -7,10 +7,10 @@ use futures::future::join_all;
 use quorate_member::Freshness;
 use quorate_member::discovery::{Check, ConsulOrigin, DiscoveryError, Document, Health, ListedInstance, Services};
 use quorate_proto::v1::health_check::Kind;
-use quorate_proto::{Path, v1};
+use quorate_proto::{Key, Path, v1};
 use quorate_server::config::{AuditTarget, Config, UsageLimits};
 use quorate_state::accounts::{Access, AccountChange, Right};
-use quorate_state::command::{Command, Principal, Span};
+use quorate_state::command::{Command, Owner, Principal, Put, Span};
 use quorate_state::versions;
 use quorate_tests::wait::until;
 use tonic::{Code, Status};
@@ -41,7 +41,12 @@ pub fn document(name: &str, id: &str, checks: Vec<Check>) -> Document {
 
 async fn found(server: &TestServer, id: &str) -> Arc<ListedInstance> {
     let found = server.call_as(Principal::Cluster).services().find_consul(id, Freshness::LINEARIZABLE).await;
-    found.unwrap().instance.expect("the id is known")
+    found.unwrap().expect("the id is known")
+}
+
+/// Writes a document as a key, past all rules for ids.
+async fn write(server: &TestServer, key: &'static str, document: &Document) {
+    run(server, Command::Put(Put::new(Key::new(key).unwrap(), document.write().unwrap().into(), Owner::None))).await;
 }
 
 /// The checks of an instance, as `id status output`.
@@ -150,8 +155,44 @@ async fn an_id_is_not_taken_from_an_instance_that_works() {
     report(&server, "", v1::Health::Warning).await.unwrap();
     assert_eq!(found(&server, "a").await.document.checks[0].id, "tcp");
     register_permanently(&server, instance("web", "a")).await;
-    assert!(services.find_consul("a", Freshness::LINEARIZABLE).await.unwrap().instance.is_none());
+    assert!(services.find_consul("a", Freshness::LINEARIZABLE).await.unwrap().is_none());
     drop(stream);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_document_is_an_ordinary_instance() {
+    let server = TestServer::single().await;
+    upgrade(&server).await;
+    let services = services(&server);
+    let names = async || {
+        let all = services.list_all(Freshness::LINEARIZABLE).await.unwrap();
+        all.instances().map(|each| each.shown_name().to_owned()).collect::<Vec<_>>()
+    };
+    services.register_consul(document("Web", "a", vec![ttl("x", Health::Critical)]), false).await.unwrap();
+    write(&server, "/services/backup/a", &found(&server, "a").await.document).await;
+    assert_eq!(names().await, ["backup", "Web"]);
+    services.report_consul("x", Health::Passing, "").await.unwrap();
+    assert_eq!((ttl_keys(&server, "web/a"), ttl_keys(&server, "backup/a")), (vec![0], vec![]));
+
+    services.register_consul(document("backup", "a", vec![]), false).await.unwrap();
+    assert_eq!(names().await, ["backup"], "the id moves, and replaces the copy");
+    assert_eq!(results(&server, "a").await, ["x Passing"]);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_ids_are_taken_at_once() {
+    let server = TestServer::single().await;
+    upgrade(&server).await;
+    let services = services(&server);
+    let registrations = (0..300).map(|id| {
+        let checks = (0..16).map(|at| ttl(&format!("{id}:{at}"), Health::Critical)).collect();
+        services.register_consul(document("web", &id.to_string(), checks), false)
+    });
+    for registered in join_all(registrations).await {
+        registered.unwrap();
+    }
     server.stop().await;
 }
 
@@ -198,6 +239,7 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
         AccountChange::RoleAdd { name: alice() },
         grant("/services/own", Access::ReadWrite),
         grant("/services/seen", Access::Read),
+        grant("/services/another", Access::Read),
         AccountChange::UserGrantRole { name: alice(), role: alice() },
     ] {
         run(&server, Command::Accounts(change)).await;
@@ -214,9 +256,15 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
     let index = async || user.list_all(Freshness::LINEARIZABLE).await.unwrap().index;
     let before = index().await;
     for (name, is_visible) in [("seen", true), ("hidden", false)] {
-        for stolen in [document("own", name, vec![]), document(name, "new", vec![]), document(name, "own", vec![])] {
-            assert!(user.register_consul(stolen, false).await.unwrap_err().is_refusal());
+        for foreign in [document(name, "new", vec![]), document(name, "own", vec![])] {
+            assert!(user.register_consul(foreign, false).await.unwrap_err().is_refusal());
         }
+        let stolen = user.register_consul(document("own", name, vec![]), false).await.unwrap_err();
+        assert_eq!(
+            (stolen.is_refusal(), stolen.to_string().contains("/services/")),
+            (is_visible, is_visible),
+            "{stolen}"
+        );
         let taken = user.add_consul_check("own", ttl(name, Health::Passing)).await.unwrap_err().to_string();
         assert_eq!(taken.contains("10.0.0.1"), is_visible, "{taken}");
         for error in [
@@ -228,13 +276,19 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
             let error = error.unwrap_err();
             assert!(if is_visible { error.is_refusal() } else { matches!(error, DiscoveryError::NotFound { .. }) });
         }
-        assert_eq!(user.find_consul(name, Freshness::LOCAL).await.unwrap().instance.is_some(), is_visible);
+        assert_eq!(user.find_consul(name, Freshness::LOCAL).await.unwrap().is_some(), is_visible);
         assert_eq!(user.list_service(name, Freshness::LOCAL).await.is_ok(), is_visible);
     }
     assert_eq!(index().await, before);
     let all = user.list_all(Freshness::LOCAL).await.unwrap();
     assert_eq!(all.instances().map(|each| each.shown_id()).collect::<BTreeSet<_>>(), ["own", "seen"].into());
     assert!(services(&server).list_all(Freshness::LOCAL).await.unwrap_err().is_refusal());
+
+    // A document of another user has the same ids, and its key comes first.
+    write(&server, "/services/another/own", &document("another", "own", vec![ttl("own", Health::Critical)])).await;
+    user.report_consul("own", Health::Passing, "").await.unwrap();
+    user.deregister_consul("own").await.unwrap();
+    assert_eq!(results(&server, "own").await, ["own Critical"]);
 
     let lines = || {
         let log = std::fs::read_to_string(&file).unwrap();
@@ -276,17 +330,20 @@ async fn named_checks_and_long_tags_wait_for_state_version_6() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_reports_for_ttl_checks_pass_at_any_rate() {
+async fn only_reports_that_just_renew_pass_at_any_rate() {
     let connection_limits = UsageLimits { requests: Some(2), ..UsageLimits::default() };
     let server = TestServer::single_that_counts(&Config { connection_limits, ..Config::default() }).await;
     upgrade(&server).await;
+    let is_limited = |result: &Result<_, Status>| result.as_ref().is_err_and(|it| it.code() == Code::ResourceExhausted);
+    let repeated = |check, health| join_all((0..50).map(|_| report(&server, check, health)).collect::<Vec<_>>());
     services(&server).register_consul(document("web", "a", vec![ttl("x", Health::Critical)]), false).await.unwrap();
-    for reported in join_all(["x", ""].repeat(10).into_iter().map(|id| report(&server, id, v1::Health::Passing))).await
-    {
-        reported.unwrap();
+    for check in ["", "x"] {
+        report(&server, check, v1::Health::Passing).await.unwrap();
+        assert!(repeated(check, v1::Health::Passing).await.iter().all(Result::is_ok));
     }
+    let mut changes = [v1::Health::Warning, v1::Health::Passing].into_iter().cycle().take(200);
+    while !is_limited(&report(&server, "x", changes.next().expect("a new result counts")).await) {}
     services(&server).remove_consul_check("x").await.unwrap();
-    let plain = join_all((0..50).map(|_| report(&server, "", v1::Health::Passing))).await;
-    assert!(plain.iter().any(|each| each.as_ref().is_err_and(|status| status.code() == Code::ResourceExhausted)));
+    assert!(repeated("", v1::Health::Passing).await.iter().any(is_limited), "there is nothing to renew");
     server.stop().await;
 }

@@ -54,7 +54,7 @@ pub(crate) async fn maintenance(request: &ConsulRequest) -> Answered {
 pub(crate) async fn register_check(request: &ConsulRequest) -> Answered {
     let definition: CheckDefinition = request.json()?;
     let (services, id) = (request.call.services(), definition.owner()?.to_owned());
-    let instance = services.find_consul(&id, request.fresh).await?.instance.ok_or_else(|| unknown_service(&id))?;
+    let instance = services.find_consul(&id, request.fresh).await?.ok_or_else(|| unknown_service(&id))?;
     let check = definition.into_added_check(&instance.document.address)?;
     reply_to(services.add_consul_check(&id, check).await, || unknown_service(&id))
 }

@@ -6,7 +6,8 @@ use quorate_member::discovery::ListedInstance;
 use serde::Serialize;
 
 use crate::listed::{
-    FlatServiceJson, ListNarrowing, NodeJson, ServiceJson, answer_with, is_at_node, name_in_path, read_listing, schemas,
+    FlatServiceJson, ListNarrowing, NodeJson, ServiceJson, agent_node, answer_with, is_at_node, name_in_path,
+    read_listing, schemas,
 };
 use crate::{Answered, ConsulReply, ConsulRequest};
 
@@ -94,18 +95,21 @@ pub(crate) async fn node_services(request: &ConsulRequest) -> Answered {
     .await
 }
 
-/// `write` gets the instances that match the filter, those of this door first. An unknown node is `null`.
+/// `write` gets the instances that match the filter, those of this door first. An unknown node is `null`. The node
+/// of `agent/self` exists also without instances, because consul-template fails without it.
 async fn one_node(request: &ConsulRequest, write: fn(NodeJson<'_>, Vec<&ListedInstance>) -> ConsulReply) -> Answered {
     let name = name_in_path(request, "node name")?.to_owned();
+    let is_agent = name == agent_node(request);
     let narrowing = ListNarrowing::new(request, &schemas::SERVICE)?;
     let listing = read_listing(request, None).await?;
     let index = listing.index;
     let write = move |instances: &[&ListedInstance], datacenter: &str| {
         let mut here: Vec<_> = instances.iter().copied().filter(|instance| is_at_node(instance, &name)).collect();
-        let Some(first) = here.first().copied() else { return ConsulReply::json_bytes("null").with_index(index) };
+        let address = here.first().copied().map(|first| &first.document.address).or(is_agent.then_some(&name));
+        let Some(address) = address else { return ConsulReply::json_bytes("null").with_index(index) };
         here.retain(|instance| narrowing.keeps(&ServiceJson::new(instance)));
         here.sort_by_key(|instance| instance.document.consul.is_none());
-        write(NodeJson::new(&first.document.address, datacenter), here).with_index(index)
+        write(NodeJson::new(address, datacenter), here).with_index(index)
     };
     answer_with(request, listing, write).await
 }

@@ -14,7 +14,7 @@ use quorate_member::discovery::{Check, Health, ListedInstance};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(crate) use query::{ListNarrowing, answer_with, name_in_path, read_listing};
+pub(crate) use query::{ListNarrowing, agent_node, answer_with, name_in_path, read_listing};
 
 /// Clients know these checks by their ids.
 pub(crate) const NODE_CHECK: &str = "serfHealth";

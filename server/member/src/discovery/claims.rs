@@ -23,8 +23,9 @@ use super::names::claims_key;
 use crate::access::meter::PendingWrite;
 use crate::{Weight, unexpected};
 
-/// The number of keys. Ids that share a key only cause a second attempt. All members must agree on this number.
-const KEYS: u64 = 1_024;
+/// The number of keys. Of concurrent registrations that share a key, all but one try again. So there must be more keys
+/// than ids in flight, also when 5 000 instances start at once. All members must agree on this number.
+const KEYS: u64 = 16_384;
 
 /// The ids that a transaction takes.
 pub struct Claims<'a> {

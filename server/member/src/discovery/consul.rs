@@ -12,7 +12,7 @@ use quorate_proto::Revision;
 use quorate_state::command::{Expect, Owner, Txn, TxnOp};
 use quorate_state::versions;
 
-use super::catalog::ConsulId;
+use super::catalog::{ConsulId, ListedInstance};
 use super::check::Check;
 use super::claims::Claims;
 use super::document::{Document, Health, Maintenance, Reported, note};
@@ -54,9 +54,11 @@ impl Services {
         for _ in 0..ATTEMPTS_MAX {
             let (holders, looked_at) = self.holders(id, Freshness::LINEARIZABLE).await?;
             let at = self.read_instance(name.clone()).await?;
-            let elsewhere = match holders.first().filter(|_| !at.has(id)) {
-                Some(holder) => Some(self.read_instance(holder.name.clone()).await?),
-                None => None,
+            let elsewhere = if holders.is_empty() || at.has(id) {
+                None
+            } else {
+                let holder = self.visible_among(holders).await?.ok_or_else(|| taken(id, None))?;
+                Some(self.read_instance(holder.name.clone()).await?)
             };
             if elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.has(id)) {
                 continue;
@@ -198,11 +200,7 @@ impl Services {
         if holders.is_empty() {
             return Ok(());
         }
-        let by = self.first_readable(holders).await?.map_or_else(
-            || "an instance that you may not read".to_owned(),
-            |holder| format!("{} at {}:{}", holder.name, holder.document.address, holder.document.port),
-        );
-        Err(DiscoveryError::Exists { name: id.to_string(), by })
+        Err(taken(id, self.visible_among(holders).await?.as_deref()))
     }
 
     /// The instance that has an id, and the revision at which the catalog said so.
@@ -212,7 +210,7 @@ impl Services {
         fresh: Freshness,
     ) -> Result<(InstanceName, Revision), DiscoveryError> {
         let (holders, revision) = self.holders(id, fresh).await?;
-        let holder = self.first_readable(holders).await?.ok_or_else(|| id.unknown())?;
+        let holder = self.visible_among(holders).await?.ok_or_else(|| id.unknown())?;
         Ok((holder.name.clone(), revision))
     }
 
@@ -225,7 +223,11 @@ impl Services {
     }
 
     async fn read_instance(&self, name: InstanceName) -> Result<ReadInstance, DiscoveryError> {
-        Ok(ReadInstance { found: self.find(&name, None).await?, name })
+        let mut found = self.find(&name, None).await?;
+        if let Some(document) = found.stored.as_mut().and_then(|stored| stored.document.as_mut().ok()) {
+            document.consul.take_if(|origin| origin.is_misplaced(&name));
+        }
+        Ok(ReadInstance { name, found })
     }
 }
 
@@ -270,6 +272,15 @@ impl ReadInstance {
         txn.then.extend(maintenance::update_record(&self.name, None, self.found.maintenance.as_ref())?);
         Ok(())
     }
+}
+
+/// The error for an id that another instance has. `None`: the caller may not read that instance.
+fn taken(id: ConsulId<'_>, holder: Option<&ListedInstance>) -> DiscoveryError {
+    let by = holder.map_or_else(
+        || "an instance that you may not read".to_owned(),
+        |holder| format!("{} at {}:{}", holder.name, holder.document.address, holder.document.port),
+    );
+    DiscoveryError::Exists { name: id.to_string(), by }
 }
 
 fn prepare(check: &mut Check) -> Result<(), DiscoveryError> {

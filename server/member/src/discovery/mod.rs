@@ -53,7 +53,7 @@ use tokio::time::Instant;
 
 use crate::{Call, StoreView};
 use catalog::Catalog;
-pub use catalog::{FoundInstance, ListedInstance, ListedService, ServiceListing, listing_scope};
+pub use catalog::{ListedInstance, ListedService, ServiceListing, listing_scope};
 pub use check::Check;
 use checks::networks::CheckNetworks;
 pub use document::{Document, Health, Maintenance, Reported};

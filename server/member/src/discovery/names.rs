@@ -170,7 +170,7 @@ pub fn checker(member: MemberId) -> Key {
 
 /// One of the keys that order the claims of ids.
 pub fn claims_key(number: u64) -> Key {
-    key(format!("{CLAIMS_PREFIX}{number:03x}"))
+    key(format!("{CLAIMS_PREFIX}{number:04x}"))
 }
 
 pub fn checker_of(key: &Key) -> Option<MemberId> {

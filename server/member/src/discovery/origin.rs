@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The key of such an instance follows from its original name and id. The rule must never change, because stored
 //!   instances depend on it.
+//! - The field counts only at this key. A copy of the document at another key is an ordinary instance.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +64,11 @@ impl ConsulOrigin {
         }
         let mut texts = self.tagged_addresses.iter().flat_map(|(tag, tagged)| [tag, &tagged.address]);
         texts.try_for_each(|each| text("a tagged address", each, TEXT_BYTES_MAX))
+    }
+
+    /// Whether the field stands in a document that was copied or moved to `name`, or that a program wrote itself.
+    pub(super) fn is_misplaced(&self, name: &InstanceName) -> bool {
+        !self.instance_name().is_ok_and(|own| own == *name)
     }
 
     /// The names of the instance in the native API. An id that they cannot express gets a hash.

@@ -5,6 +5,8 @@
 //!
 //! Invariants:
 //! - A document is written only if it changes and nobody has changed it since it was read. It keeps its lease.
+//! - Doors admit reports at any request rate. A report counts for the rate here, unless it only renews TTL checks. It
+//!   renews them first, so a limit never makes a check expire.
 
 use quorate_base::error::RequestError;
 use quorate_proto::{Revision, v1};
@@ -33,10 +35,6 @@ impl Services {
             for (at, check) in document.checks.iter_mut().enumerate().filter(|(_, check)| check.ttl_ms.is_some()) {
                 (check.status, check.note) = (Health::Passing, String::new());
                 renewed.push(at);
-            }
-            if renewed.is_empty() {
-                // Doors admit reports as renewals, at any rate. This one renews nothing, so it counts.
-                self.call.request(None, 0).map_err(RequestError::from)?;
             }
             Ok(renewed)
         });
@@ -70,7 +68,8 @@ impl Services {
             stored.apply_record(record.as_ref());
             let mut document = stored.readable(name)?.clone();
             let mut puts = Vec::new();
-            for at in change(&mut document)? {
+            let renewed = change(&mut document)?;
+            for &at in &renewed {
                 let Some(ttl_ms) = document.checks.get(at).and_then(|check| check.ttl_ms) else { continue };
                 if self.keep_alive(ttl_keys.lease(at, ttl_ms)).await? == 0 {
                     puts.push(ttl_keys::start(name, at, ttl_ms));
@@ -78,7 +77,11 @@ impl Services {
             }
             document.settle();
             let health = document.health();
-            if stored.document.as_ref() != Ok(&document) {
+            let is_changed = stored.document.as_ref() != Ok(&document);
+            if let Some(meter) = self.call.meter().filter(|_| is_changed || renewed.is_empty()) {
+                meter.begin_request(0).map_err(RequestError::from)?;
+            }
+            if is_changed {
                 puts.insert(0, put_document(name, &document)?);
             }
             if puts.is_empty() {

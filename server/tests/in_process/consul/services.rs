@@ -166,7 +166,7 @@ async fn the_cluster_makes_the_checks_and_ends_a_ttl_without_a_report() {
     let http = async {
         let endpoint = HealthEndpoint::start().await;
         let check = json!({"CheckID": "h", "HTTP": format!("http://{}/", endpoint.address), "Interval": "100ms"});
-        register(&agent, service("web", "w", json!({"Check": check}))).await;
+        register(&agent, service("web", "w", json!({"Address": endpoint.address.ip(), "Check": check}))).await;
         for (status, wanted) in [(200, "h=passing"), (429, "h=warning"), (503, "h=critical")] {
             endpoint.respond_with(status);
             until_statuses(&agent, "web", wanted).await;
@@ -280,6 +280,7 @@ const WRONG_SERVICES: &[(&str, &str)] = &[
     (r#"{"Proxy":{"DestinationServiceName":"db"}}"#, "leave out Proxy"),
     (r#"{"Partition":"a"}"#, "Invalid Partition"),
     (r#"{"Checks":[{}]}"#, "needs TTL, or Interval"),
+    (r#"{"Check":{"TimeToLive":"1h","DeregisterCriticalServiceAfter":"1h"}}"#, "needs TTL, or Interval"),
     (r#"{"Checks":[{"CheckID":"a","TTL":"1h"},{"CheckID":"a","TTL":"1h"}]}"#, "\"a\""),
     (r#"{"Check":{"ScriptArgs":["true"]}}"#, "ScriptArgs is set"),
 ];

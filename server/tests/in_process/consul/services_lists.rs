@@ -36,6 +36,10 @@ async fn the_lists_have_the_fields_that_clients_read() {
         let answer = agent.get(path).await;
         assert!(answer.text() == empty && answer.index() > 0, "{answer:?}");
     }
+    // consul-template reads the node of its agent.
+    let own = agent.get("agent/self").await.json()["Config"].clone();
+    let found = agent.get(&format!("catalog/node/{}", own["NodeName"].as_str().unwrap())).await.json();
+    assert_eq!((&found["Node"]["ID"], &found["Services"]), (&own["NodeID"], &json!({})));
     register_shop(&agent).await;
     let entry = agent.get("health/service/web").await.json()[0].clone();
     let (id, at) = (entry["Node"]["ID"].as_str().unwrap(), &entry["Service"]["CreateIndex"]);

@@ -75,9 +75,11 @@ fn first_filled<const N: usize>(texts: [&str; N]) -> String {
 impl CheckDefinition {
     /// Whether a client has sent its empty structure in place of no check.
     pub fn is_blank(&self) -> bool {
-        [&self.id, &self.check_id, &self.name, &self.http, &self.tcp, &self.grpc].iter().all(|text| text.is_empty())
-            && self.ttl.duration.is_zero()
-            && self.interval.duration.is_zero()
+        let texts =
+            [&self.id, &self.check_id, &self.name, &self.notes, &self.status, &self.http, &self.tcp, &self.grpc];
+        let times = [&self.ttl, &self.interval, &self.timeout, &self.deregister_critical_service_after];
+        texts.iter().all(|text| text.is_empty())
+            && times.iter().all(|time| time.duration.is_zero())
             && self.refuse_kind().is_ok()
     }
 

@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::unknown_service;
 use crate::listed::{
-    CheckJson, EmptyJson, ListNarrowing, ServiceJson, answer_with, name_in_path, node_id, overall_health, schemas,
-    status_word,
+    CheckJson, EmptyJson, ListNarrowing, ServiceJson, agent_node, answer_with, name_in_path, node_id, overall_health,
+    schemas, status_word,
 };
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 
@@ -35,7 +35,7 @@ impl<'a> AgentHealthJson<'a> {
 /// The agent has the caller's address, because Vault takes that address for its own.
 pub(crate) async fn own(request: &ConsulRequest) -> Answered {
     request.call.refuse_stranger().await?;
-    let address = request.caller().map(|caller| caller.to_canonical().to_string()).unwrap_or_default();
+    let address = agent_node(request);
     let (datacenter, id) = (&request.settings().datacenter, node_id(&address));
     Ok(ConsulReply::json(&json!({
         "Config": {"Datacenter": datacenter, "NodeName": address, "NodeID": id, "Server": true, "Version": VERSION},
@@ -75,14 +75,14 @@ pub(crate) async fn service(request: &ConsulRequest) -> Answered {
         return Err(ConsulError::unsupported("Quorate does not wait for a hash; use catalog/service/NAME with ?index"));
     }
     let found = request.call.services().find_consul(id, request.fresh).await?;
-    let instance = found.instance.ok_or_else(|| unknown_service(id))?;
+    let instance = found.ok_or_else(|| unknown_service(id))?;
     Ok(ConsulReply::json(&ServiceJson::of_agent(&instance)))
 }
 
 pub(crate) async fn health_by_id(request: &ConsulRequest) -> Answered {
     let id = name_in_path(request, "service ID")?;
     let found = request.call.services().find_consul(id, request.fresh).await?;
-    let instance = found.instance.ok_or_else(|| unknown_service(id))?;
+    let instance = found.ok_or_else(|| unknown_service(id))?;
     Ok(health_reply(Some(overall_health(&instance)), wants_text(request), &AgentHealthJson::new(&instance)))
 }
 

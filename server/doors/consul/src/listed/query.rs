@@ -60,6 +60,11 @@ pub(crate) fn name_in_path<'a>(request: &'a ConsulRequest, what: &str) -> Answer
     Some(request.rest()).filter(|name| !name.is_empty()).ok_or_else(|| ConsulError::invalid(format!("Missing {what}")))
 }
 
+/// The node that `agent/self` names: the address of the caller.
+pub(crate) fn agent_node(request: &ConsulRequest) -> String {
+    request.caller().map(|caller| caller.to_canonical().to_string()).unwrap_or_default()
+}
+
 /// A blocking read of one service, or of all.
 pub(crate) async fn read_listing(request: &ConsulRequest, service: Option<&str>) -> Answered<ServiceListing> {
     let read = request.blocking(listing_scope(service), |call, fresh| async move {
@@ -72,7 +77,7 @@ pub(crate) async fn read_listing(request: &ConsulRequest, service: Option<&str>)
     Ok(read.await?.value)
 }
 
-/// Lets `write` make the answer from the instances and the name of the datacenter.
+/// Lets `write` make the answer from the instances, by node and id as in Consul, and from the name of the datacenter.
 pub(crate) async fn answer_with(
     request: &ConsulRequest,
     listing: ServiceListing,
@@ -80,7 +85,11 @@ pub(crate) async fn answer_with(
 ) -> Answered {
     let is_short = listing.instances().nth(INLINE_INSTANCES_MAX).is_none();
     let datacenter = request.settings().datacenter.clone();
-    let write = move || write(&listing.instances().map(|instance| &**instance).collect::<Vec<_>>(), &datacenter);
+    let write = move || {
+        let mut instances: Vec<_> = listing.instances().map(|instance| &**instance).collect();
+        instances.sort_by_key(|&instance| (&instance.document.address, instance.shown_id()));
+        write(&instances, &datacenter)
+    };
     if is_short {
         return Ok(write());
     }

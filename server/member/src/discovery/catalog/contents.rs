@@ -65,6 +65,7 @@ pub struct CatalogContents {
 
 impl ListedInstance {
     fn new(name: InstanceName, mut document: Document, meta: Meta, record: Option<&Record>) -> Self {
+        document.consul.take_if(|origin| origin.is_misplaced(&name));
         let mut stored = None;
         if let Some(record) = record.filter(|_| document.maintenance.is_none()) {
             stored = Some(Box::new(document.clone()));

@@ -21,10 +21,10 @@ use quorate_proto::Revision;
 use quorate_state::command::Span;
 use tokio::time::{sleep, timeout_at};
 
-use super::Services;
 use super::error::DiscoveryError;
 use super::names::{MAINTENANCE_PREFIX, ROOT, ServiceName, span_of_prefix};
 use super::resolve::Reader;
+use super::{Services, changing};
 use crate::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
 use crate::{Freshness, Weight, any_user};
 use contents::CatalogContents;
@@ -48,14 +48,6 @@ pub struct ServiceListing {
     /// In order of their names. Each has an instance.
     pub services: Vec<Arc<ListedService>>,
     /// It rises whenever these services change, and is equal at all members.
-    pub index: Revision,
-    pub revision: Revision,
-}
-
-#[derive(Debug)]
-pub struct FoundInstance {
-    pub instance: Option<Arc<ListedInstance>>,
-    /// The index of its service. Without an instance, that of all services.
     pub index: Revision,
     pub revision: Revision,
 }
@@ -137,21 +129,14 @@ impl Services {
     }
 
     /// The instance with an id of Consul's API, if the caller may read it.
-    pub async fn find_consul(&self, id: &str, fresh: Freshness) -> Result<FoundInstance, DiscoveryError> {
+    pub async fn find_consul(&self, id: &str, fresh: Freshness) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
         let _timed = self.call.timed(|metrics| &metrics.read_seconds);
-        let found = self.read_catalog(fresh, |contents| {
-            let holders = contents.holders(ConsulId::Instance(id));
-            let service = holders.first().and_then(|holder| contents.services.get(&holder.name.service));
-            // With several holders, the answer may depend on any service.
-            let index = service.filter(|_| holders.len() == 1).map(|service| service.index);
-            (holders, index, contents.index, contents.revision)
-        });
-        let (holders, index, index_of_all, revision) = found.await?;
-        let instance = self.first_readable(holders).await?;
+        let (holders, _) = self.holders(ConsulId::Instance(id), fresh).await?;
+        let instance = self.visible_among(holders).await?;
         if let Some(instance) = &instance {
             self.call.reads(|names| names.add(&Span::Key(instance.name.key())));
         }
-        Ok(FoundInstance { index: index.filter(|_| instance.is_some()).unwrap_or(index_of_all), instance, revision })
+        Ok(instance)
     }
 
     /// The instances that have an id, whatever the caller may read, and the revision of this answer.
@@ -163,17 +148,23 @@ impl Services {
         self.read_catalog(fresh, |contents| (contents.holders(id), contents.revision)).await
     }
 
-    pub(super) async fn first_readable(
+    /// The first holder of an id that the caller may change, or else the first that it may read. Another user may write
+    /// a document with the same id into another service. That document must not take the reports of the caller.
+    pub(super) async fn visible_among(
         &self,
-        instances: Vec<Arc<ListedInstance>>,
+        holders: Vec<Arc<ListedInstance>>,
     ) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
         let read = self.call.read_checked(any_user, Weight::Light, move |view, who| {
-            for instance in &instances {
-                if view.may_read(who, &Span::Key(instance.name.key()))?.is_ok() {
-                    return Ok(Some(Arc::clone(instance)));
+            let mut readable = None;
+            for holder in &holders {
+                if changing(&holder.name)(view, who)?.is_ok() {
+                    return Ok(Some(Arc::clone(holder)));
+                }
+                if readable.is_none() && view.may_read(who, &Span::Key(holder.name.key()))?.is_ok() {
+                    readable = Some(Arc::clone(holder));
                 }
             }
-            Ok(None)
+            Ok(readable)
         });
         Ok(read.await?)
     }
