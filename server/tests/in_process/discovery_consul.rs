@@ -222,13 +222,8 @@ async fn ids_stay_unique_and_no_check_is_lost_when_members_race() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("audit.log");
-    let config = Config { audit_log: AuditTarget::File(file.clone()), ..Config::default() };
-    let server = TestServer::single_that_counts(&config).await;
-    secure(&server).await;
+/// Adds a user who may change the service `own`, and read `seen` and `another`.
+async fn services_of_alice(server: &TestServer) -> Services {
     let alice = || "alice".to_owned();
     let grant = |path, access| {
         let right = Right::Keys { span: Span::Subtree(Path::new(path).unwrap()), access };
@@ -242,10 +237,20 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
         grant("/services/another", Access::Read),
         AccountChange::UserGrantRole { name: alice(), role: alice() },
     ] {
-        run(&server, Command::Accounts(change)).await;
+        run(server, Command::Accounts(change)).await;
     }
     let auth_revision = server.consensus.applied_now().auth.revision;
-    let user = server.call_as(Principal::User { name: alice(), auth_revision }).services();
+    server.call_as(Principal::User { name: alice(), auth_revision }).services()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("audit.log");
+    let config = Config { audit_log: AuditTarget::File(file.clone()), ..Config::default() };
+    let server = TestServer::single_that_counts(&config).await;
+    secure(&server).await;
+    let user = services_of_alice(&server).await;
     let named = |name: &str| document(name, name, vec![ttl(name, Health::Passing)]);
     for name in ["seen", "hidden"] {
         server.call_as(Principal::Cluster).services().register_consul(named(name), false).await.unwrap();
