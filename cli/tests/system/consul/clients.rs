@@ -16,7 +16,7 @@ fn manual() -> String {
 }
 
 #[tokio::test]
-#[ignore = "slow: needs Consul, HAProxy and Prometheus"]
+#[ignore = "slow: needs Consul and HAProxy"]
 async fn each_command_of_the_manual_works_as_it_stands() {
     foreign::install().await;
     turn::for_members(3);

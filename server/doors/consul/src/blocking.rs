@@ -30,6 +30,8 @@ const REST_FACTOR: u32 = 4;
 /// The bounds of a rest. It delays the answer if a real change follows at once.
 const REST_MIN: Duration = Duration::from_millis(50);
 const REST_MAX: Duration = Duration::from_secs(1);
+/// An empty result with a higher index still waits this long. Otherwise its client would spin while the store is busy.
+const EMPTY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The result of one read.
 pub(crate) struct Indexed<T> {
@@ -79,17 +81,36 @@ impl ConsulRequest {
     where
         F: Future<Output = Answered<Indexed<T>>>,
     {
+        self.blocking_unless_empty(scope, read, |_| false).await
+    }
+
+    /// The same, but an empty result has the revision of the store as its index, as in Consul. Spring needs that: it
+    /// waits on its prefixes in turn, and keeps its first index of an empty one. That wait would delay each reload.
+    pub async fn blocking_unless_empty<T, F>(
+        &self,
+        scope: Scope,
+        read: impl Fn(Call, Freshness) -> F,
+        is_empty: fn(&T) -> bool,
+    ) -> Answered<Indexed<T>>
+    where
+        F: Future<Output = Answered<Indexed<T>>>,
+    {
+        let shown =
+            |found: Indexed<T>| if is_empty(&found.value) { Indexed { index: found.revision, ..found } } else { found };
         let mut waiting = self.wait.map(|wish| (wish.index, wish.end(), self.change_wait()));
         let (mut call, mut fresh) = (self.call.clone(), self.fresh);
         let mut first_index = None;
         loop {
             let reread_since = first_index.is_some().then(Instant::now);
             let found = read(call, fresh).await?;
-            let Some((known, end, changes)) = &mut waiting else { return Ok(found) };
+            let Some((known, end, changes)) = &mut waiting else { return Ok(shown(found)) };
             // Clients never see the index 0.
             let index = found.index.max(Revision(1));
             if index > *known || *first_index.get_or_insert(found.index) != found.index {
-                return Ok(found);
+                return Ok(shown(found));
+            }
+            if is_empty(&found.value) && found.revision > *known {
+                *end = (*end).min(Instant::now() + EMPTY_WAIT_MAX);
             }
             let revision = found.revision.max(Revision(fresh.min_revision));
             // A waiting query must not keep a large answer in memory.
@@ -129,7 +150,7 @@ impl ConsulRequest {
         rest: Option<Duration>,
         end: Instant,
     ) -> Answered<Woken> {
-        let changed = async {
+        let next_change = async {
             if let Some(rest) = rest {
                 sleep(rest).await;
             }
@@ -140,7 +161,7 @@ impl ConsulRequest {
             biased;
             () = closing => Ok(Woken::Closing),
             () = time_out => Ok(Woken::TimeOut),
-            revision = changed => Ok(Woken::Change(revision?)),
+            revision = next_change => Ok(Woken::Change(revision?)),
         }
     }
 

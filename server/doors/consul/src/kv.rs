@@ -78,7 +78,10 @@ async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -
             Ok(Indexed { value: value?, index, revision })
         }
     };
-    request.blocking(prefix.scope(), read).await
+    if separator.is_some() {
+        return request.blocking(prefix.scope(), read).await;
+    }
+    request.blocking_unless_empty(prefix.scope(), read, Option::is_none).await
 }
 
 pub(crate) async fn put(request: &ConsulRequest) -> Answered {

@@ -126,3 +126,22 @@ async fn a_member_without_a_leader_answers_500_unless_the_query_is_stale() {
     stale.answer().await.is(200, "2");
     cluster.stop().await;
 }
+
+/// Spring waits on its prefixes in turn, and never updates the index of an empty one.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_prefix_does_not_keep_a_client_with_an_old_index_waiting() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server).await;
+    assert!(agent.put("kv/config/shop/pool", "20").await.is_true());
+    let first = agent.get("kv/config/application/?recurse").await.index();
+    assert!(agent.put("kv/config/shop/pool", "40").await.is_true());
+
+    let query = format!("kv/config/application/?recurse&wait=10m&index={first}");
+    let answer = tokio::time::timeout(quorate_tests::wait::PATIENCE, agent.get(&query)).await.unwrap();
+    assert_eq!((answer.status, answer.index()), (404, first + 1));
+
+    let waiting = agent.begin_wait("kv/config/application/?recurse", answer.index()).await;
+    assert!(agent.put("kv/config/shop/pool", "60").await.is_true());
+    assert!(agent.put("kv/config/application/mode", "fast").await.is_true());
+    assert_eq!(waiting.answer().await.json()[0]["Key"], "config/application/mode");
+}

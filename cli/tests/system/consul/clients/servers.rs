@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_tests::address::{at, free, loopback};
 use quorate_tests::cluster::Cluster;
+use quorate_tests::foreign;
 use quorate_tests::process::Process;
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
@@ -81,7 +82,8 @@ impl Prometheus {
             format!("--storage.tsdb.path={}/prometheus", dir.display()),
             format!("--web.listen-address={address}"),
         ];
-        let process = Process::start_program(Path::new("prometheus"), &flags, &dir.join("prometheus.log"));
+        let program = foreign::installed().join("prometheus/bin/prometheus");
+        let process = Process::start_program(&program, &flags, &dir.join("prometheus.log"));
         Self { _process: process, web: Web::new(&address.to_string()) }
     }
 

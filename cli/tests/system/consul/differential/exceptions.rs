@@ -30,6 +30,7 @@ pub enum Exception {
     ChecksFollowInstance,
     Maintenance,
     TagsAreASet,
+    OnlyGivenAddresses,
     RawIsText,
     SessionNode,
     WrongInput,
@@ -59,6 +60,7 @@ impl Exception {
         (Self::ChecksFollowInstance, "A check shows the current name and tags of its instance"),
         (Self::Maintenance, "Maintenance outlasts `?replace-existing-checks`"),
         (Self::TagsAreASet, "Empty and repeated tags are dropped"),
+        (Self::OnlyGivenAddresses, "`TaggedAddresses` has only the registered entries"),
         (Self::RawIsText, "`?raw` is always `text/plain`"),
         (Self::SessionNode, "The `Node` of a session is only a label"),
         (Self::WrongInput, "Wrong input gets 400"),
@@ -189,6 +191,10 @@ impl History {
         }
         match difference.field() {
             "CreateIndex" | "ModifyIndex" if (*got)? != "lower" => Some(Exception::InstanceIndexes),
+            "TaggedAddresses" | "ServiceTaggedAddresses" if got.is_none() => {
+                let is_added = |name: &String| ["lan_ipv4", "wan_ipv4"].contains(&name.as_str());
+                (*expected)?.as_object()?.keys().all(is_added).then_some(Exception::OnlyGivenAddresses)
+            }
             "Passing" | "Warning" if (*expected, *got) == (Some(&json!(1)), Some(&json!(100))) => {
                 Some(Exception::DefaultWeight)
             }
@@ -201,7 +207,10 @@ fn excuse_index(difference: &Difference) -> Option<Exception> {
     let Difference { step, answers: [expected, got], .. } = difference;
     let is_empty = expected["status"] == 404 || is_empty(Some(&expected["body"]));
     let is_exact = step.reads_one_key() || step.path == "kv/~/?recurse" || step.route() == "health/service";
-    if difference.is("equal", "higher") && (is_empty || !is_exact) {
+    // Folders alone make no directory, so their prefix has the index of a directory above.
+    let is_folder = |entry: &Json| entry["Key"].as_str().is_some_and(|key| key.ends_with('/'));
+    let has_only_folders = expected["body"].as_array().is_some_and(|entries| entries.iter().all(is_folder));
+    if difference.is("equal", "higher") && (is_empty || !is_exact || (has_only_folders && !step.reads_one_key())) {
         return Some(Exception::IndexRisesMore);
     }
     let is_unchanged = got["index"]["changed"] == false && (*difference.got?) == "equal";

@@ -40,7 +40,7 @@ const WORKERS: usize = 4;
 /// Consul would otherwise keep a new output of a check from its catalog for five minutes.
 const FLAGS: [&str; 2] = ["-hcl", r#"check_update_interval="0s""#];
 
-/// The outcomes that the random sequences must reach.
+/// The outcomes that the sequences and scenarios must reach.
 const OUTCOMES: [(&str, &str); 25] = [
     ("GET kv", "200 404"),
     ("GET kv?raw", "200 404"),
@@ -107,8 +107,8 @@ async fn three_members_answer_as_consul_does() {
     let pair = Pair::new(reference.address(), &[0, 1, 2].map(|i| cluster.consul(i)));
     let seeds = seeds(SEEDS, SEEDS);
     let mut stories = sequences(&pair, seeds.clone()).await;
-    let unreached = unreached(&pair.tally.lock());
     stories.extend(scenarios(&pair).await);
+    let unreached = unreached(&pair.tally.lock());
     assert!(stories.is_empty(), "{} mismatches\n{}", stories.len(), stories.join("\n"));
     // Fewer sequences, as a user may ask for, do not reach everything.
     if seeds == (0..SEEDS) {
