@@ -81,22 +81,25 @@ impl ConsulRequest {
     where
         F: Future<Output = Answered<Indexed<T>>>,
     {
-        self.blocking_unless_empty(scope, read, |_| false).await
+        self.blocking_unless_empty(scope, read, |_| None).await
     }
 
     /// The same, but an empty result has the revision of the store as its index, as in Consul. Spring needs that: it
     /// waits on its prefixes in turn, and keeps its first index of an empty one. That wait would delay each reload.
+    /// `if_empty` returns a wider scope for an empty result. A change in it ends the wait too.
     pub async fn blocking_unless_empty<T, F>(
         &self,
         scope: Scope,
         read: impl Fn(Call, Freshness) -> F,
-        is_empty: fn(&T) -> bool,
+        if_empty: impl Fn(&T) -> Option<Scope>,
     ) -> Answered<Indexed<T>>
     where
         F: Future<Output = Answered<Indexed<T>>>,
     {
-        let shown =
-            |found: Indexed<T>| if is_empty(&found.value) { Indexed { index: found.revision, ..found } } else { found };
+        let shown = |found: Indexed<T>| match if_empty(&found.value) {
+            Some(_) => Indexed { index: found.revision, ..found },
+            None => found,
+        };
         let mut waiting = self.wait.map(|wish| (wish.index, wish.end(), self.change_wait()));
         let (mut call, mut fresh) = (self.call.clone(), self.fresh);
         let mut first_index = None;
@@ -109,15 +112,17 @@ impl ConsulRequest {
             if index > *known || *first_index.get_or_insert(found.index) != found.index {
                 return Ok(shown(found));
             }
-            if is_empty(&found.value) && found.revision > *known {
+            let mut wider = if_empty(&found.value);
+            if wider.take_if(|_| found.revision > *known).is_some() {
                 *end = (*end).min(Instant::now() + EMPTY_WAIT_MAX);
             }
+            let watched = wider.unwrap_or_else(|| scope.clone());
             let revision = found.revision.max(Revision(fresh.min_revision));
             // A waiting query must not keep a large answer in memory.
             drop(found);
             let rest = reread_since.map(|since| (since.elapsed() * REST_FACTOR).clamp(REST_MIN, REST_MAX));
             // Boxed, so that the futures of reads that do not wait stay small.
-            let woken = Box::pin(self.until_woken(changes, scope.clone(), revision, rest, *end)).await?;
+            let woken = Box::pin(self.until_woken(changes, watched, revision, rest, *end)).await?;
             if !matches!(woken, Woken::Change(_)) {
                 waiting = None;
             }

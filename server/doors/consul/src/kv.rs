@@ -81,7 +81,8 @@ async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -
     if separator.is_some() {
         return request.blocking(prefix.scope(), read).await;
     }
-    request.blocking_unless_empty(prefix.scope(), read, Option::is_none).await
+    let parent = root.parent_of(request.rest())?;
+    request.blocking_unless_empty(prefix.scope(), read, |listed| listed.is_none().then(|| parent.scope())).await
 }
 
 pub(crate) async fn put(request: &ConsulRequest) -> Answered {

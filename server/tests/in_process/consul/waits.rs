@@ -142,6 +142,18 @@ async fn an_empty_prefix_does_not_keep_a_client_with_an_old_index_waiting() {
 
     let waiting = agent.begin_wait("kv/config/application/?recurse", answer.index()).await;
     assert!(agent.put("kv/config/shop/pool", "60").await.is_true());
+    let answer = tokio::time::timeout(quorate_tests::wait::PATIENCE, waiting.answer()).await.unwrap();
+    assert_eq!((answer.status, answer.index()), (404, first + 2));
+
+    let waiting = agent.begin_wait("kv/config/application/?recurse", answer.index()).await;
+    assert!(agent.put("kv/jobs/backup", "done").await.is_true());
     assert!(agent.put("kv/config/application/mode", "fast").await.is_true());
-    assert_eq!(waiting.answer().await.json()[0]["Key"], "config/application/mode");
+    let answer = waiting.answer().await;
+    assert_eq!(answer.json()[0]["Key"], "config/application/mode");
+
+    // The root leaves out the instances, so it cannot stand for this prefix.
+    let waiting = agent.begin_wait("kv/services/?recurse", answer.index()).await;
+    assert_eq!(agent.put("agent/service/register", r#"{"Name":"web","Port":80}"#).await.status, 200);
+    let answer = tokio::time::timeout(quorate_tests::wait::PATIENCE, waiting.answer()).await.unwrap();
+    assert_eq!(answer.json()[0]["Key"], "services/web/web");
 }

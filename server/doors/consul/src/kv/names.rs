@@ -63,6 +63,15 @@ impl KvRoot {
         Ok(KeyPrefix { root: self.clone(), start, ranges })
     }
 
+    /// The prefix `a/` for `a/b` and `a/b/`. It has all their keys, so the instances are their own parent.
+    pub fn parent_of(&self, text: &str) -> Answered<KeyPrefix> {
+        if self.key(text)?.as_bytes() == INSTANCES {
+            return self.prefix(text);
+        }
+        let name = text.strip_suffix('/').unwrap_or(text);
+        self.prefix(name.rfind('/').map_or("", |slash| &name[..=slash]))
+    }
+
     /// The name of a key below the root. `None` if JSON cannot show it, or if it is empty.
     pub(super) fn name<'k>(&self, key: &'k [u8]) -> Option<&'k str> {
         std::str::from_utf8(key.get(self.directory().len() + 1..)?).ok().filter(|name| !name.is_empty())
