@@ -126,7 +126,7 @@ pub(crate) async fn delete(request: &ConsulRequest) -> Answered {
 async fn decide(request: &ConsulRequest, operation: KeyOperation) -> Answered {
     match commit(request, Freshness::LINEARIZABLE, vec![operation]).await?.refusals.pop() {
         None => Ok(ConsulReply::boolean(true)),
-        Some((_, OpRefusal::Unmet(_))) => Ok(ConsulReply::boolean(false)),
+        Some((_, OpRefusal::Unmet(_) | OpRefusal::Delayed(_))) => Ok(ConsulReply::boolean(false)),
         Some((_, OpRefusal::Invalid(text))) => Err(ConsulError::failed(text)),
     }
 }

@@ -26,6 +26,8 @@ use super::reads::{record_at, visit_entries};
 pub(crate) enum OpRefusal {
     /// Its condition does not hold. `kv/…` answers `false`.
     Unmet(String),
+    /// The key is in its lock delay.
+    Delayed(String),
     Invalid(String),
 }
 
@@ -83,7 +85,7 @@ type OpVerdict = Result<Option<PlannedResult>, OpRefusal>;
 
 impl OpRefusal {
     pub fn text(&self) -> &str {
-        let (Self::Unmet(text) | Self::Invalid(text)) = self;
+        let (Self::Unmet(text) | Self::Delayed(text) | Self::Invalid(text)) = self;
         text
     }
 }
@@ -104,6 +106,11 @@ impl KeyPlan {
             if plan.size.check().is_err() {
                 break;
             }
+        }
+        // Consul checks the lock delays before it runs any operation, and then reports only them.
+        let is_delayed = |(_, refusal): &(usize, OpRefusal)| matches!(refusal, OpRefusal::Delayed(_));
+        if plan.refusals.iter().any(is_delayed) {
+            plan.refusals.retain(is_delayed);
         }
         Ok(plan)
     }
@@ -280,7 +287,7 @@ impl PlannedKey {
     ) -> Result<Result<FlagsRecord, OpRefusal>, ReadError> {
         let holder = self.live_holder(view, key)?;
         if self.held.as_ref().is_some_and(|held| held.value.is_empty()) {
-            return Ok(Err(OpRefusal::Unmet(format!("failed to lock key {:?} due to lock delay", self.name))));
+            return Ok(Err(OpRefusal::Delayed(format!("failed to lock key {:?} due to lock delay", self.name))));
         }
         let Some(session) = named.id.map_or(Ok(None), |id| holds::session(view, id))? else {
             return Ok(Err(OpRefusal::Invalid(format!("invalid session {:?}", named.text))));

@@ -114,9 +114,11 @@ async fn a_writer_that_loses_races_does_not_hold_up_the_others() {
     let agent = TestAgent::at(&server).await;
     let put = async |value: String| assert!(agent.put("kv/busy", value).await.is_true());
     // The third read of a transaction belongs to its first turn.
+    let reads_before = AtomicU64::new(0);
     let until_a_turn = async || {
         loop {
             let before = reads(&server);
+            reads_before.store(before, Ordering::SeqCst);
             transact(&agent, [bare("get-or-empty", "busy"), set("busy", "swapped")]).await.json();
             if reads(&server) > before + 2 {
                 return;
@@ -138,9 +140,14 @@ async fn a_writer_that_loses_races_does_not_hold_up_the_others() {
     during_puts(&put, after_the_race).await;
 
     // The puts of another door do not wait for a turn, so the transaction may lose for as long as they last.
-    let before = reads(&server);
+    reads_before.store(reads(&server), Ordering::SeqCst);
     let beside_the_loser = async {
-        until("lost races", || async { if reads(&server) > before + 2 { Ok(()) } else { Err(before) } }).await;
+        // The reads must be those of one transaction. Without the puts, no later one would need a turn.
+        let has_a_turn = || async {
+            let count = reads(&server) - reads_before.load(Ordering::SeqCst);
+            if count > 2 { Ok(()) } else { Err(count) }
+        };
+        until("a turn", has_a_turn).await;
         put("beside".to_owned()).await;
     };
     let native = async |value: String| native_put(&server, "/busy", value).await;
