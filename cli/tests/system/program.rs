@@ -58,7 +58,7 @@ impl Program {
     pub async fn finish(mut self) {
         let ended = tokio::time::timeout(PATIENCE, self.child.wait()).await;
         let status = ended.unwrap_or_else(|_| panic!("{} does not end", self.name)).unwrap();
-        assert!(status.success(), "{} ended with {status}", self.name);
+        assert!(status.success(), "{} ended with {status}:\n{}", self.name, self.last_errors());
     }
 
     /// Fails if the program has printed a line that was not read, or has ended.
@@ -70,14 +70,18 @@ impl Program {
     pub fn id(&self) -> u32 {
         self.child.id().unwrap()
     }
+
+    fn last_errors(&self) -> String {
+        let text = std::fs::read_to_string(&self.stderr).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(20)..].join("\n")
+    }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let text = std::fs::read_to_string(&self.stderr).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().collect();
-            eprintln!("--- {} ---\n{}", self.name, lines[lines.len().saturating_sub(20)..].join("\n"));
+            eprintln!("--- {} ---\n{}", self.name, self.last_errors());
         }
     }
 }

@@ -106,7 +106,9 @@ const commands = {
   },
 };
 
-setInterval(renew, TTL_MS / 3);
+/** @type {Promise<unknown>} */
+let renewals = Promise.resolve();
+const timer = setInterval(() => (renewals = renewals.then(renew)), TTL_MS / 3);
 assert.ok(await consul.kv.set({ key: `kept/${name}`, value: name, acquire: session }));
 const check = { name: "alive", ttl: "10m", timeout: "1s" };
 await consul.agent.service.register({ name: "workers", id: name, address: host, port: 80, check });
@@ -120,5 +122,8 @@ for await (const line of createInterface({ input: process.stdin })) {
   console.log(await commands[command](...words));
 }
 await retry(() => consul.agent.service.deregister(name));
+// A renewal of the destroyed session would fail.
+clearInterval(timer);
+await renewals;
 await retry(() => consul.session.destroy(session));
 process.exit(0);

@@ -41,7 +41,10 @@ class Contender:
         assert self.client.kv.put(f"kept/{name}", name, acquire=self.session)
         check, host = consul.Check.ttl("10m"), address.split(":")[0]
         assert self.client.agent.service.register("workers", name, address=host, port=80, check=check)
-        for job in (self.renew, self.follow_app, self.follow_workers):
+        self.ending = threading.Event()
+        self.renewals = threading.Thread(target=self.renew, args=[self.connect()], daemon=True)
+        self.renewals.start()
+        for job in (self.follow_app, self.follow_workers):
             threading.Thread(target=job, args=[self.connect()], daemon=True).start()
 
     def connect(self) -> consul.Consul:
@@ -49,8 +52,7 @@ class Contender:
         return consul.Consul(host, int(port))
 
     def renew(self, client: consul.Consul) -> None:
-        while True:
-            time.sleep(TTL_SECONDS / 3)
+        while not self.ending.wait(TTL_SECONDS / 3):
             retry(client.session.renew, self.session)
 
     def follow_app(self, client: consul.Consul) -> None:
@@ -136,6 +138,9 @@ def main() -> None:
     for line in sys.stdin:
         print(contender.answer(line.split()), flush=True)
     retry(contender.client.agent.service.deregister, name)
+    # A renewal of the destroyed session would fail.
+    contender.ending.set()
+    contender.renewals.join()
     retry(contender.client.session.destroy, contender.session)
 
 

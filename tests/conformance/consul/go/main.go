@@ -28,7 +28,7 @@ type contender struct {
 	client  *api.Client
 	session string
 	// Each function releases what the contender holds at the moment.
-	unlock, leave func()
+	unlock, leave, endSession func()
 
 	changed *sync.Cond
 	app     string
@@ -207,9 +207,13 @@ func (c *contender) answer(words []string) any {
 func (c *contender) start(host string) {
 	session, _, err := c.client.Session().Create(&api.SessionEntry{Name: c.name, TTL: ttl}, nil)
 	c.session = must(session, err)
+	// RenewPeriodic destroys the session when it is stopped, so no renewal follows the end.
+	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
-		log.Fatal("renewals have ended: ", c.client.Session().RenewPeriodic(ttl, session, nil, nil))
+		check(c.client.Session().RenewPeriodic(ttl, session, nil, stop))
+		close(stopped)
 	}()
+	c.endSession = func() { close(stop); <-stopped }
 	check(c.client.Agent().ServiceRegister(&api.AgentServiceRegistration{
 		Name: "workers", ID: c.name, Address: host, Port: 80, Check: &api.AgentServiceCheck{TTL: "10m"},
 	}))
@@ -235,5 +239,5 @@ func main() {
 	}
 	release()
 	retry(func() error { return c.client.Agent().ServiceDeregister(c.name) })
-	retry(func() error { _, err := c.client.Session().Destroy(c.session, nil); return err })
+	c.endSession()
 }

@@ -19,12 +19,14 @@ use quorate_tests::wait::PATIENCE;
 use quorate_tests::{consul, foreign};
 use serde_json::Value as Json;
 use tokio::process::Command;
-use tokio::sync::SetOnce;
+use tokio::sync::{Mutex, SetOnce};
 
 use super::servers::{Balancer, Prometheus};
 use crate::program::Program;
 use crate::support::make_leader;
 
+/// Consul's locks are not fair. Without this limit, fast contenders could keep the lock from the exposed one for ever.
+const TURNS_BEFORE_FAULT: usize = 8;
 /// Each contender gets the shared lock this often while a member is down.
 const TURNS_AFTER_FAULT: usize = 2;
 
@@ -60,6 +62,9 @@ struct Referee<'c> {
     victim: usize,
     /// The fault waits until this contender holds the lock.
     exposed: String,
+    /// Held from a grant to `consul lock` until its exit, which the fault awaits. The command still sends requests after
+    /// its release, and repeats none of them.
+    command_turn: Mutex<()>,
     has_failed: SetOnce<()>,
     holder: RefCell<Option<String>>,
     turns: Cell<usize>,
@@ -168,6 +173,7 @@ impl Clients {
             fault,
             victim,
             exposed: self.contenders[self.faults].name.clone(),
+            command_turn: Mutex::new(()),
             has_failed: SetOnce::new(),
             holder: RefCell::new(None),
             turns: Cell::new(self.turns),
@@ -239,10 +245,12 @@ impl Clients {
 impl Referee<'_> {
     /// Lets a contender take turns with the lock, until it has had enough of them after the fault.
     async fn contend(&self, contender: &mut Program) {
-        let mut turns_after_fault = 0;
+        let (mut turns, mut turns_after_fault) = (0, 0);
         while turns_after_fault < TURNS_AFTER_FAULT {
+            self.admit(&mut turns).await;
             contender.expect("lock", "locked").await;
             let turn = self.grant(&contender.name);
+            drop(self.command_turn.lock().await);
             contender.send("count").await;
             if self.has_failed.initialized() {
                 turns_after_fault += 1;
@@ -257,8 +265,9 @@ impl Referee<'_> {
 
     /// Lets `consul lock` take turns, until it has had one after the fault.
     async fn contend_with_command(&self, dir: &Path) {
-        let mut has_had_turn = false;
+        let (mut turns, mut has_had_turn) = (0, false);
         while !has_had_turn {
+            self.admit(&mut turns).await;
             let mut command = start_lock(self.balancer, "shared", dir);
             // The command ends if its connection breaks while it waits.
             let Some(line) = command.line_or_end("the lock").await else {
@@ -267,6 +276,7 @@ impl Referee<'_> {
             };
             assert_eq!(line, "locked");
             self.grant(&command.name);
+            let _turn = self.command_turn.lock().await;
             has_had_turn = self.has_failed.initialized();
             if has_had_turn {
                 // The command repeats no request, so the balancer must not send one to a member that hangs.
@@ -275,6 +285,14 @@ impl Referee<'_> {
             run(self.balancer, &format!("kv put counter {}", self.turns.get())).await;
             self.holder.take();
             command.finish().await;
+        }
+    }
+
+    /// Counts a turn. A contender that has used up its turns before the fault waits for the fault.
+    async fn admit(&self, turns: &mut usize) {
+        *turns += 1;
+        if *turns > TURNS_BEFORE_FAULT {
+            self.has_failed.wait().await;
         }
     }
 
