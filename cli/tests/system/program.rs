@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use futures::FutureExt as _;
+use quorate_tests::process::tail;
 use quorate_tests::wait::PATIENCE;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -72,9 +73,7 @@ impl Program {
     }
 
     fn last_errors(&self) -> String {
-        let text = std::fs::read_to_string(&self.stderr).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(20)..].join("\n")
+        tail(&std::fs::read_to_string(&self.stderr).unwrap_or_default(), 20)
     }
 }
 

@@ -3,6 +3,7 @@ package main
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"log"
 	"os"
@@ -28,7 +29,7 @@ type contender struct {
 	client  *api.Client
 	session string
 	// Each function releases what the contender holds at the moment.
-	unlock, leave, endSession func()
+	unlock, leave func()
 
 	changed *sync.Cond
 	app     string
@@ -204,16 +205,16 @@ func (c *contender) answer(words []string) any {
 	panic(fmt.Sprint("unknown command ", words))
 }
 
-func (c *contender) start(host string) {
+// start renews the session until running is cancelled.
+func (c *contender) start(running context.Context, host string) {
 	session, _, err := c.client.Session().Create(&api.SessionEntry{Name: c.name, TTL: ttl}, nil)
 	c.session = must(session, err)
-	// RenewPeriodic destroys the session when it is stopped, so no renewal follows the end.
-	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
-		check(c.client.Session().RenewPeriodic(ttl, session, nil, stop))
-		close(stopped)
+		err := c.client.Session().RenewPeriodic(ttl, session, new(api.WriteOptions).WithContext(running), nil)
+		if running.Err() == nil {
+			log.Fatal("renewals have ended: ", err)
+		}
 	}()
-	c.endSession = func() { close(stop); <-stopped }
 	check(c.client.Agent().ServiceRegister(&api.AgentServiceRegistration{
 		Name: "workers", ID: c.name, Address: host, Port: 80, Check: &api.AgentServiceCheck{TTL: "10m"},
 	}))
@@ -231,7 +232,8 @@ func main() {
 	config := api.DefaultConfig()
 	config.Address = os.Args[2]
 	c := &contender{name: os.Args[1], client: must(api.NewClient(config)), changed: sync.NewCond(&sync.Mutex{})}
-	c.start(strings.Split(config.Address, ":")[0])
+	running, stopRenewals := context.WithCancel(context.Background())
+	c.start(running, strings.Split(config.Address, ":")[0])
 	release := c.lock("kept/" + c.name)
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
@@ -239,5 +241,7 @@ func main() {
 	}
 	release()
 	retry(func() error { return c.client.Agent().ServiceDeregister(c.name) })
-	c.endSession()
+	// A renewal of the destroyed session would fail.
+	stopRenewals()
+	retry(func() error { _, err := c.client.Session().Destroy(c.session, nil); return err })
 }
