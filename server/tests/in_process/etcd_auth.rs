@@ -1,5 +1,5 @@
 //! The `Auth` service of etcd's API, as far as Debian's etcd 3.4 cannot show it: later versions of etcd, and rights that
-//! only the native API grants. `cli/tests/system/differential/auth.rs` compares everything else.
+//! only the native API grants. `tests/system/differential/auth.rs` compares everything else.
 
 use quorate_proto::etcd::authpb::Permission;
 use quorate_proto::etcd::etcdserverpb as pb;

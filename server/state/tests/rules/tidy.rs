@@ -151,6 +151,7 @@ fn is_crate_root(path: &Path) -> bool {
         [_, "build.rs"]
         | [_, "tests" | "benches" | "examples", _]
         | ["examples", _]
+        | ["tests", _, "main.rs"]
         | [_, "tests" | "benches" | "examples", _, "main.rs"] => true,
         // Targets whose path is in Cargo.toml.
         [krate, rest @ ..] => {
@@ -303,7 +304,7 @@ fn the_makefile_runs_every_test_program() {
     let tiers: Vec<&str> =
         makefile.lines().filter(|line| line.contains("$(TEST)")).flat_map(str::split_whitespace).collect();
     let programs =
-        rust_files().into_iter().filter(|path| is_test(path) && is_crate_root(path) && shown(path).contains("/tests/"));
+        rust_files().into_iter().filter(|path| is_test(path) && is_crate_root(path) && path.ends_with("main.rs"));
     let names: Vec<String> =
         programs.map(|path| shown(&path).trim_end_matches("/main.rs").rsplit('/').next().unwrap().to_owned()).collect();
     assert!(names.len() >= 5, "{names:?}");

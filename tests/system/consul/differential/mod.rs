@@ -135,7 +135,7 @@ fn the_manual_lists_each_exception() {
 }
 
 async fn scenarios(pair: &Pair) -> Vec<String> {
-    let text = std::fs::read_to_string(root().join("cli/tests/system/consul/differential/scenarios.txt")).unwrap();
+    let text = std::fs::read_to_string(root().join("tests/system/consul/differential/scenarios.txt")).unwrap();
     let runs = futures::stream::iter(step::scenarios(&text))
         .map(|(name, steps)| async move { Some(format!("{name}:\n{}", pair.run(&steps).await.err()?.story())) });
     runs.buffer_unordered(WORKERS).filter_map(std::future::ready).collect().await

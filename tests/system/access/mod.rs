@@ -73,7 +73,7 @@ fn the_table_has_every_rpc_of_both_apis() {
         SERVICES.iter().flat_map(|(service, rpcs)| rpcs.iter().map(move |rpc| format!("{service}/{}", rpc.name)));
     let known: BTreeSet<String> = known.collect();
     let missing: Vec<&String> = served.symmetric_difference(&known).collect();
-    assert!(missing.is_empty(), "say in cli/tests/system/access/table.rs what these need, or remove them: {missing:?}");
+    assert!(missing.is_empty(), "say in tests/system/access/table.rs what these need, or remove them: {missing:?}");
 }
 
 /// The status and a part of the text with which a call is refused; `None`: it is allowed.
