@@ -41,7 +41,7 @@ mod native;
 mod readers;
 mod recorder;
 mod report;
-mod rng;
+pub mod rng;
 mod watchers;
 mod world;
 
