@@ -4,8 +4,8 @@
 //! Only a `Call` reads or writes, so rights, limits, the audit log and metrics need no code in the door. The [`Member`]
 //! itself only tells its [`MemberStatus`]. The program that runs the member keeps the [`MemberOwner`].
 //!
-//! This crate may use `quorate-consensus`, `quorate-base` and `quorate-state`. It knows no API, and it passes neither
-//! openraft nor `RocksDB` on.
+//! This crate may use `quorate-consensus`, `quorate-base` and `quorate-state`. It passes neither openraft nor
+//! `RocksDB` on. It has the rules that need the store, also those of one API, such as Consul's sessions in [`holds`].
 #![deny(clippy::disallowed_macros)]
 
 pub mod access;

@@ -1,7 +1,7 @@
 //! Remembers contact with the other members: when a leader's append arrived here, which followers answered this
 //! leader, which have readers, and how far away they are.
 //!
-//! The followers' answers prove leadership (DESIGN 13.5). openraft's own record, `last_quorum_acked`, is no proof: it
+//! The followers' answers prove leadership. openraft's own record, `last_quorum_acked`, is no proof: it
 //! lets the answer to an old append count for newer requests that no follower has answered.
 //!
 //! Invariants:
