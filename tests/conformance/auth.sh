@@ -7,6 +7,7 @@
 set -euo pipefail
 # A user of etcd may have another version earlier on the PATH. Version 3.7 warns about ETCDCTL_API.
 PATH="/usr/bin:$PATH"
+[ -z "${TEST_ETCDCTL:-}" ] || hash -p "$TEST_ETCDCTL" etcdctl
 unset ETCDCTL_API
 export ETCDCTL_ENDPOINTS="https://${ENDPOINTS//,/,https://}"
 export ETCDCTL_CACERT="$CERTIFICATES/ca.crt"

@@ -32,10 +32,13 @@ pub async fn install() {
     assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
 }
 
-/// A program of the system's package, if there is one. A user of etcd may have another version earlier on the `PATH`, and
-/// the tests compare exact output.
+/// The program that `TEST_<NAME>` names, such as `TEST_ETCD`, or else that of the system's package. The `PATH` comes
+/// last: a user of etcd may have another version there, and the tests compare exact output.
 pub fn program(name: &str) -> PathBuf {
-    Some(Path::new("/usr/bin").join(name)).filter(|packaged| packaged.is_file()).unwrap_or_else(|| name.into())
+    // etcd and Quorate would take a variable with their own prefix for a setting.
+    let named = std::env::var_os(format!("TEST_{}", name.to_uppercase())).filter(|path| !path.is_empty());
+    let packaged = Some(Path::new("/usr/bin").join(name)).filter(|packaged| packaged.is_file());
+    named.map(PathBuf::from).or(packaged).unwrap_or_else(|| name.into())
 }
 
 /// Runs a program of `tests/conformance`, which must succeed. `certificates` is a folder for clients that use TLS.

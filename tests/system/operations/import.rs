@@ -134,7 +134,8 @@ async fn an_import_reads_an_etcd_with_a_self_signed_certificate_or_names_the_way
     let dir = cluster.dir().display();
     let start = |name: &str, arguments: String| {
         let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();
-        Process::start_program("etcd".as_ref(), &arguments, &cluster.dir().join(format!("{name}.log")))
+        let log = cluster.dir().join(format!("{name}.log"));
+        Process::start_program(&quorate_tests::foreign::program("etcd"), &arguments, &log)
     };
     let serve = async |name: &str, host, tls: &str| {
         let (client, peer) = (at(host, 2379), at(host, 2380));
