@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate::{Client, MemberId, Reason, Tls};
+use quorate_proto::peer::HelloRequest;
+use quorate_proto::peer::peer_client::PeerClient;
+use quorate_state::versions::{HOLDS, NODES};
 use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
@@ -20,6 +23,8 @@ use crate::histories::{Run, start};
 
 /// The library repeats a call until this deadline.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The first state version with accounts.
+const ACCOUNTS: u32 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_retryable_request() {
@@ -34,17 +39,16 @@ async fn a_rolling_restart_fails_no_retryable_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
-async fn a_rolling_upgrade_fails_no_retryable_request() {
+async fn an_upgrade_from_a_released_program_fails_no_retryable_request() {
     turn::alone();
     let programs = tempfile::tempdir().unwrap();
-    let released = released(programs.path());
-    assert!(!released.is_empty(), "this test needs a released program as ../shared/released/<version>/quorate.xz");
-    for program in released {
+    for program in released(programs.path()) {
         let mut cluster = Cluster::prepare(3, &[]);
         for place in &mut cluster.places {
             place.program.clone_from(&program);
         }
         cluster.run_all().await;
+        let version = state_version_max(&cluster, 0).await;
         let run = start(&cluster, PATIENCE).await;
         let old_leader = cluster.wait_for_leader().await;
         let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
@@ -54,12 +58,16 @@ async fn a_rolling_upgrade_fails_no_retryable_request() {
         // An old leader has two new followers.
         lead(&run, &cluster, old_leader).await;
         upgrade(&run, &mut cluster, second).await;
-        if !knows_accounts(&program) {
+        if version < ACCOUNTS {
             accounts_need_all_members(&cluster.places[second].client).await;
         }
-        zookeeper_port_needs_all_members(&run, &cluster, first).await;
-        let (status, text) = Web::new(cluster.consul(first)).text("PUT /v1/kv/upgraded/", "").await;
-        assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
+        if version < NODES {
+            zookeeper_port_needs_all_members(&run, &cluster, first).await;
+        }
+        if version < HOLDS {
+            let (status, text) = Web::new(cluster.consul(first)).text("PUT /v1/kv/upgraded/", "").await;
+            assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
+        }
         upgrade(&run, &mut cluster, old_leader).await;
         cluster.wait_for_consul().await;
         let door = Web::new(cluster.consul(first));
@@ -119,8 +127,10 @@ async fn a_rolling_change_to_tls_fails_no_retryable_request() {
     assert!(plain.get("/written").await.is_err(), "a member still answers without TLS");
 }
 
-fn knows_accounts(program: &std::path::Path) -> bool {
-    std::process::Command::new(program).args(["role", "--help"]).output().unwrap().status.success()
+/// The highest state version that the program of a member knows.
+async fn state_version_max(cluster: &Cluster, member: usize) -> u32 {
+    let mut peer = PeerClient::connect(format!("http://{}", cluster.places[member].peer)).await.unwrap();
+    peer.hello(HelloRequest::default()).await.unwrap().into_inner().state_version_max
 }
 
 /// The old leader cannot read a change of accounts, so the new member must refuse it, and say why.

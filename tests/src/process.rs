@@ -204,21 +204,38 @@ pub fn binary() -> PathBuf {
     found.expect("the quorate binary is missing: build the whole workspace (`make test`)")
 }
 
-/// The programs of released versions, from `../shared/released`. They are unpacked into `directory`.
+/// The programs of released versions. `QUORATE_RELEASED` names a folder with `<commit>/quorate` or `<commit>/quorate.xz`.
+/// Packed programs are unpacked into `directory`.
+///
+/// A test that calls this has `released_program` in its name. The Makefile skips those tests if the variable is not set.
 pub fn released(directory: &Path) -> Vec<PathBuf> {
-    let releases = std::fs::read_dir(crate::foreign::root().join("../shared/released")).into_iter().flatten().flatten();
-    let mut packed: Vec<_> = releases.map(|release| release.path().join("quorate.xz")).collect();
-    packed.retain(|packed| packed.is_file());
-    packed.sort();
-    let unpack = |(number, packed): (usize, PathBuf)| {
-        let program = directory.join(format!("released-{number}"));
+    let folder = std::env::var_os("QUORATE_RELEASED").expect(
+        "set QUORATE_RELEASED to a folder with the released programs, as <commit>/quorate or <commit>/quorate.xz",
+    );
+    let folder = crate::foreign::root().join(folder);
+    let program = |commit: std::ffi::OsString| {
+        let plain = folder.join(&commit).join("quorate");
+        if plain.is_file() {
+            return plain;
+        }
+        let (packed, program) = (plain.with_extension("xz"), directory.join(commit));
+        assert!(packed.is_file(), "QUORATE_RELEASED has neither {} nor {}", plain.display(), packed.display());
         let file = File::create(&program).expect("make a file");
         let status = Command::new("xz").arg("-dc").arg(packed).stdout(file).status().expect("xz is installed");
         assert!(status.success(), "xz ended with {status}");
         std::fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("make it a program");
         program
     };
-    packed.into_iter().enumerate().map(unpack).collect()
+    releases().iter().filter_map(|release| release.file_name()).map(ToOwned::to_owned).map(program).collect()
+}
+
+/// The folder of each release in `tests/released`, which is named by its commit.
+pub fn releases() -> Vec<PathBuf> {
+    let entries = crate::foreign::root().join("tests/released").read_dir().expect("read tests/released");
+    let mut releases: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
+    releases.sort();
+    assert!(!releases.is_empty(), "tests/released has no release");
+    releases
 }
 
 /// The path of an example that was built with this test.
