@@ -45,8 +45,9 @@ use crate::trace::{Keep, Trace};
 use crate::watchers::Watcher;
 use crate::{election_watchers, history, readers};
 
-/// The limit in real time. A run takes seconds, but a task that spins stops simulated time for ever.
-const RUN_MAX: Duration = Duration::from_mins(5);
+/// The limit in real time. A run takes seconds, but a task that spins stops simulated time for ever. Under
+/// `nice`, a run may get no CPU for minutes.
+const RUN_MAX: Duration = Duration::from_mins(30);
 
 /// So small that the read cache has to evict.
 const READ_CACHE_BYTES: usize = 24 << 10;
