@@ -1,8 +1,9 @@
-//! A TCP forwarder that delays what it carries: a long link, or a balancer in front of members.
+//! A TCP forwarder: a long link, a balancer in front of members, or a connection that a test disturbs.
 //!
 //! Invariants:
 //! - Bytes keep their order, also when the delay changes. A delay does not limit the rate.
 //! - The first bytes of a connection take one more round trip, as they would after the handshake of TCP.
+//! - A fault is in force when its call returns.
 //! - Dropping the forwarder ends its connections.
 
 use std::io;
@@ -10,16 +11,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 const READ_BYTES: usize = 64 << 10;
 /// The reads that may be on their way in one direction. The sender waits when there are more.
 const READS_MAX: usize = 1_024;
+/// A slow connection carries 200 kB/s.
+const SLOW_BYTE: Duration = Duration::from_micros(5);
 
 /// The way of one connection.
 pub struct Route {
@@ -29,42 +35,144 @@ pub struct Route {
 }
 
 pub struct Forwarder {
-    _accepting: JoinSet<()>,
+    address: SocketAddr,
+    route: Arc<dyn Fn(SocketAddr) -> Route + Send + Sync>,
+    /// The task that owns the listener, unless the forwarder refuses connections.
+    listening: JoinSet<()>,
+    connections: Arc<Mutex<JoinSet<io::Result<()>>>>,
+    conditions: watch::Sender<Conditions>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Conditions {
+    was_called: bool,
+    is_stalled: bool,
+    is_slow: bool,
+    resets: u64,
 }
 
 impl Forwarder {
     /// Listens at `address`. `route` gets the address of each caller.
-    pub async fn open(address: SocketAddr, route: impl Fn(SocketAddr) -> Route + Send + 'static) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
-        let mut accepting = JoinSet::new();
-        accepting.spawn(async move {
-            let mut connections = JoinSet::new();
+    pub async fn open(
+        address: SocketAddr,
+        route: impl Fn(SocketAddr) -> Route + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let (route, listening, conditions) = (Arc::new(route), JoinSet::new(), watch::Sender::default());
+        let mut forwarder = Self { address, route, listening, connections: Arc::default(), conditions };
+        forwarder.heal().await?;
+        Ok(forwarder)
+    }
+
+    /// Listens at `address`, and forwards each connection to `to` without a delay.
+    pub async fn direct(address: SocketAddr, to: SocketAddr) -> io::Result<Self> {
+        Self::open(address, move |_| Route { to, delay: Arc::new(Duration::default) }).await
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Waits for the first connection.
+    pub async fn called(&self) {
+        let _ = self.conditions.subscribe().wait_for(|now| now.was_called).await;
+    }
+
+    /// Refuses new connections. Existing connections stay open.
+    pub async fn refuse(&mut self) {
+        self.listening.shutdown().await;
+    }
+
+    /// Neither accepts nor refuses connections, as if packets were lost: the kernel's queue of new connections is full.
+    pub async fn hang(&mut self) -> io::Result<()> {
+        self.refuse().await;
+        let socket = if self.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(self.address)?;
+        let listener = socket.listen(0)?;
+        let mut fillers = join_all([self.address; 4].map(TcpStream::connect));
+        // The first poll sends the requests that fill the queue.
+        let connected = (&mut fillers).now_or_never();
+        self.listening.spawn(async move {
+            let _held = (listener, fillers, connected);
+            std::future::pending::<()>().await;
+        });
+        Ok(())
+    }
+
+    /// Holds back the data of all connections.
+    pub fn stall(&self) {
+        self.conditions.send_modify(|now| now.is_stalled = true);
+    }
+
+    /// Limits each connection to 200 kB/s.
+    pub fn slow_down(&self) {
+        self.conditions.send_modify(|now| now.is_slow = true);
+    }
+
+    /// Resets the existing connections.
+    pub async fn reset(&self) {
+        let mut existing = std::mem::take(&mut *self.connections.lock());
+        self.conditions.send_modify(|now| now.resets += 1);
+        while existing.join_next().await.is_some() {}
+    }
+
+    /// Ends all faults: accepts connections, and forwards their data.
+    pub async fn heal(&mut self) -> io::Result<()> {
+        self.refuse().await;
+        let listener = TcpListener::bind(self.address).await?;
+        self.address = listener.local_addr()?;
+        self.conditions.send_modify(|now| (now.is_stalled, now.is_slow) = (false, false));
+        let (route, connections, conditions) = (self.route.clone(), self.connections.clone(), self.conditions.clone());
+        self.listening.spawn(async move {
             while let Ok((caller, from)) = listener.accept().await {
+                conditions.send_modify(|now| now.was_called = true);
+                let mut connections = connections.lock();
                 while connections.try_join_next().is_some() {}
-                connections.spawn(forward(caller, route(from)));
+                let resets = conditions.borrow().resets;
+                connections.spawn(forward(caller, route(from), conditions.subscribe(), resets));
             }
         });
-        Ok(Self { _accepting: accepting })
+        Ok(())
     }
 }
 
-/// An error closes both connections, which is how the two ends learn of it.
-async fn forward(caller: TcpStream, route: Route) -> io::Result<()> {
-    let target = TcpStream::connect(route.to).await?;
+/// An error closes both connections, which is how the two ends learn of it. `resets` counts those before this connection.
+async fn forward(
+    mut caller: TcpStream,
+    route: Route,
+    mut conditions: watch::Receiver<Conditions>,
+    resets: u64,
+) -> io::Result<()> {
+    let mut target = TcpStream::connect(route.to).await?;
     caller.set_nodelay(true)?;
     target.set_nodelay(true)?;
     let connected = Instant::now() + 2 * (route.delay)();
-    let ((from_caller, to_caller), (from_target, to_target)) = (caller.into_split(), target.into_split());
-    let there = carry(from_caller, to_target, connected, &route);
-    tokio::try_join!(there, carry(from_target, to_caller, connected, &route)).map(drop)
+    let ((from_caller, to_caller), (from_target, to_target)) = (caller.split(), target.split());
+    let there = carry(from_caller, to_target, connected, &route, conditions.clone());
+    let back = carry(from_target, to_caller, connected, &route, conditions.clone());
+    tokio::select! {
+        biased;
+        true = conditions.wait_for(|now| now.resets > resets).map(|seen| seen.is_ok()) => {}
+        ended = futures::future::try_join(there, back) => return ended.map(drop),
+    }
+    caller.set_zero_linger().and(target.set_zero_linger())
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, connected: Instant, route: &Route) -> io::Result<()> {
+async fn carry(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    connected: Instant,
+    route: &Route,
+    mut conditions: watch::Receiver<Conditions>,
+) -> io::Result<()> {
     let (sent, mut on_the_way) = mpsc::channel(READS_MAX);
     let read = async move {
         let mut buffer = vec![0; READ_BYTES];
         // After a reset, the bytes that are on their way still arrive.
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            if conditions.wait_for(|now| !now.is_stalled).await.is_ok_and(|now| now.is_slow) {
+                sleep(SLOW_BYTE * u32::try_from(count).unwrap_or(u32::MAX)).await;
+            }
             let arrival = Instant::now().max(connected) + (route.delay)();
             let _ = sent.send((arrival, buffer[..count].to_vec())).await;
         }

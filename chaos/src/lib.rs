@@ -14,7 +14,7 @@
 //! | `leader_changes.rs` | changes of the cluster's own leader |
 //! | `ending.rs` | reads the keys, changes and digests after all clients have ended |
 //! | `recorder.rs` | one clock, one history, one list of faults |
-//! | `forwarder.rs` | a link with a delay, for tests and the bench |
+//! | `forwarder.rs` | a link with a delay or with faults, for tests and the bench |
 //! | `report.rs`, `chart.rs`, `figures.rs` | the report |
 //!
 //! Invariants:

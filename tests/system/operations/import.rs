@@ -2,12 +2,12 @@
 
 use etcd_client::{Client, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp};
 use quorate_tests::address::{at, loopback};
+use quorate_tests::chaos::Forwarder;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::etcd::Etcd;
 use quorate_tests::process::{Process, binary};
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 use serde_json::{Value as Json, json};
-use tokio::net::{TcpListener, TcpStream};
 
 use super::{etcdctl, quorate, run, web};
 
@@ -111,20 +111,16 @@ async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_ag
     refused(&login("ann"), 10, "the role root in --from-user").await;
 
     // The import logs in at etcd before it connects to Quorate. At that moment, a new password ends its token.
-    let relay = TcpListener::bind((loopback(), 0)).await.unwrap();
-    let arguments = format!("--endpoints {} --timeout 1m import etcd --from {from}", relay.local_addr().unwrap());
-    let relaying = tokio::spawn(async move {
-        let mut accepted = relay.accept().await;
+    let mut relay = Forwarder::direct((loopback(), 0).into(), here.parse().unwrap()).await.unwrap();
+    relay.stall();
+    let arguments = format!("--endpoints {} --timeout 1m import etcd --from {from} {}", relay.address(), login("root"));
+    let change_password = async {
+        tokio::time::timeout(PATIENCE, relay.called()).await.expect("the import connects to Quorate");
         let as_root = etcd_client::ConnectOptions::new().with_user("root", "pw");
-        Client::connect([from], Some(as_root)).await.unwrap().user_change_password("root", "pw").await.unwrap();
-        while let Ok((mut client, _)) = accepted {
-            let mut member = TcpStream::connect(&here).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut member).await });
-            accepted = relay.accept().await;
-        }
-    });
-    run(binary(), &format!("{arguments} {}", login("root"))).await.assert(0, "2502 keys");
-    relaying.abort();
+        Client::connect([&from], Some(as_root)).await.unwrap().user_change_password("root", "pw").await.unwrap();
+        relay.heal().await.unwrap();
+    };
+    tokio::join!(run(binary(), &arguments), change_password).0.assert(0, "2502 keys");
 }
 
 #[tokio::test(flavor = "multi_thread")]
