@@ -18,8 +18,8 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tonic::Code;
 
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::{TestServer, detail};
+use crate::harness::cluster::TestCluster;
+use crate::harness::{TestServer, detail};
 
 pub async fn change(server: &TestServer, change: AccountChange) {
     run(server, Command::Accounts(change)).await;

@@ -15,8 +15,8 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
 use crate::authentication::{log_in, secure};
-use crate::test_server::etcd::{self, EtcdWatchStream};
-use crate::test_server::{TestServer, WatchStream, detail};
+use crate::harness::etcd::{self, EtcdWatchStream};
+use crate::harness::{TestServer, WatchStream, detail};
 
 const NONE: UsageLimits = UsageLimits { requests: None, bytes: None, watches: None, leases: None };
 

@@ -15,10 +15,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::etcd::EtcdWatchStream;
-use crate::test_server::raw_channel::{RawChannel, origin};
-use crate::test_server::{TestServer, etcd};
+use crate::harness::cluster::TestCluster;
+use crate::harness::etcd::EtcdWatchStream;
+use crate::harness::raw_channel::{RawChannel, origin};
+use crate::harness::{TestServer, etcd};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

@@ -13,8 +13,8 @@ use quorate_proto::v1::health_check::Kind as Check;
 use tonic::Code;
 
 use crate::discovery_support::{self, Registration, ServiceWatch, health, instance, registration_of, resolve};
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::{TestServer, detail};
+use crate::harness::cluster::TestCluster;
+use crate::harness::{TestServer, detail};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

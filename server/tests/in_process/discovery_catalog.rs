@@ -14,8 +14,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::authentication::run;
 use crate::discovery_consul::{document, services, ttl, upgrade};
 use crate::support::snapshots_every;
-use crate::test_server::TestServer;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::TestServer;
+use crate::harness::cluster::TestCluster;
 
 /// All services, and each of them.
 const QUERIES: [Option<&str>; 4] = [None, Some("a"), Some("b"), Some("c")];

@@ -17,8 +17,8 @@ use tokio::net::TcpListener;
 
 use crate::discovery_support::{client, health, instance, register_permanently, resolve, watch_all};
 use crate::support;
-use crate::test_server::TestServer;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::TestServer;
+use crate::harness::cluster::TestCluster;
 
 /// An HTTP server with a status that the test sets.
 pub struct HealthEndpoint {

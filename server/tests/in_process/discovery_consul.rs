@@ -17,8 +17,8 @@ use tonic::{Code, Status};
 
 use crate::authentication::{run, secure};
 use crate::discovery_support::{Registration, client, instance, register_permanently, registration_of, watch_all};
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::{TestServer, detail};
+use crate::harness::cluster::TestCluster;
+use crate::harness::{TestServer, detail};
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -22,8 +22,8 @@ use tokio::time::timeout;
 use crate::authentication::{change, secure};
 use crate::discovery_support::{client, instance, register_permanently};
 use crate::support;
-use crate::test_server::TestServer;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::TestServer;
+use crate::harness::cluster::TestCluster;
 
 pub fn serve(server: &TestServer) -> SocketAddr {
     serve_at(server, &quorate_tests::address::free().to_string())

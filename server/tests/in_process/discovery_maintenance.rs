@@ -8,7 +8,7 @@ use quorate_proto::v1::Health;
 use tonic::Code;
 
 use crate::discovery_support::{Registration, client, health, instance, registration_of, resolve, watch_all};
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 
 const RECORD: &str = "quorate.maintenance/web/a";
 

@@ -21,7 +21,7 @@ use tonic::{Code, Request};
 
 use crate::authentication::{change, secure};
 use crate::consul::TestAgent;
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 use crate::zookeeper::{self, Session};
 
 /// The folder of a door, one of its APIs, and the method with which that API reads.

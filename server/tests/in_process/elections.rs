@@ -13,7 +13,7 @@ use tonic::Code;
 use crate::lock_support::{
     Client, campaign, describe, election, grant, next_leader, observe, until_deleted, until_waiting,
 };
-use crate::test_server::{TestServer, detail};
+use crate::harness::{TestServer, detail};
 
 async fn leader(server: &TestServer) -> Option<v1::Leader> {
     let request = v1::LeaderRequest { name: "e".into(), read: None };

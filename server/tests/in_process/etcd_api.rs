@@ -11,9 +11,9 @@ use quorate_proto::v1;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::test_server::TestServer;
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::etcd::{
+use crate::harness::TestServer;
+use crate::harness::cluster::TestCluster;
+use crate::harness::etcd::{
     assert_refused, delete, fields, kv, lease, maintenance, names, put, range, with_leader,
 };
 

@@ -9,7 +9,7 @@ use quorate_tests::wait::until;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 
-use crate::test_server::etcd::assert_refused;
+use crate::harness::etcd::assert_refused;
 
 /// A member, its administrator, and the role `ops`. Access control is disabled.
 struct Server {

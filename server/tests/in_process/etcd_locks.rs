@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::lock_support::{acquire, describe, grant, release, start_waiting};
-use crate::test_server::{TestServer, etcd};
+use crate::harness::{TestServer, etcd};
 
 fn locks(server: &TestServer) -> lock::lock_client::LockClient<Channel> {
     lock::lock_client::LockClient::new(server.channel())

@@ -12,9 +12,9 @@ use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::raw_channel::{RawChannel, origin};
-use crate::test_server::{TestServer, etcd, with_timeout};
+use crate::harness::cluster::TestCluster;
+use crate::harness::raw_channel::{RawChannel, origin};
+use crate::harness::{TestServer, etcd, with_timeout};
 
 /// The name of a call, and its outcome.
 type Asked = (&'static str, BoxFuture<'static, Result<(), Status>>);

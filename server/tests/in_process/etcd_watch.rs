@@ -10,9 +10,9 @@ use quorate_proto::v1;
 use quorate_server::config::Limits;
 use tonic::Code;
 
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::etcd::{EtcdWatchStream, assert_refused, delete, events, kv, lease, put, watch, with_leader};
-use crate::test_server::{TestServer, WatchStream};
+use crate::harness::cluster::TestCluster;
+use crate::harness::etcd::{EtcdWatchStream, assert_refused, delete, events, kv, lease, put, watch, with_leader};
+use crate::harness::{TestServer, WatchStream};
 
 fn revision(response: &pb::WatchResponse) -> i64 {
     response.header.unwrap().revision

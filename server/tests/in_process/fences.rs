@@ -7,7 +7,7 @@ use quorate_proto::v1::txn_op::Op;
 use quorate_tests::web::Web;
 use tonic::{Code, Status};
 
-use crate::test_server::{TestServer, detail};
+use crate::harness::{TestServer, detail};
 
 async fn hold(server: &TestServer, acquire_id: u64) -> v1::Fence {
     let request = v1::AcquireRequest { name: "jobs:a".into(), acquire_id, ..Default::default() };

@@ -13,7 +13,7 @@ use tonic::Code;
 use crate::lock_support::{
     self, Client, acquire, acquire_permit, acquire_shared, describe, grant, release, start_waiting, until_deleted,
 };
-use crate::test_server::{TestServer, answered_in_time, detail, with_timeout};
+use crate::harness::{TestServer, answered_in_time, detail, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_without_contenders_takes_one_write() {

@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::lock_support::{
     self, acquire, acquire_request, campaign, describe, election, grant, next_leader, observe, release, start_waiting,
 };
-use crate::test_server::{TestServer, detail, etcd};
+use crate::harness::{TestServer, detail, etcd};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

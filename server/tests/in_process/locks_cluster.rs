@@ -18,8 +18,8 @@ use crate::lock_support::{
     grant, next_leader, observe, release, settled_cost, start_waiting, until_waiting,
 };
 use crate::support::snapshots_every;
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::{TestServer, detail};
+use crate::harness::cluster::TestCluster;
+use crate::harness::{TestServer, detail};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -6,10 +6,10 @@
 
 // Clusters and clients for the tests.
 mod discovery_support;
+mod harness;
 mod lock_support;
 mod peer_support;
 mod support;
-mod test_server;
 
 // The tests.
 mod authentication;

@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use crate::support::soon;
-use crate::test_server::raw_channel::{RawChannel, origin};
-use crate::test_server::{TestServer, WatchStream, detail, with_timeout};
+use crate::harness::raw_channel::{RawChannel, origin};
+use crate::harness::{TestServer, WatchStream, detail, with_timeout};
 
 fn put(key: &str, value: &str) -> v1::PutRequest {
     v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }

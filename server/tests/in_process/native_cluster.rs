@@ -10,8 +10,8 @@ use quorate_proto::v1::error_detail::{Happened, Kind};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::{WatchStream, answered_in_time, detail, with_timeout};
+use crate::harness::cluster::TestCluster;
+use crate::harness::{WatchStream, answered_in_time, detail, with_timeout};
 
 fn put(key: &str, value: &str) -> v1::PutRequest {
     v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::authentication::{change, run, secure};
 use crate::discovery_support::{instance, register_permanently};
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 
 async fn ids(web: &Web, query: &str) -> Vec<String> {
     let groups = web.ok(&format!("GET /v1/prometheus/targets?{query}"), "").await;

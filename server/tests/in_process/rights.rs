@@ -40,7 +40,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::authentication::{run, secure};
 use crate::discovery_support::{instance, registration_of};
 use crate::support::soon;
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 
 /// May read and write the keys below `/app`, and the service `web`.
 const ALICE: &str = "alice";

@@ -13,8 +13,8 @@ use quorate_state::versions::STATE_VERSION;
 use quorate_tests::wait::until;
 
 use crate::authentication::{change, run, secure};
-use crate::test_server::TestServer;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::TestServer;
+use crate::harness::cluster::TestCluster;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 

@@ -20,7 +20,7 @@ use quorate_tests::certificates::Authority;
 use quorate_tests::wait::until;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::test_server::with_timeout;
+use crate::harness::with_timeout;
 
 /// How a member uses TLS, on both ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use quorate_tests::web::Web;
 use tokio::time::timeout_at;
 
 use crate::support::soon;
-use crate::test_server::{TestServer, WatchStream};
+use crate::harness::{TestServer, WatchStream};
 
 async fn put(server: &TestServer, key: &str, value: impl Into<Bytes>) -> i64 {
     let request = v1::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };

@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::authentication::run;
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 
 /// An open door, and a client of it. The door closes when the last clone is dropped.
 #[derive(Clone)]

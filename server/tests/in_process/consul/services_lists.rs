@@ -7,7 +7,7 @@ use super::services::{column, register, service, statuses, ttl};
 use super::*;
 use crate::discovery_dns::{dig, serve};
 use crate::discovery_support::{Registration, client, health, instance, registration_of, resolve};
-use crate::test_server::cluster::TestCluster;
+use crate::harness::cluster::TestCluster;
 
 fn filtered(path: &str, filter: &str) -> String {
     let encoded: Vec<String> = filter.bytes().map(|byte| format!("%{byte:02x}")).collect();

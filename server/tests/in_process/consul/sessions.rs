@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::*;
 use crate::authentication::{change, secure};
-use crate::test_server::cluster::TestCluster;
+use crate::harness::cluster::TestCluster;
 
 impl TestAgent {
     pub(super) async fn session_with(&self, body: Value) -> String {

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::sessions::{expire, lease_of, stored};
 use super::*;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::cluster::TestCluster;
 
 /// No session has this id.
 const UNKNOWN: &str = "00000000-0000-002f-f000-00000000001c";

@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::cluster::TestCluster;
 
 async fn until_watches(server: &TestServer, wanted: u64) {
     until("a number of watches", || async {

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

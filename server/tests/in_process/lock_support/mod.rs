@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
-use crate::test_server::{TestServer, detail};
+use crate::harness::{TestServer, detail};
 
 pub type Acquired = Result<v1::AcquireResponse, Status>;
 

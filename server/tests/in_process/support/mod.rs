@@ -4,8 +4,6 @@
 //! - A cut loses requests and answers: a message that arrives after the cut began is not delivered.
 //! - A killed member loses the data that it had not flushed, because its files are copied while it still runs.
 
-pub mod net;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,7 +32,7 @@ use quorate_tests::copy::copy_if_unchanged;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use net::{Link, Net, TestPeers};
+use crate::harness::net::{Link, Net, TestPeers};
 
 /// Records all published changes, in order.
 #[derive(Default)]

@@ -32,7 +32,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::authentication::{change, run};
-use crate::test_server::TestServer;
+use crate::harness::TestServer;
 
 /// Longer than a test, so that no client needs pings.
 const TIMEOUT_MS: i32 = 300_000;

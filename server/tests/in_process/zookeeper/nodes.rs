@@ -5,7 +5,7 @@ use quorate_tests::wait::until;
 use quorate_zookeeper_wire::{AddWatchMode, CreateOp};
 
 use super::*;
-use crate::test_server::WatchStream;
+use crate::harness::WatchStream;
 
 fn event(kind: EventType, path: &str) -> (EventType, String) {
     (kind, path.to_owned())

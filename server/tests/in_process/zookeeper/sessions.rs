@@ -7,7 +7,7 @@ use quorate_tests::wait::until;
 use quorate_zookeeper_wire::Watches;
 
 use super::*;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::cluster::TestCluster;
 
 /// Resumes a session as clients do: a closed connection means "try again", and "expired" is final.
 async fn resume(session: &Session, port: &Port) -> Session {

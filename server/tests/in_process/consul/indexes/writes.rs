@@ -18,8 +18,8 @@ use serde_json::json;
 use crate::consul::TestAgent;
 use crate::consul::sessions::expire;
 use crate::discovery_support::{self, Registration};
-use crate::test_server::cluster::TestCluster;
-use crate::test_server::{TestServer, etcd};
+use crate::harness::cluster::TestCluster;
+use crate::harness::{TestServer, etcd};
 use crate::zookeeper;
 
 #[rustfmt::skip]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures::future::join_all;
 
 use super::*;
-use crate::test_server::cluster::TestCluster;
+use crate::harness::cluster::TestCluster;
 
 const WRITERS: usize = 48;
 

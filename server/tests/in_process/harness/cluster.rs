@@ -11,7 +11,7 @@ use quorate_consensus::store::snapshotter::SnapshotRules;
 use tokio::time::{sleep, timeout};
 
 use super::{ServerSetup, TestServer};
-use crate::support::net::Net;
+use crate::harness::net::Net;
 use crate::support::{member_id, node};
 
 /// A cluster of the members 1, 2 and 3.

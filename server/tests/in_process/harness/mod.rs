@@ -5,6 +5,7 @@
 
 pub mod cluster;
 pub mod etcd;
+pub mod net;
 pub mod raw_channel;
 
 use std::path::{Path, PathBuf};
@@ -36,7 +37,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::support::net::{Link, Net, TestPeers};
+use crate::harness::net::{Link, Net, TestPeers};
 use crate::support::{member_id, node, stop_before_directory_is_deleted, until_ended};
 
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
