@@ -54,6 +54,7 @@ systemctl start quorate
 has '"etcdserver"' curl -s 127.0.0.1:2379/version
 has 'slow\\-request\\-ms' zcat /usr/share/man/man1/quorate-serve.1.gz
 has QUORATE_COMPLETE cat /usr/share/bash-completion/completions/quorate
+cp /usr/share/doc/quorate/copyright .
 systemctl stop quorate
 mv /var/lib/quorate/quorate/quorate-data /var/lib/quorate/quorate/lost
 fails systemctl start quorate
@@ -64,3 +65,10 @@ fails systemctl is-active --quiet quorate
 [ -d /var/lib/quorate/n1 ]
 tar --extract --file quorate-*.tar.gz
 has '^quorate ' quorate-*/bin/quorate --version
+
+# Both packages have the notices of the crates, of the C and C++ code in them, and of Rust's standard library.
+cmp copyright quorate-*/share/doc/quorate/copyright
+for notice in '^openraft [0-9]' '^tokio [0-9]' 'Mozilla Public License Version 2.0' 'Facebook, Inc' 'The LevelDB Authors' \
+    '^LZ4 Library' 'xxHash - Extremely Fast' 'Jason Evans' 'LICENSE-BoringSSL' 'The Rust Project Developers'; do
+    has "$notice" cat copyright || { echo "the notices lack $notice" && exit 1; }
+done
