@@ -10,6 +10,10 @@ RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
+.PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
+.PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-console-lint stage-console-tests
+# Prerequisites run in their order, also with -j.
+.NOTPARALLEL:
 
 help:
 	@echo "make demo    build, then show a three-member cluster at work on this machine"
@@ -17,6 +21,9 @@ help:
 	@echo "make check   the quick tests: units, rules, members in one process, a few simulated runs"
 	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
 	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root and micromamba"
+	@echo "make ci      verify, test and test-slow in one pass, with the time of each stage"
+	@echo "make released  build the programs of released versions in $(CARGO_TARGET_DIR)/released; name it in QUORATE_RELEASED"
+	@echo "make audit   check the licences and advisories of the dependencies"
 	@echo "make sdk     build the wheel, the npm tarball and the jar in $(CARGO_TARGET_DIR)/sdk/*/dist"
 	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
 	@echo "make bench-sdk  compare each library with its bare stub"
@@ -55,46 +62,103 @@ example: build
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/$(NAME)
 
-# The three tiers of tests. `test` runs every test without `#[ignore = "slow: …"]`, and `test-slow` every test with it.
-# So each test is in exactly one of the two. `check` is the quick part of `test`.
+# The three tiers of tests: tests/README.md. `test` runs every test without `#[ignore = "slow: …"]`, and `test-slow` every
+# test with it. So each test is in exactly one of the two. `check` is the quick part of `test`.
 TEST = $(CARGO) test --locked --workspace --no-fail-fast
+# Tests with members mostly wait, so six run at once. Their turns (tests/src/turn.rs) keep them from overloading the machine.
+SIX = --test-threads 6
+# proptest cannot call `commit_seed` of the crate `chaos`, so it gets the commit's hash here.
+export PROPTEST_RNG_SEED ?= $(shell printf %d 0x0$$(git rev-parse HEAD 2>/dev/null | cut -c1-8))
+
+# QUORATE_RELEASED names a folder with the programs of released versions. Without it, the tests that need them are left out,
+# and the last line says so. A member refuses a variable that is not a setting, so only the commands with WITH_RELEASED get it.
+unexport QUORATE_RELEASED
+MAKEOVERRIDES := $(filter-out QUORATE_RELEASED=%,$(MAKEOVERRIDES))
+WITH_RELEASED = $(if $(QUORATE_RELEASED),QUORATE_RELEASED='$(abspath $(QUORATE_RELEASED))')
+RUNNABLE = $(if $(QUORATE_RELEASED),,--skip released_program)
+NOT_RUN = $(if $(QUORATE_RELEASED),,@echo "warning: NOT RUN without QUORATE_RELEASED: the tests named *released_program*; see make released" >&2)
 
 check: setup
 	@scripts/announce-build
-	$(TEST) --lib --bins --test rules --test in_process --test simulation
+	$(TEST) --lib --bins --test rules --test simulation
+	$(TEST) --test in_process -- $(SIX)
 
-# Tests with processes mostly wait, so six run at once. Their turns (tests/src/turn.rs) keep them from overloading the
-# machine. `--no-run` also builds the examples, which some tests start.
+# `--no-run` also builds the examples, which some tests start.
 test: check
 	@scripts/setup tests
 	$(TEST) --no-run
-	$(TEST) --test system --test faults -- --test-threads 6
+	$(TEST) --test system --test faults -- $(SIX)
 	$(TEST) --doc
-
-# A clone has no programs of released versions. Without them two tests are left out, and the last line says so.
-RELEASED = ../shared/released/*/quorate.xz
-UNRUNNABLE = $(if $(wildcard $(RELEASED)),,a_rolling_upgrade_fails_no_retryable_request only_the_holder_writes_at_a_released_member)
 
 test-slow: foreign test-sdk test-console
 	@scripts/announce-build
 	$(TEST) --no-run
-	$(TEST) --tests -- --ignored --test-threads 6 $(addprefix --skip ,$(UNRUNNABLE))
-	$(if $(UNRUNNABLE),@echo "warning: NOT RUN for lack of a released program as $(RELEASED): $(UNRUNNABLE)" >&2)
+	$(WITH_RELEASED) $(TEST) --tests -- --ignored $(SIX) $(RUNNABLE)
+	$(NOT_RUN)
+
+released: setup
+	scripts/released $(or $(QUORATE_RELEASED),$(CARGO_TARGET_DIR)/released)
+
+audit:
+	scripts/audit
+
+# The union of `verify`, `test` and `test-slow`, with one build and both tiers in one pass. scripts/ci runs the stages.
+ci:
+	@$(WITH_RELEASED) scripts/ci
+	$(NOT_RUN)
+
+stage-setup: foreign
+	@scripts/setup console
+
+stage-build:
+	@scripts/announce-build
+	$(CARGO) build --locked --workspace --all-targets
+
+stage-units:
+	$(TEST) --lib --bins -- --include-ignored
+	$(TEST) --doc
+
+stage-simulation:
+	$(TEST) --test rules --test simulation -- --include-ignored
+
+stage-in-process:
+	$(TEST) --test in_process -- --include-ignored $(SIX)
+
+stage-system:
+	$(WITH_RELEASED) $(TEST) --test system -- --include-ignored $(SIX) $(RUNNABLE)
+
+stage-faults:
+	$(WITH_RELEASED) $(TEST) --test faults -- --include-ignored $(SIX) $(RUNNABLE)
 
 # Each library has a Makefile with the same targets: sdk/README.md.
 LANGUAGES ?= python go typescript java
 SDK = $(abspath $(CARGO_TARGET_DIR))/sdk
-each_library = scripts/setup sdk && for language in $(LANGUAGES); do \
-	$(MAKE) -C sdk/$$language $(1) OUT=$(SDK)/$$language QUORATE_BIN=$(abspath $(BIN)) || exit; done
+for_languages = scripts/setup sdk && for language in $(LANGUAGES); do \
+	$(1) OUT=$(SDK)/$$language QUORATE_BIN=$(abspath $(BIN)) || exit; done
+each_library = $(call for_languages,$(MAKE) -C sdk/$$language $(1))
+each_changed_library = $(call for_languages,scripts/sdk-check $(SDK)/$$language/passed $$language $(1))
 
 sdk:
 	@$(call each_library,package)
 
-# The Rust library also works with members that know no fence, which the others must refuse.
-test-sdk: setup
+test-sdk: build-conformance stage-sdk-lint stage-sdk-tests stage-conformance
+
+build-conformance: setup
 	@scripts/announce-build
 	$(CARGO) build --locked --workspace --bin quorate --bin quorate-conformance --bin quorate-adapter
-	@$(call each_library,verify test test-install adapter)
+
+# The adapters are built here, because they need no member either.
+stage-sdk-lint:
+	@$(call each_library,adapter)
+	@$(call each_changed_library,verify)
+
+stage-sdk-tests:
+	@$(call each_library,test)
+	@$(call each_changed_library,test-install)
+	@$(call each_changed_library,test-released)
+
+# The Rust library also works with members that know no fence, which the others must refuse.
+stage-conformance:
 	$(BIN)-conformance --quorate $(BIN) --adapter rust=$(BIN)-adapter --known-failure rust/old-member \
 		$(foreach language,$(LANGUAGES),--adapter $(language)=$(SDK)/$(language)/adapter) \
 		$(if $(filter python,$(LANGUAGES)),--planted python=$(SDK)/python/adapter)
@@ -106,9 +170,14 @@ bench-sdk: build
 
 CONSOLE = scripts/setup console && $(MAKE) -C tests/console OUT=$(abspath $(CARGO_TARGET_DIR))/console QUORATE_BIN=$(abspath $(BIN))
 
-test-console: build
+test-console: build stage-console-lint stage-console-tests
+
+stage-console-lint:
+	@$(CONSOLE) verify
+
+stage-console-tests:
 	@scripts/foreign-clients $(CARGO_TARGET_DIR)/foreign-clients consul
-	@$(CONSOLE) verify test CONSUL_BIN=$(abspath $(CARGO_TARGET_DIR))/foreign-clients/consul/bin/consul
+	@$(CONSOLE) test CONSUL_BIN=$(abspath $(CARGO_TARGET_DIR))/foreign-clients/consul/bin/consul
 
 screenshots: build
 	@$(CONSOLE) screenshots
