@@ -12,14 +12,12 @@ use quorate_proto::{Key, v1};
 use quorate_state::accounts::{AccountChange, ROOT, SecretHash};
 use quorate_state::command::{Command, Owner, Principal, Put};
 use quorate_state::outcome::{AccessError, Rejection};
-use quorate_state::versions::STATE_VERSION;
 use quorate_tests::certificates::Authority;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tonic::Code;
 
-use crate::harness::cluster::TestCluster;
-use crate::harness::{TestServer, detail};
+use crate::harness::{TestCluster, TestServer, detail};
 
 pub async fn change(server: &TestServer, change: AccountChange) {
     run(server, Command::Accounts(change)).await;
@@ -42,7 +40,6 @@ async fn set_password(server: &TestServer, name: &str, set: impl FnOnce(String, 
 }
 
 pub async fn secure(server: &TestServer) {
-    run(server, Command::SetStateVersion(STATE_VERSION)).await;
     add_user(server, ROOT).await;
     change(server, AccountChange::Enable).await;
 }
@@ -158,7 +155,7 @@ async fn a_write_survives_a_change_of_roles_but_not_of_the_password() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_valid_at_each_member_at_once() {
     let cluster = TestCluster::start().await;
-    secure(&cluster.members[&cluster.leader().await]).await;
+    secure(&cluster[cluster.leader().await]).await;
     for round in 0..5 {
         let name = format!("user-{round}");
         let [one, other] = cluster.followers().await;
@@ -175,7 +172,7 @@ async fn a_session_is_valid_at_each_member_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_counts_at_each_member_once_its_user_exists() {
     let cluster = TestCluster::start().await;
-    secure(&cluster.members[&cluster.leader().await]).await;
+    secure(&cluster[cluster.leader().await]).await;
     for server in cluster.members.values() {
         // From now on, this member knows that access control is enabled.
         log_in(server, ROOT, ROOT).await.unwrap();
@@ -197,15 +194,15 @@ async fn a_certificate_counts_at_each_member_once_its_user_exists() {
 async fn a_follower_that_has_missed_the_enabling_renews_no_lease_for_a_stranger() {
     let cluster = TestCluster::start().await;
     let id = cluster.leader().await;
-    let (leader, behind) = (&cluster.members[&id], cluster.others(id)[0]);
+    let (leader, behind) = (&cluster[id], cluster.others(id)[0]);
     let lease = quorate_proto::LeaseId::new(7).unwrap();
     run(leader, Command::LeaseGrant { lease, ttl_ms: 600_000 }).await;
-    let follower = &cluster.members[&behind];
+    let follower = &cluster[behind];
     assert_eq!(follower.call_as(Principal::Nobody).renew(lease).await.unwrap(), 600_000);
     cluster.net.drop_entries_to(behind);
     secure(leader).await;
     assert!(!follower.member.has_access_control());
-    follower.call_as(Principal::Nobody).until(crate::support::within(1_000)).renew(lease).await.unwrap_err();
+    follower.call_as(Principal::Nobody).until(crate::harness::within(1_000)).renew(lease).await.unwrap_err();
     cluster.net.heal();
     let refused = follower.call_as(Principal::Nobody).renew(lease).await.unwrap_err();
     assert!(matches!(refused, RequestError::Rejected(Rejection::Access(AccessError::NoUser))), "{refused}");

@@ -16,13 +16,13 @@ use tonic::{Code, Request, Status};
 
 use crate::authentication::{log_in, secure};
 use crate::harness::etcd::{self, EtcdWatchStream};
-use crate::harness::{TestServer, WatchStream, detail};
+use crate::harness::{TestServer, WatchStream, detail, test_config};
 
 const NONE: UsageLimits = UsageLimits { requests: None, bytes: None, watches: None, leases: None };
 
 /// A member with these limits for each connection.
 async fn limited(connection_limits: UsageLimits) -> TestServer {
-    TestServer::single_that_counts(&Config { connection_limits, ..Config::default() }).await
+    TestServer::single_with(Config { connection_limits, ..test_config() }).await
 }
 
 fn get(key: &'static str) -> v1::GetRequest {
@@ -245,8 +245,8 @@ async fn a_user_has_one_limit_on_all_its_connections_and_refusals_are_recorded()
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("audit.log");
     let user_limits = UsageLimits { requests: Some(2), ..NONE };
-    let config = Config { user_limits, audit_log: AuditTarget::File(file.clone()), ..Config::default() };
-    let server = TestServer::single_that_counts(&config).await;
+    let config = Config { user_limits, audit_log: AuditTarget::File(file.clone()), ..test_config() };
+    let server = TestServer::single_with(config).await;
     secure(&server).await;
     let session = log_in(&server, ROOT, ROOT).await.unwrap();
     let address = format!("http://{}", server.client_port.address());

@@ -15,10 +15,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::harness::cluster::TestCluster;
 use crate::harness::etcd::EtcdWatchStream;
 use crate::harness::raw_channel::{RawChannel, origin};
-use crate::harness::{TestServer, etcd};
+use crate::harness::{TestCluster, TestServer, etcd};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -161,7 +160,7 @@ async fn a_connection_has_room_for_thousands_of_open_streams() {
 async fn a_member_that_loses_its_leader_sends_goaway_once_and_its_streams_go_on() {
     let cluster = TestCluster::start().await;
     let others = cluster.others(cluster.leader().await);
-    let (server, authority) = (&cluster.members[&others[0]], field(1, "member"));
+    let (server, authority) = (&cluster[others[0]], field(1, "member"));
     etcd::kv(server).put(etcd::put("a", "1")).await.unwrap();
     let mut watch = EtcdWatchStream::open(server).await;
     watch.create(etcd::watch("a", "")).await;
@@ -174,7 +173,7 @@ async fn a_member_that_loses_its_leader_sends_goaway_once_and_its_streams_go_on(
     assert_eq!([after.ask(&authority).await, after.ask(&authority).await], [HEADERS; 2]);
 
     cluster.net.heal();
-    etcd::kv(&cluster.members[&others[1]]).put(etcd::put("a", "2")).await.unwrap();
+    etcd::kv(&cluster[others[1]]).put(etcd::put("a", "2")).await.unwrap();
     assert_eq!(watch.next().await.events.len(), 1);
     cluster.stop().await;
 }

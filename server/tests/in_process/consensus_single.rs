@@ -1,24 +1,23 @@
 //! Consensus of a single member: writes, restarts, crashes, and refusals.
 
-use std::time::Duration;
-
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_consensus::Leadership;
 use quorate_proto::Revision;
+use quorate_state::command::Command;
 use quorate_state::outcome::Done;
+use quorate_tests::wait::PATIENCE;
 
-use crate::support::*;
+use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_put_returns_its_outcome_and_can_be_read() {
-    let cluster = Cluster::new(1).await;
-    let member = cluster.leader().await;
+    let member = TestServer::single().await;
     let done = member.put("/a", "1", soon()).await.unwrap();
     assert!(matches!(done.outcome.result, Ok(Done::Put(_))), "{done:?}");
     assert_eq!(done.outcome.revision.get(), 2);
-    assert_eq!(member.get("/a", soon()).await.unwrap().as_deref(), Some("1"));
+    assert_eq!(member.get("/a").await.as_deref(), Some("1"));
     // Raft updates its metrics a moment after the answer.
-    let raft = member.consensus.raft().wait(Some(Duration::from_secs(30)));
+    let raft = member.consensus.raft().wait(Some(PATIENCE));
     let is_put = |index: Option<u64>| index == Some(done.log_index);
     let put = raft.metrics(
         |now| is_put(now.last_applied.map(|id| id.index)) && is_put(now.local_committed.map(|id| id.index)),
@@ -30,19 +29,18 @@ async fn a_put_returns_its_outcome_and_can_be_read() {
     assert_eq!(status.members.len(), 1);
     assert!(!status.members[0].learner);
     assert!(member.consensus.leader_contact().is_some());
-    let revisions: Vec<_> =
-        member.recorder.applied.lock().iter().flat_map(|c| c.revisions.iter().map(|r| r.revision.get())).collect();
-    assert_eq!(revisions, [2], "the applied revision is published");
+    assert_eq!(*member.recorder.revisions.lock(), [2], "the applied revision is published");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writes_share_log_entries_and_each_gets_its_own_outcome() {
-    let cluster = Cluster::new(1).await;
-    let member = cluster.leader().await;
+    let member = TestServer::single().await;
     let before = member.consensus.status().applied_index;
     let puts = (0..2000).map(|n| {
-        let member = member.clone();
-        tokio::spawn(async move { (n, member.put(&format!("/k/{n}"), &n.to_string(), soon()).await.unwrap()) })
+        let consensus = member.consensus.clone();
+        tokio::spawn(async move {
+            (n, consensus.submit(put(&format!("/k/{n}"), &n.to_string(), None), soon()).await.unwrap())
+        })
     });
     let mut revisions = Vec::new();
     for done in futures::future::join_all(puts).await {
@@ -59,47 +57,42 @@ async fn concurrent_writes_share_log_entries_and_each_gets_its_own_outcome() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_restarts_and_crashes() {
-    let mut cluster = Cluster::new(1).await;
+    let mut cluster = TestCluster::with(Options { members: 1, ..Options::default() }).await;
     for round in 0..4 {
-        let member = cluster.leader().await;
+        let member = &cluster[cluster.leader().await];
         for n in 0..50 {
             member.put(&format!("/{round}/{n}"), "v", soon()).await.unwrap();
         }
-        drop(member);
         if round % 2 == 0 {
             cluster.kill(1).await;
         } else {
-            cluster.stop(1).await;
+            cluster.stop_member(1).await;
         }
-        let member = cluster.start(1).await;
+        let member = cluster.start_member(1).await;
         tokio::time::timeout_at(soon(), member.consensus.caught_up()).await.unwrap().unwrap();
         for round in 0..=round {
             for n in 0..50 {
-                assert_eq!(member.local(&format!("/{round}/{n}")).as_deref(), Some("v"), "/{round}/{n}");
+                assert_eq!(member.local(&format!("/{round}/{n}")).unwrap().value, "v", "/{round}/{n}");
             }
         }
     }
-    assert_eq!(cluster.leader().await.revision(), 201);
+    assert_eq!(cluster[1].revision(), 201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_id_is_applied_once_even_across_a_crash_and_a_snapshot() {
-    let mut cluster = Cluster::with_rules(1, snapshots_every(30)).await;
-    let member = cluster.leader().await;
+    let mut cluster =
+        TestCluster::with(Options { members: 1, snapshots: snapshots_every(30), ..Options::default() }).await;
+    let member = &cluster[cluster.leader().await];
     let first = member.consensus.submit(put("/x", "1", Some(request(7, 1))), soon()).await.unwrap();
     assert!(!first.outcome.replayed);
     for n in 0..100 {
         member.put(&format!("/fill/{n}"), "v", soon()).await.unwrap();
     }
-    let deadline = soon();
-    while member.consensus.snapshots().current().is_none() {
-        assert!(tokio::time::Instant::now() < deadline);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    drop(member);
+    until_true("a snapshot is taken", || member.consensus.snapshots().current().is_some()).await;
     cluster.kill(1).await;
-    cluster.start(1).await;
-    let member = cluster.leader().await;
+    cluster.start_member(1).await;
+    let member = &cluster[cluster.leader().await];
     let again = member.consensus.submit(put("/x", "1", Some(request(7, 1))), soon()).await.unwrap();
     assert!(again.outcome.replayed);
     assert_eq!(again.outcome.revision, first.outcome.revision);
@@ -108,8 +101,7 @@ async fn a_request_id_is_applied_once_even_across_a_crash_and_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_dropped_before_it_is_batched_is_not_proposed() {
-    let cluster = Cluster::new(1).await;
-    let member = cluster.leader().await;
+    let member = TestServer::single().await;
     // One poll queues the write. The write is dropped before the proposer has sent it.
     let consensus = member.consensus.clone();
     {
@@ -129,8 +121,7 @@ async fn a_write_dropped_before_it_is_batched_is_not_proposed() {
 /// A waiter for a revision did not notice that the member stopped. So the stop took minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_for_a_revision_ends_when_the_member_stops() {
-    let cluster = Cluster::new(1).await;
-    let member = cluster.leader().await;
+    let member = TestServer::single().await;
     let far = Revision(member.revision() + 1_000);
     let mut waiting = std::pin::pin!(member.consensus.wait_revision(far, within(300_000)));
     assert!(futures::poll!(&mut waiting).is_pending());
@@ -141,8 +132,7 @@ async fn a_wait_for_a_revision_ends_when_the_member_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_writes_and_wrong_terms_are_refused_before_the_log() {
-    let cluster = Cluster::new(1).await;
-    let member = cluster.leader().await;
+    let member = TestServer::single().await;
     let big = "x".repeat(18 << 20);
     let error = member.put("/big", &big, soon()).await.unwrap_err();
     assert!(matches!(error, ConsensusError::TooLarge { .. }), "{error}");
@@ -157,18 +147,15 @@ async fn oversized_writes_and_wrong_terms_are_refused_before_the_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn low_disk_space_refuses_puts_but_not_reads_or_compaction() {
-    use quorate_state::command::{Command, Envelope, Principal};
-    let cluster = Cluster::new(1).await;
-    let member = cluster.leader().await;
+    let member = TestServer::single().await;
     let done = member.put("/a", "1", soon()).await.unwrap();
     member.consensus.disk().pretend(Some(1000));
     let error = member.put("/b", "1", soon()).await.unwrap_err();
     assert!(matches!(error, ConsensusError::DiskSpace { member } if member.get() == 1), "{error}");
     assert_eq!(error.happened(), Happened::No);
     let compact = Command::Compact { revision: done.outcome.revision, only_forward: false };
-    let envelope = Envelope { request: None, principal: Principal::default(), command: compact };
-    assert!(member.consensus.submit(envelope, soon()).await.unwrap().outcome.result.is_ok());
-    assert_eq!(member.get("/a", soon()).await.unwrap().as_deref(), Some("1"));
+    assert!(member.consensus.submit(without_request_id(compact), soon()).await.unwrap().outcome.result.is_ok());
+    assert_eq!(member.get("/a").await.as_deref(), Some("1"));
     member.consensus.disk().pretend(None);
     member.put("/b", "1", soon()).await.unwrap();
 }

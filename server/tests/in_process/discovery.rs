@@ -13,8 +13,7 @@ use quorate_proto::v1::health_check::Kind as Check;
 use tonic::Code;
 
 use crate::discovery_support::{self, Registration, ServiceWatch, health, instance, registration_of, resolve};
-use crate::harness::cluster::TestCluster;
-use crate::harness::{TestServer, detail};
+use crate::harness::{TestCluster, TestServer, detail};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -56,12 +55,12 @@ async fn a_registered_instance_is_resolved_until_its_stream_ends_cleanly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_stream_keeps_the_instance_and_a_reconnect_writes_nothing() {
     let server = TestServer::single().await;
-    let (mut stream, relay) = Registration::open_through_relay(&server).await;
+    let (mut stream, forwarder) = Registration::open_through_forwarder(&server).await;
     let lease = stream.register(registration_of(instance("web", "a"))).await.lease_id;
     let mut watch = ServiceWatch::open(&server, "web", 0).await;
     assert_eq!(ids(&watch.next().await.changed), ["a"]);
     let version = server.version_of("/services/web/a");
-    relay.cut().await;
+    forwarder.reset().await;
     assert!(stream.try_heartbeat().await.is_err(), "the client notices the broken stream");
     let mut again = Registration::open(&server).await;
     let answer =
@@ -418,28 +417,28 @@ async fn a_registration_moves_to_another_member_and_leader_without_a_visible_cha
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     let (second, other) = (others[0], others[1]);
-    let mut stream = Registration::open(&cluster.members[&leader]).await;
+    let mut stream = Registration::open(&cluster[leader]).await;
     let lease = stream
         .register(v1::RegisterInstance { ttl_ms: 10_000, ..registration_of(instance("web", "a")) })
         .await
         .lease_id;
-    let mut watch = ServiceWatch::open(&cluster.members[&other], "web", 0).await;
+    let mut watch = ServiceWatch::open(&cluster[other], "web", 0).await;
     let first = watch.next().await;
     assert_eq!(ids(&first.changed), ["a"]);
     // The leader stops, and the client registers again at another member.
-    cluster.stop_member(leader).await;
+    cluster.kill(leader).await;
     drop(stream);
-    let mut again = Registration::open(&cluster.members[&second]).await;
+    let mut again = Registration::open(&cluster[second]).await;
     let answer = loop {
         let request = v1::RegisterInstance { lease_id: lease, ttl_ms: 10_000, ..registration_of(instance("web", "a")) };
         match again.try_register(request).await {
             Ok(answer) => break answer,
             Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
         }
-        again = Registration::open(&cluster.members[&second]).await;
+        again = Registration::open(&cluster[second]).await;
     };
     assert_eq!((answer.lease_id, answer.renewed), (lease, false));
-    let mut marker = Registration::open(&cluster.members[&second]).await;
+    let mut marker = Registration::open(&cluster[second]).await;
     marker.register(registration_of(instance("web", "marker"))).await;
     // The next change that the watch reports is the new instance, not this one.
     let update = match tokio::time::timeout(PATIENCE, watch.try_next()).await.unwrap() {
@@ -447,7 +446,7 @@ async fn a_registration_moves_to_another_member_and_leader_without_a_visible_cha
         // The member of the watch may have lost the leader. Then the client resumes after the last revision.
         Err(status) => {
             assert_eq!(status.code(), Code::Unavailable, "{status}");
-            let mut watch = ServiceWatch::open(&cluster.members[&second], "web", first.header.unwrap().revision).await;
+            let mut watch = ServiceWatch::open(&cluster[second], "web", first.header.unwrap().revision).await;
             let mut update = watch.next().await;
             while update.changed.is_empty() && update.removed.is_empty() {
                 update = watch.next().await;

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_member::discovery::{DiscoveryError, Document, Health, InstanceName, Maintenance};
-use quorate_member::{Freshness, Weight, anyone};
+use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Command, Delete, Owner, Principal, Put, Span};
+use quorate_tests::chaos::rng::commit_seed;
 use quorate_tests::wait::until;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::authentication::run;
-use crate::discovery_consul::{document, services, ttl, upgrade};
-use crate::support::snapshots_every;
-use crate::harness::TestServer;
-use crate::harness::cluster::TestCluster;
+use crate::discovery_consul::{document, services, ttl};
+use crate::harness::{Options, TestCluster, TestServer, snapshots_every};
 
 /// All services, and each of them.
 const QUERIES: [Option<&str>; 4] = [None, Some("a"), Some("b"), Some("c")];
@@ -43,7 +42,7 @@ async fn stored_indexes(server: &TestServer) -> Vec<Revision> {
     let prefix =
         |query: Option<&str>| query.map_or_else(|| "/services/".to_owned(), |name| format!("/services/{name}/"));
     let call = server.call_as(Principal::Cluster);
-    let read = call.read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, move |view, _| {
+    let read = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, move |view| {
         QUERIES.iter().map(|query| view.prefix_revision(prefix(*query).as_bytes(), None)).collect()
     });
     read.await.unwrap()
@@ -91,18 +90,17 @@ async fn change(server: &TestServer, random: &mut StdRng) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_answer_has_a_higher_index_that_all_members_agree_on() {
-    let seed = std::env::var("QUORATE_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random);
+    let seed = commit_seed();
     println!("QUORATE_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
-    upgrade(&cluster.members[&leader]).await;
     let [follower, restarted] = cluster.others(leader)[..] else { panic!("there are three members") };
-    let mut before = answers(&cluster.members[&follower]).await;
+    let mut before = answers(&cluster[follower]).await;
     for step in 1..=150 {
-        let server = &cluster.members[&leader];
+        let server = &cluster[leader];
         change(server, &mut random).await;
-        let now = answers(&cluster.members[&follower]).await;
+        let now = answers(&cluster[follower]).await;
         for (old, new) in before.iter().zip(&now) {
             assert!(if old.0 == new.0 { new.1 >= old.1 } else { new.1 > old.1 }, "step {step}: {old:?} and {new:?}");
         }
@@ -111,7 +109,7 @@ async fn a_changed_answer_has_a_higher_index_that_all_members_agree_on() {
             compact(server).await;
             assert_eq!(answers(server).await, now, "other keys and a compaction change nothing");
             cluster.restart(restarted).await;
-            assert_eq!(answers(&cluster.members[&restarted]).await, now, "a load gives the same");
+            assert_eq!(answers(&cluster[restarted]).await, now, "a load gives the same");
         }
         before = now;
     }
@@ -121,7 +119,6 @@ async fn a_changed_answer_has_a_higher_index_that_all_members_agree_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_maintenance_record_alone_changes_the_answer_and_the_index() {
     let server = TestServer::single().await;
-    upgrade(&server).await;
     let (services, name) = (services(&server), InstanceName::new("a", "1").unwrap());
     let mut index = Revision::ZERO;
     let mut expect = async |health| {
@@ -148,12 +145,11 @@ async fn a_maintenance_record_alone_changes_the_answer_and_the_index() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_catalog_follows_a_snapshot_whose_history_is_compacted() {
-    let cluster = TestCluster::with_rules(snapshots_every(20)).await;
+    let cluster = TestCluster::with(Options { snapshots: snapshots_every(20), ..Options::default() }).await;
     let leader = cluster.leader().await;
-    let (server, behind) = (&cluster.members[&leader], cluster.others(leader)[0]);
-    upgrade(server).await;
+    let (server, behind) = (&cluster[leader], cluster.others(leader)[0]);
     services(server).register_consul(document("a", "gone", vec![]), false).await.unwrap();
-    assert_eq!(answers(&cluster.members[&behind]).await[0].0.len(), 1);
+    assert_eq!(answers(&cluster[behind]).await[0].0.len(), 1);
 
     cluster.net.partition(&[behind], &cluster.others(behind));
     services(server).deregister_consul("gone").await.unwrap();
@@ -167,7 +163,7 @@ async fn the_catalog_follows_a_snapshot_whose_history_is_compacted() {
     })
     .await;
     cluster.net.heal();
-    let behind = &cluster.members[&behind];
+    let behind = &cluster[behind];
     until("the snapshot arrives", async || {
         (behind.member.revision() >= server.member.revision()).then_some(()).ok_or(())
     })

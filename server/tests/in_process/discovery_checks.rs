@@ -16,9 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use crate::discovery_support::{client, health, instance, register_permanently, resolve, watch_all};
-use crate::support;
-use crate::harness::TestServer;
-use crate::harness::cluster::TestCluster;
+use crate::harness::{TestCluster, TestServer, soon, test_config};
 
 /// An HTTP server with a status that the test sets.
 pub struct HealthEndpoint {
@@ -119,7 +117,8 @@ async fn a_grpc_check_asks_for_the_named_service() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_checks_never_connect_outside_the_allowed_networks() {
-    let server = TestServer::single_with_default_networks().await;
+    let server =
+        TestServer::single_with(Config { check_networks: Config::default().check_networks, ..test_config() }).await;
     let endpoint = HealthEndpoint::start().await;
     let named = format!("http://localhost:{}/", endpoint.address.port());
     register(&server, "a", vec![check(endpoint.http())]).await;
@@ -194,9 +193,9 @@ async fn the_health_checks_of_a_stopped_member_move_to_other_members() {
     let first = cluster.leader().await;
     let ids: Vec<String> = (0..12).map(|id| format!("i{id}")).collect();
     for id in &ids {
-        register(&cluster.members[&first], id, vec![check(endpoint.http())]).await;
+        register(&cluster[first], id, vec![check(endpoint.http())]).await;
     }
-    let mut watch = watch_all(&cluster.members[&first], 0).await;
+    let mut watch = watch_all(&cluster[first], 0).await;
     let all = |health: Health| {
         move |known: &std::collections::BTreeMap<String, v1::Instance>, _: bool| {
             known.len() == 12 && known.values().all(|instance| instance.health() == health)
@@ -204,21 +203,16 @@ async fn the_health_checks_of_a_stopped_member_move_to_other_members() {
     };
     watch.until(all(Health::Passing)).await;
     // All three members run checks.
-    let deadline = support::soon();
-    while cluster
-        .members
-        .keys()
-        .any(|id| cluster.members[&first].version_of(&format!("quorate.checkers/{id:016x}")) == 0)
-    {
+    let deadline = soon();
+    while cluster.members.keys().any(|id| cluster[first].version_of(&format!("quorate.checkers/{id:016x}")) == 0) {
         assert!(tokio::time::Instant::now() < deadline, "a member does not announce that it runs checks");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let victim = *cluster.members.keys().find(|id| **id != first).unwrap();
-    cluster.stop_member(victim).await;
+    cluster.kill(victim).await;
     endpoint.respond_with(500);
     watch.until(all(Health::Critical)).await;
-    let found =
-        resolve(&cluster.members[&first], v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
+    let found = resolve(&cluster[first], v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
     assert!(found.instances.is_empty());
     cluster.stop().await;
 }

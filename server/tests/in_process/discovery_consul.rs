@@ -17,17 +17,12 @@ use tonic::{Code, Status};
 
 use crate::authentication::{run, secure};
 use crate::discovery_support::{Registration, client, instance, register_permanently, registration_of, watch_all};
-use crate::harness::cluster::TestCluster;
-use crate::harness::{TestServer, detail};
+use crate::harness::{TestCluster, TestServer, detail, test_config};
 
 const HOUR_MS: u64 = 3_600_000;
 
 pub fn services(server: &TestServer) -> Services {
     server.call_as(Principal::Nobody).services()
-}
-
-pub async fn upgrade(server: &TestServer) {
-    run(server, Command::SetStateVersion(versions::HOLDS)).await;
 }
 
 pub fn ttl(id: &str, status: Health) -> Check {
@@ -73,7 +68,6 @@ fn native_ttl(id: &str) -> v1::HealthCheck {
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_keep_their_results_and_their_ttl_keys_when_others_come_and_go() {
     let server = TestServer::single().await;
-    upgrade(&server).await;
     let services = services(&server);
     let first = document("Web", "a", vec![ttl("x", Health::Critical), ttl("y", Health::Passing)]);
     services.register_consul(first.clone(), false).await.unwrap();
@@ -122,7 +116,6 @@ async fn checks_keep_their_results_and_their_ttl_keys_when_others_come_and_go() 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_is_not_taken_from_an_instance_that_works() {
     let server = TestServer::single().await;
-    upgrade(&server).await;
     let services = services(&server);
     let conflict = async |document| match services.register_consul(document, false).await {
         Err(error @ DiscoveryError::Exists { .. }) => error.to_string(),
@@ -163,7 +156,6 @@ async fn an_id_is_not_taken_from_an_instance_that_works() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_document_is_an_ordinary_instance() {
     let server = TestServer::single().await;
-    upgrade(&server).await;
     let services = services(&server);
     let names = async || {
         let all = services.list_all(Freshness::LINEARIZABLE).await.unwrap();
@@ -184,7 +176,6 @@ async fn a_copy_of_a_document_is_an_ordinary_instance() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_ids_are_taken_at_once() {
     let server = TestServer::single().await;
-    upgrade(&server).await;
     let services = services(&server);
     let registrations = (0..300).map(|id| {
         let checks = (0..16).map(|at| ttl(&format!("{id}:{at}"), Health::Critical)).collect();
@@ -199,7 +190,6 @@ async fn thousands_of_ids_are_taken_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_stay_unique_and_no_check_is_lost_when_members_race() {
     let cluster = TestCluster::start().await;
-    upgrade(&cluster.members[&1]).await;
     for round in 0..10 {
         let (id, check) = (format!("id-{round}"), format!("check-{round}"));
         let racers = cluster.members.iter().map(async |(member, server)| {
@@ -213,11 +203,11 @@ async fn ids_stay_unique_and_no_check_is_lost_when_members_race() {
             same_check.is_ok()
         });
         assert_eq!(join_all(racers).await.into_iter().filter(|won| *won).count(), 1);
-        let all = services(&cluster.members[&2]).list_all(Freshness::LINEARIZABLE).await.unwrap();
+        let all = services(&cluster[2]).list_all(Freshness::LINEARIZABLE).await.unwrap();
         let holders: Vec<_> = all.instances().filter(|each| each.shown_id() == id).collect();
         assert_eq!((holders.len(), holders[0].document.checks.len()), (1, 3), "{holders:?}");
         let key = format!("{}/{id}", holders[0].name.service);
-        assert_eq!(ttl_keys(&cluster.members[&2], &key), [0, 1, 2]);
+        assert_eq!(ttl_keys(&cluster[2], &key), [0, 1, 2]);
     }
     cluster.stop().await;
 }
@@ -247,8 +237,8 @@ async fn services_of_alice(server: &TestServer) -> Services {
 async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("audit.log");
-    let config = Config { audit_log: AuditTarget::File(file.clone()), ..Config::default() };
-    let server = TestServer::single_that_counts(&config).await;
+    let config = Config { audit_log: AuditTarget::File(file.clone()), ..test_config() };
+    let server = TestServer::single_with(config).await;
     secure(&server).await;
     let user = services_of_alice(&server).await;
     let named = |name: &str| document(name, name, vec![ttl(name, Health::Passing)]);
@@ -306,8 +296,7 @@ async fn a_caller_changes_and_sees_only_its_services_and_the_audit_log_names_it(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn named_checks_and_long_tags_wait_for_state_version_6() {
-    let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(versions::NODES)).await;
+    let server = TestServer::single_at(versions::NODES).await;
     let named = v1::Instance { checks: vec![native_ttl("x"), native_ttl("y")], ..instance("web", "a") };
     let tagged = v1::Instance { tags: vec!["t".repeat(4_096)], ..instance("web", "b") };
     let refusal = async |instance: &v1::Instance| {
@@ -322,7 +311,7 @@ async fn named_checks_and_long_tags_wait_for_state_version_6() {
     }
     assert!(consul.unwrap_err().to_string().contains("version"));
 
-    upgrade(&server).await;
+    run(&server, Command::SetStateVersion(versions::HOLDS)).await;
     register_permanently(&server, tagged).await;
     register_permanently(&server, named.clone()).await;
     assert_eq!(report(&server, "y", v1::Health::Warning).await.unwrap(), v1::Health::Critical, "x has no report");
@@ -337,8 +326,7 @@ async fn named_checks_and_long_tags_wait_for_state_version_6() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_reports_that_just_renew_pass_at_any_rate() {
     let connection_limits = UsageLimits { requests: Some(2), ..UsageLimits::default() };
-    let server = TestServer::single_that_counts(&Config { connection_limits, ..Config::default() }).await;
-    upgrade(&server).await;
+    let server = TestServer::single_with(Config { connection_limits, ..test_config() }).await;
     let is_limited = |result: &Result<_, Status>| result.as_ref().is_err_and(|it| it.code() == Code::ResourceExhausted);
     let repeated = |check, health| join_all((0..50).map(|_| report(&server, check, health)).collect::<Vec<_>>());
     services(&server).register_consul(document("web", "a", vec![ttl("x", Health::Critical)]), false).await.unwrap();

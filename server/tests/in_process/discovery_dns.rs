@@ -12,6 +12,7 @@ use quorate_proto::Path;
 use quorate_proto::v1::{self, Health};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::Span;
+use quorate_tests::chaos::rng::commit_seed;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,9 +22,7 @@ use tokio::time::timeout;
 
 use crate::authentication::{change, secure};
 use crate::discovery_support::{client, instance, register_permanently};
-use crate::support;
-use crate::harness::TestServer;
-use crate::harness::cluster::TestCluster;
+use crate::harness::{TestCluster, TestServer, soon};
 
 pub fn serve(server: &TestServer) -> SocketAddr {
     serve_at(server, &quorate_tests::address::free().to_string())
@@ -361,15 +360,15 @@ async fn udp_answers_are_truncated_to_fit_and_tcp_answers_are_complete() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dns_queries_are_answered_without_a_quorum() {
     let mut cluster = TestCluster::start().await;
-    let at = serve(&cluster.members[&3]);
-    let deadline = support::soon();
-    register_permanently(&cluster.members[&3], instance("web", "a")).await;
-    while cluster.members[&3].version_of("/services/web/a") == 0 {
+    let at = serve(&cluster[3]);
+    let deadline = soon();
+    register_permanently(&cluster[3], instance("web", "a")).await;
+    while cluster[3].version_of("/services/web/a") == 0 {
         assert!(tokio::time::Instant::now() < deadline, "the instance does not reach the member");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for id in [1, 2] {
-        cluster.stop_member(id).await;
+        cluster.kill(id).await;
     }
     assert_eq!(dig(at, "web.service.q.example A").await.answers(), ["10.0.0.1"]);
     cluster.stop().await;
@@ -441,7 +440,7 @@ fn document(random: &mut StdRng) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_queries_and_documents_do_not_break_dns() {
-    let seed = std::env::var("QUORATE_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random);
+    let seed = commit_seed();
     println!("QUORATE_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let server = TestServer::single().await;

@@ -10,10 +10,10 @@ use quorate_proto::v1::error_detail::Kind;
 use tokio::time::timeout;
 use tonic::Code;
 
+use crate::harness::{TestServer, detail};
 use crate::lock_support::{
     Client, campaign, describe, election, grant, next_leader, observe, until_deleted, until_waiting,
 };
-use crate::harness::{TestServer, detail};
 
 async fn leader(server: &TestServer) -> Option<v1::Leader> {
     let request = v1::LeaderRequest { name: "e".into(), read: None };

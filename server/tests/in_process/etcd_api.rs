@@ -11,11 +11,8 @@ use quorate_proto::v1;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::harness::TestServer;
-use crate::harness::cluster::TestCluster;
-use crate::harness::etcd::{
-    assert_refused, delete, fields, kv, lease, maintenance, names, put, range, with_leader,
-};
+use crate::harness::etcd::{assert_refused, delete, fields, kv, lease, maintenance, names, put, range, with_leader};
+use crate::harness::{TestCluster, TestServer};
 
 fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.unwrap().revision
@@ -574,6 +571,7 @@ async fn leases_are_granted_queried_and_revoked() {
     let server = TestServer::single().await;
     let (mut kv, mut lease) = (kv(&server), lease(&server));
     let grant = |ttl, id| pb::LeaseGrantRequest { ttl, id };
+    let granted = std::time::Instant::now();
     let chosen = lease.lease_grant(grant(60, 5)).await.unwrap().into_inner();
     assert_eq!((chosen.id, chosen.ttl, chosen.error.as_str(), revision(chosen.header)), (5, 60, "", 1));
     let minted = lease.lease_grant(grant(0, 0)).await.unwrap().into_inner();
@@ -591,7 +589,8 @@ async fn leases_are_granted_queried_and_revoked() {
     }
     let ask = |id, keys| pb::LeaseTimeToLiveRequest { id, keys };
     let asked = lease.lease_time_to_live(ask(5, true)).await.unwrap().into_inner();
-    assert!((58..=60).contains(&asked.ttl), "{asked:?}");
+    let passed = granted.elapsed().as_secs().cast_signed();
+    assert!((58 - passed..=60).contains(&asked.ttl), "{asked:?}");
     assert_eq!((asked.granted_ttl, asked.keys), (60, vec!["a".into(), "b".into()]));
     for unknown in [99, 0] {
         let none = lease.lease_time_to_live(ask(unknown, true)).await.unwrap().into_inner();
@@ -703,7 +702,7 @@ async fn unsupported_calls_name_an_alternative() {
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_that_require_a_leader_fail_at_once_without_one() {
     let cluster = TestCluster::start().await;
-    let first = &cluster.members[&1];
+    let first = &cluster[1];
     let mut kv = kv(first);
     let patient = Duration::from_secs(20);
     let mut leadership = first.consensus.leadership();

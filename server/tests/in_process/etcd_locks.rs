@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::lock_support::{acquire, describe, grant, release, start_waiting};
 use crate::harness::{TestServer, etcd};
+use crate::lock_support::{acquire, describe, grant, release, start_waiting};
 
 fn locks(server: &TestServer) -> lock::lock_client::LockClient<Channel> {
     lock::lock_client::LockClient::new(server.channel())

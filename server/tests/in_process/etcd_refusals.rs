@@ -12,9 +12,8 @@ use quorate_proto::etcd::{etcdserverpb as pb, v3electionpb, v3lockpb};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use crate::harness::cluster::TestCluster;
 use crate::harness::raw_channel::{RawChannel, origin};
-use crate::harness::{TestServer, etcd, with_timeout};
+use crate::harness::{TestCluster, TestServer, etcd, with_timeout};
 
 /// The name of a call, and its outcome.
 type Asked = (&'static str, BoxFuture<'static, Result<(), Status>>);
@@ -93,7 +92,7 @@ async fn answers(asked: Vec<Asked>) -> Vec<(&'static str, Code, String)> {
 async fn a_write_with_an_unknown_outcome_is_a_timeout_on_every_service() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
-    let follower = &cluster.members[&cluster.others(leader)[0]];
+    let follower = &cluster[cluster.others(leader)[0]];
     let asker = Asker { connection: RawChannel::connect(follower).await, patience: "400m" };
     // A slow machine may lose its leader before the writes reach it. Then nothing was written, and the test sends them
     // again.
@@ -126,7 +125,7 @@ async fn a_write_with_an_unknown_outcome_is_a_timeout_on_every_service() {
 async fn a_member_without_a_quorum_answers_long_before_a_late_deadline() {
     let cluster = TestCluster::start().await;
     let alone = cluster.leader().await;
-    let member = &cluster.members[&alone];
+    let member = &cluster[alone];
     cluster.net.partition(&[alone], &cluster.others(alone));
     let asker = Asker { connection: RawChannel::connect(member).await, patience: "300S" };
     let mut lease = Lease::with_origin(asker.connection.clone(), origin());

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
-use quorate_server::config::Limits;
+use quorate_server::config::{Config, Limits};
 use tonic::Code;
 
-use crate::harness::cluster::TestCluster;
 use crate::harness::etcd::{EtcdWatchStream, assert_refused, delete, events, kv, lease, put, watch, with_leader};
-use crate::harness::{TestServer, WatchStream};
+use crate::harness::{TestCluster, TestServer, WatchStream, test_config};
 
 fn revision(response: &pb::WatchResponse) -> i64 {
     response.header.unwrap().revision
@@ -236,7 +235,7 @@ async fn requested_progress_is_reported_once_all_watches_have_caught_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn progress_is_reported_periodically_to_watches_that_request_it() {
     let limits = Limits { watch_progress: Duration::from_millis(150), ..Limits::default() };
-    let server = TestServer::single_with(limits).await;
+    let server = TestServer::single_with(Config { limits, ..test_config() }).await;
     let mut watching = EtcdWatchStream::open(&server).await;
     watching.create(watch("a", "")).await;
     let notified = watching.create(pb::WatchCreateRequest { progress_notify: true, ..watch("b", "") }).await;
@@ -292,7 +291,7 @@ async fn watches_continue_after_the_client_closes_its_half_of_the_stream() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_leader_ends_only_the_streams_that_require_one() {
     let cluster = TestCluster::start().await;
-    let first = &cluster.members[&1];
+    let first = &cluster[1];
     kv(first).put(put("a", "1")).await.unwrap();
     let mut hasty = EtcdWatchStream::open_with(first, with_leader).await;
     let mut patient = EtcdWatchStream::open(first).await;

@@ -8,7 +8,7 @@ use quorate_server::config::{Config, Settings, Source};
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 
-use crate::support::soon;
+use crate::harness::soon;
 
 fn config(dir: &tempfile::TempDir) -> Config {
     let mut settings = Settings::default();

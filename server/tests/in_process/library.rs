@@ -12,6 +12,7 @@ use quorate::{
     WatchEvents, WatchStream,
 };
 use quorate_server::Ephemeral;
+use quorate_tests::wait::PATIENCE;
 
 async fn member() -> (Ephemeral, Client) {
     quorate_tests::turn::for_members(1);
@@ -21,7 +22,7 @@ async fn member() -> (Ephemeral, Client) {
 }
 
 async fn next(watch: &mut WatchStream) -> WatchEvents {
-    tokio::time::timeout(Duration::from_secs(10), watch.next()).await.unwrap().unwrap().unwrap()
+    tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap()
 }
 
 fn texts(kvs: &[quorate::KeyValue]) -> Vec<String> {
@@ -255,7 +256,7 @@ async fn a_reflector_follows_and_reads_its_own_writes() {
         assert_eq!(reflector.get("/r/a").unwrap().value_text(), round.to_string());
     }
     let elsewhere = client.put("/elsewhere", "1").await.unwrap().header.revision;
-    tokio::time::timeout(Duration::from_secs(5), reflector.wait_until(elsewhere)).await.unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, reflector.wait_until(elsewhere)).await.unwrap().unwrap();
     let all = client.reflector("/").await.unwrap();
     assert_eq!(all.snapshot().len(), 4);
 }
@@ -316,9 +317,9 @@ async fn a_guard_hears_that_its_lease_was_revoked() {
     let (_member, client) = member().await;
     let guard = client.lease(Duration::from_secs(3)).grant().await.unwrap();
     assert_eq!(client.lease_revoke(guard.id()).await.unwrap(), 0);
-    assert_eq!(tokio::time::timeout(Duration::from_secs(3), guard.lost()).await.unwrap(), Lost::Gone);
+    assert_eq!(tokio::time::timeout(PATIENCE, guard.lost()).await.unwrap(), Lost::Gone);
 
-    let guard = client.lease(Duration::from_secs(3)).grant().await.unwrap();
+    let guard = client.lease(PATIENCE).grant().await.unwrap();
     client.put("/a", "1").lease(&guard).await.unwrap();
     assert_eq!(guard.revoke().await.unwrap(), 1);
     assert!(client.get("/a").await.unwrap().kv.is_none());

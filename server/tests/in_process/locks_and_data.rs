@@ -11,10 +11,10 @@ use quorate_proto::v1::force_release_request::Which;
 use tokio::time::timeout;
 use tonic::Status;
 
+use crate::harness::{TestServer, detail, etcd};
 use crate::lock_support::{
     self, acquire, acquire_request, campaign, describe, election, grant, next_leader, observe, release, start_waiting,
 };
-use crate::harness::{TestServer, detail, etcd};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -13,13 +13,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
+use crate::harness::{Options, TestCluster, TestServer, detail, snapshots_every};
 use crate::lock_support::{
     Acquired, Client, acquire, acquire_once, acquire_request, acquire_with_retries, campaign, describe, election,
     grant, next_leader, observe, release, settled_cost, start_waiting, until_waiting,
 };
-use crate::support::snapshots_every;
-use crate::harness::cluster::TestCluster;
-use crate::harness::{TestServer, detail};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -59,7 +57,7 @@ async fn a_retry_at_another_member_keeps_its_position_despite_a_late_clean_up() 
     let client = Client::connect(one).await;
     let broken = start_waiting(one, client.acquire("l", lease, 2), "l", 1).await;
     let behind = start_waiting(one, acquire(one, "l", lease, 3), "l", 2).await;
-    client.cut();
+    client.cut().await;
     broken.await.unwrap().unwrap_err();
     // The caller repeats its acquire at another member at once, and stays ahead of the third contender.
     let retried = tokio::spawn(acquire(two, "l", lease, 2));
@@ -91,7 +89,7 @@ async fn a_hold_reported_to_a_retry_survives_the_first_members_clean_up() {
     let held = acquire(one, "l", lease, 1).await.unwrap();
     let client = Client::connect(one).await;
     let broken = start_waiting(one, client.acquire("l", lease, 2), "l", 1).await;
-    client.cut();
+    client.cut().await;
     broken.await.unwrap().unwrap_err();
     assert!(release(two, "l", lease, 1, held.token).await);
     let retried = timeout(PATIENCE, acquire(two, "l", lease, 2)).await.unwrap().unwrap();
@@ -107,7 +105,7 @@ async fn a_reentrant_hold_reported_to_a_retry_survives_the_first_members_clean_u
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let slow = cluster.others(leader)[0];
-    let (leads, member) = (&cluster.members[&leader], &cluster.members[&slow]);
+    let (leads, member) = (&cluster[leader], &cluster[slow]);
     let lease = grant(leads, 60_000).await;
     let request = v1::AcquireRequest { reentrant: true, owner: "me".into(), ..acquire_request("l", lease, 2) };
     let client = Client::connect(member).await;
@@ -126,7 +124,7 @@ async fn a_reentrant_hold_reported_to_a_retry_survives_the_first_members_clean_u
         }
     };
     timeout(PATIENCE, put).await.expect("the contender key is written");
-    client.cut();
+    client.cut().await;
     broken.await.unwrap().unwrap_err();
     let held = timeout(PATIENCE, acquire_with_retries(leads, request)).await.unwrap().unwrap();
     cluster.net.heal();
@@ -141,7 +139,7 @@ async fn tokens_increase_and_waits_continue_across_a_leader_change() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let (one, two) = (&cluster.members[&others[0]], &cluster.members[&others[1]]);
+    let (one, two) = (&cluster[others[0]], &cluster[others[1]]);
     let lease = grant(one, 60_000).await;
     let held = acquire(one, "l", lease, 1).await.unwrap();
     let waiting = start_waiting(two, acquire(two, "l", lease, 2), "l", 1).await;
@@ -165,7 +163,7 @@ async fn waiters_of_a_partitioned_member_keep_their_position_at_another_member()
     let leader = cluster.leader().await;
     let alone = cluster.others(leader)[0];
     let rest = cluster.others(alone);
-    let (member, other) = (&cluster.members[&alone], &cluster.members[&leader]);
+    let (member, other) = (&cluster[alone], &cluster[leader]);
     let mut queue = Queue::form(member, other).await;
     cluster.net.partition(&[alone], &rest);
     let status = timeout(PATIENCE, &mut queue.second).await.unwrap().unwrap().unwrap_err();
@@ -184,7 +182,7 @@ async fn waiters_of_a_stopping_member_keep_their_position_at_another_member() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let (stops, stays) = (&cluster.members[&others[0]], &cluster.members[&others[1]]);
+    let (stops, stays) = (&cluster[others[0]], &cluster[others[1]]);
     let mut queue = Queue::form(stops, stays).await;
     stops.drain().await;
     let status = (&mut queue.second).await.unwrap().unwrap_err();
@@ -209,9 +207,9 @@ async fn until_purged(leads: &TestServer) {
 /// compaction, the member must also load the queues again. Returns false if the leader changed in the meantime, because
 /// then the run shows nothing.
 async fn a_snapshot_is_installed_while_calls_wait(compacts: bool) -> bool {
-    let cluster = TestCluster::with_rules(snapshots_every(50)).await;
+    let cluster = TestCluster::with(Options { snapshots: snapshots_every(50), ..Options::default() }).await;
     let leader = cluster.leader().await;
-    let (leads, behind) = (&cluster.members[&leader], &cluster.members[&cluster.others(leader)[0]]);
+    let (leads, behind) = (&cluster[leader], &cluster[cluster.others(leader)[0]]);
     let queue = Queue::form(behind, leads).await;
     let (lease, other) = (queue.lease, grant(leads, 60_000).await);
     let fourth = start_waiting(behind, acquire(behind, "l", lease, 4), "l", 3).await;
@@ -284,7 +282,7 @@ async fn waiters_keep_their_order_and_no_term_is_skipped_silently_after_a_compac
 async fn a_lock_can_be_released_at_a_member_that_has_not_applied_it_yet() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
-    let (leads, behind) = (&cluster.members[&leader], &cluster.members[&cluster.others(leader)[0]]);
+    let (leads, behind) = (&cluster[leader], &cluster[cluster.others(leader)[0]]);
     let lease = grant(leads, 60_000).await;
     cluster.net.drop_entries_to(cluster.others(leader)[0]);
     let held = acquire_with_retries(behind, acquire_request("l", lease, 1)).await.unwrap();
@@ -317,7 +315,7 @@ async fn a_lock_can_be_released_at_a_member_that_has_not_applied_it_yet() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_can_be_fenced_by_the_token_of_a_lock() {
     let cluster = TestCluster::start().await;
-    let member = &cluster.members[&1];
+    let member = &cluster[1];
     let lease = grant(member, 60_000).await;
     let held = acquire(member, "l", lease, 1).await.unwrap();
     let behind = start_waiting(member, acquire(member, "l", lease, 2), "l", 1).await;

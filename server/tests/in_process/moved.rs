@@ -4,61 +4,45 @@
 //! - Only the member itself can change its address, and not while it still answers at the old one.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::time::Duration;
 
 use openraft::ChangeMembers;
 use quorate_consensus::MemberRecord;
-use quorate_server::config::Start;
 use quorate_state::versions::STATE_VERSION;
 use quorate_tests::address::free;
-use tokio::time::{Instant, sleep};
+use quorate_tests::wait::until;
 
-use crate::peer_support::{TestPeer, leader, peers, soon, start_three};
+use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_started_at_another_address_is_found_by_the_others() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    let lead = leader(&peers).await;
-    let moves = (lead + 1) % 3;
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let [lead, moves, next] = cluster.roles().await;
     // A copy of the member at another address would send the same request.
-    let members = peers[lead].consensus().status().members;
-    let known = members.into_iter().find(|member| member.id == peers[moves].id()).unwrap();
+    let members = cluster[lead].consensus.status().members;
+    let known = members.into_iter().find(|member| member.id == cluster[moves].id()).unwrap();
     let copy = MemberRecord { peer_address: free().to_string(), ..known };
-    let refused = peers[lead].consensus().add_learner(copy, STATE_VERSION, soon()).await.unwrap_err();
+    let refused = cluster[lead].consensus.add_learner(copy, STATE_VERSION, soon()).await.unwrap_err();
     assert!(refused.to_string().contains("where it is known"), "{refused}");
 
-    peers[moves].stop().await;
-    peers[lead].put("/a", "while it was away").await.unwrap();
-    peers[moves].peer_listen = SocketAddr::from(free());
-    peers[moves].peer_advertised = peers[moves].peer_listen;
-    peers[moves].start(Start::Single).await;
-    let deadline = soon();
-    while peers[moves].value("/a").await.is_none() {
-        assert!(Instant::now() < deadline, "the other members do not find the moved member");
-        sleep(Duration::from_millis(20)).await;
-    }
+    cluster.stop_member(moves).await;
+    cluster[lead].put("/a", "while it was away", soon()).await.unwrap();
+    cluster.config(moves).peer_listen = free().to_string();
+    cluster.start_member(moves).await;
+    until("the others find the moved member", async || cluster[moves].get("/a").await.ok_or("no key")).await;
     // The next leader finds the member as well, although it did not handle the change.
-    let next = peers[3 - lead - moves].id();
-    peers[lead].consensus().transfer_leader(Some(next), soon()).await.unwrap();
-    peers[moves].put("/a", "since it is back").await.unwrap();
-    assert_eq!(peers[moves].value("/a").await.unwrap(), "since it is back");
+    cluster[lead].consensus.transfer_leader(Some(cluster[next].id()), soon()).await.unwrap();
+    cluster[moves].put("/a", "since it is back", soon()).await.unwrap();
+    assert_eq!(cluster[moves].get("/a").await.unwrap(), "since it is back");
 }
 
-/// Waits until all members list the current client address of `peers[moved]`.
-async fn is_listed(peers: &[TestPeer], moved: usize) {
-    let deadline = soon();
-    for peer in peers {
-        loop {
-            let members = peer.consensus().status().members;
-            let listed = members.into_iter().find(|member| member.id == peers[moved].id());
-            if listed.as_ref().is_some_and(|member| member.client_address == peers[moved].client_listen.to_string()) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{} still lists {listed:?}", peer.name);
-            sleep(Duration::from_millis(20)).await;
-        }
+/// Restarts a member at another client address, and waits until all members list that address.
+async fn move_client_port(cluster: &mut TestCluster, moves: u64) {
+    let address = free().to_string();
+    cluster.config(moves).listen.clone_from(&address);
+    cluster.restart(moves).await;
+    for peer in cluster.members.values() {
+        let listed = || peer.consensus.status().members.into_iter().find(|member| member.id == cluster[moves].id());
+        until_equal("the address is listed", || listed().map(|it| it.client_address), Some(address.clone())).await;
     }
 }
 
@@ -66,29 +50,20 @@ async fn is_listed(peers: &[TestPeer], moved: usize) {
 /// member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_address_of_the_last_start_is_listed_at_all_members() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    let lead = leader(&peers).await;
-    let learner = (lead + 1) % 3;
-    let demoted = ChangeMembers::RemoveVoters(BTreeSet::from([peers[learner].id().get()]));
-    peers[lead].consensus().raft().change_membership(demoted, true).await.unwrap();
-    for moves in [learner, (lead + 2) % 3, lead] {
-        peers[moves].stop().await;
-        peers[moves].client_listen = SocketAddr::from(free());
-        peers[moves].start(Start::Single).await;
-        is_listed(&peers, moves).await;
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let [lead, learner, voter] = cluster.roles().await;
+    let demoted = ChangeMembers::RemoveVoters(BTreeSet::from([cluster[learner].id().get()]));
+    cluster[lead].consensus.raft().change_membership(demoted, true).await.unwrap();
+    for moves in [learner, voter, lead] {
+        move_client_port(&mut cluster, moves).await;
     }
-    assert_eq!(peers[lead].voters().len(), 2, "the learner is still a learner");
+    assert_eq!(cluster[lead].voters().len(), 2, "the learner is still a learner");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_lists_the_client_address_of_its_last_start() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = peers(&root, 1);
-    peers[0].start(Start::Single).await;
-    peers[0].put("/a", "1").await.unwrap();
-    peers[0].stop().await;
-    peers[0].client_listen = SocketAddr::from(free());
-    peers[0].start(Start::Single).await;
-    is_listed(&peers, 0).await;
+    let mut cluster = TestCluster::plan(Options::sockets(1));
+    cluster.start_member(1).await;
+    cluster[1].put("/a", "1", soon()).await.unwrap();
+    move_client_port(&mut cluster, 1).await;
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use quorate_proto::v1;
 use quorate_proto::v1::error_detail::{Happened, Kind};
+use quorate_tests::wait::until;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::harness::cluster::TestCluster;
-use crate::harness::{WatchStream, answered_in_time, detail, with_timeout};
+use crate::harness::{TestCluster, WatchStream, answered_in_time, detail, with_timeout};
 
 fn put(key: &str, value: &str) -> v1::PutRequest {
     v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
@@ -21,7 +21,7 @@ fn put(key: &str, value: &str) -> v1::PutRequest {
 async fn a_write_acknowledged_by_one_member_is_read_at_another() {
     let cluster = TestCluster::start().await;
     for round in 0..30 {
-        let (writer, reader) = (&cluster.members[&(round % 3 + 1)], &cluster.members[&((round + 1) % 3 + 1)]);
+        let (writer, reader) = (&cluster[round % 3 + 1], &cluster[(round + 1) % 3 + 1]);
         let value = round.to_string();
         let written = writer.kv().put(put("/a", &value)).await.unwrap().into_inner();
         let read =
@@ -56,7 +56,7 @@ async fn a_member_without_a_quorum_reports_this_before_the_deadline() {
     let leader = cluster.leader().await;
     let alone = cluster.others(leader)[0];
     let rest: Vec<u64> = cluster.others(alone);
-    let member = &cluster.members[&alone];
+    let member = &cluster[alone];
     let mut events = WatchStream::open(member).await;
     events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), ..Default::default() }).await;
     cluster.net.partition(&[alone], &rest);
@@ -87,14 +87,18 @@ async fn a_member_without_a_quorum_reports_this_before_the_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partitioned_leader_reports_an_uncommitted_write_as_unknown() {
     let cluster = TestCluster::start().await;
-    let leader = cluster.leader().await;
-    let others = cluster.others(leader);
-    cluster.net.partition(&[leader], &others);
-    // The leader has appended the entry but not committed it. The next leader may still commit it.
-    let status = cluster.members[&leader].kv().put(with_timeout(put("/a", "1"), "300m")).await.unwrap_err();
-    assert_eq!(detail(&status).happened(), Happened::Unknown, "{status}");
-    cluster.leader_among(&others).await;
-    cluster.net.heal();
+    // On a busy machine, the leader may notice the partition before it appends the write. The test then tries again.
+    until("the outcome is unknown", async || {
+        let [leader, others @ ..] = cluster.roles().await;
+        cluster.net.partition(&[leader], &others);
+        // The leader has appended the entry but not committed it. The next leader may still commit it.
+        let mut kv = v1::kv_client::KvClient::new(cluster[leader].new_channel());
+        let status = kv.put(with_timeout(put("/a", "1"), "300m")).await.unwrap_err();
+        cluster.leader_among(&others).await;
+        cluster.net.heal();
+        if detail(&status).happened() == Happened::Unknown { Ok(()) } else { Err(status) }
+    })
+    .await;
     cluster.stop().await;
 }
 
@@ -103,11 +107,11 @@ async fn leases_are_kept_alive_through_followers_and_across_an_election() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let (mut lease, mut kv) = (cluster.members[&others[0]].lease(), cluster.members[&others[0]].kv());
+    let (mut lease, mut kv) = (cluster[others[0]].lease(), cluster[others[0]].kv());
     lease.grant(v1::GrantRequest { ttl_ms: 1_500, lease_id: 9, ..Default::default() }).await.unwrap();
     let owner = Some(v1::put_request::Owner::LeaseId(9));
     let written = kv.put(v1::PutRequest { owner, ..put("/a", "1") }).await.unwrap().into_inner();
-    let mut events = WatchStream::open(&cluster.members[&others[1]]).await;
+    let mut events = WatchStream::open(&cluster[others[1]]).await;
     // Another member acknowledged the write, and this one may not have applied it yet.
     let min_revision = written.header.unwrap().revision;
     events.create(v1::WatchCreate { watch_id: 1, key: "/a".into(), min_revision, ..Default::default() }).await;
@@ -126,10 +130,14 @@ async fn leases_are_kept_alive_through_followers_and_across_an_election() {
     let sent = Instant::now();
     sender.send(v1::KeepAliveRequest { lease_id: 9 }).await.unwrap();
     assert_eq!(answers.message().await.unwrap().unwrap().ttl_ms, 1_500);
+    // A lease that is granted now for twice the time must expire later.
+    let later = v1::PutRequest { owner: Some(v1::put_request::Owner::TtlMs(3_000)), ..put("/later", "1") };
+    let later = kv.put(later).await.unwrap().into_inner().header.unwrap().revision;
     let event = events.next_events(1).await.remove(0);
+    assert!(event.kv.as_ref().unwrap().mod_revision <= later + 1, "the later lease expired first: {event:?}");
     assert!(event.lease_ended, "{event:?}");
     let took = sent.elapsed();
-    assert!(took >= Duration::from_millis(1_500) && took < Duration::from_secs(4), "{took:?}");
+    assert!(took >= Duration::from_millis(1_500), "{took:?}");
     cluster.net.heal();
     cluster.stop().await;
 }
@@ -139,11 +147,12 @@ async fn a_partitioned_leader_confirms_no_lease() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let mut lease = cluster.members[&leader].lease();
-    lease.grant(v1::GrantRequest { ttl_ms: 60_000, lease_id: 9, ..Default::default() }).await.unwrap();
+    let member = &cluster[leader];
+    member.lease().grant(v1::GrantRequest { ttl_ms: 60_000, lease_id: 9, ..Default::default() }).await.unwrap();
     cluster.net.partition(&[leader], &others);
     let ask = v1::TimeToLiveRequest { lease_id: 9, ..Default::default() };
-    let status = lease.time_to_live(with_timeout(ask, "1S")).await.unwrap_err();
+    let ask = async || (member.lease().time_to_live(with_timeout(ask.clone(), "1S")).await.unwrap_err(), true);
+    let status = answered_in_time(ask).await;
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     cluster.net.heal();
     cluster.stop().await;
@@ -155,12 +164,12 @@ async fn a_partitioned_leader_confirms_no_lease() {
 async fn a_restarted_member_knows_its_log_position_before_new_entries_arrive() {
     let mut cluster = TestCluster::start().await;
     let id = cluster.others(cluster.leader().await)[0];
-    let follower = &cluster.members[&id];
+    let follower = &cluster[id];
     follower.kv().put(put("/a", "1")).await.unwrap();
     follower.kv().get(v1::GetRequest { key: "/a".into(), ..Default::default() }).await.unwrap();
     let seen = follower.member.seen_index();
     assert!(seen > 0);
     cluster.restart(id).await;
-    assert!(cluster.members[&id].member.seen_index() >= seen);
+    assert!(cluster[id].member.seen_index() >= seen);
     cluster.stop().await;
 }

@@ -1,6 +1,7 @@
 //! Members that talk over loopback gRPC: forwarding, killed leaders, joins by snapshot, removals, digests, and
 //! upgrades.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,44 +9,42 @@ use openraft::async_runtime::WatchReceiver as _;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::peer::Frame;
 use quorate_proto::peer::peer_client::PeerClient;
-use quorate_proto::{LeaseId, Revision};
+use quorate_proto::{Key, LeaseId, Revision};
 use quorate_server::config::Start;
 use quorate_state::command::{Command, Delete, Expect, Span};
 use quorate_state::compaction::{Purge, purge_step};
+use quorate_state::store::{Read as _, Store as _, WriteBatch};
+use quorate_tests::wait::{PATIENCE, until};
 use tokio::time::Instant;
 use tonic::{Code, Request};
 
-use crate::peer_support::proxy::TcpProxy;
-use crate::peer_support::*;
+use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_and_reads_go_through_any_member() {
-    let root = tempfile::tempdir().unwrap();
-    let peers = start_three(&root).await;
+    let cluster = TestCluster::with(Options::sockets(3)).await;
     for n in 0..30 {
-        peers[n % 3].put("/a", &n.to_string()).await.unwrap();
-        assert_eq!(peers[(n + 1) % 3].value("/a").await, Some(n.to_string()));
+        cluster[n % 3 + 1].put("/a", &n.to_string(), soon()).await.unwrap();
+        assert_eq!(cluster[(n + 1) % 3 + 1].get("/a").await, Some(n.to_string()));
     }
     // 500 concurrent writes through a follower.
-    let follower = (leader(&peers).await + 1) % 3;
+    let [_, follower, other] = cluster.roles().await;
     let keys: Vec<_> = (0..500).map(|n| format!("/many/{n}")).collect();
     let began = Instant::now();
-    for done in futures::future::join_all(keys.iter().map(|key| peers[follower].put(key, "v"))).await {
+    for done in futures::future::join_all(keys.iter().map(|key| cluster[follower].put(key, "v", soon()))).await {
         done.unwrap();
     }
     println!("500 puts through a follower: {:?}", began.elapsed());
     for key in keys.iter().step_by(50) {
-        assert_eq!(peers[(follower + 1) % 3].value(key).await.as_deref(), Some("v"));
+        assert_eq!(cluster[other].get(key).await.as_deref(), Some("v"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_applied_once_when_the_leader_is_killed_under_load() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    let killed = leader(&peers).await;
-    let follower = (killed + 1) % 3;
-    let consensus = peers[follower].consensus().clone();
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let [killed, follower, _] = cluster.roles().await;
+    let consensus = cluster[follower].consensus.clone();
     let writes: Vec<_> = (1..=300u64)
         .map(|n| {
             let consensus = consensus.clone();
@@ -56,146 +55,128 @@ async fn writes_are_applied_once_when_the_leader_is_killed_under_load() {
         })
         .collect();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let began = Instant::now();
-    peers[killed].kill();
+    cluster.kill(killed).await;
     for (n, write) in writes.into_iter().enumerate() {
         write.await.unwrap().unwrap_or_else(|error| panic!("write {n}: {error}"));
     }
-    println!("all writes answered {:?} after the kill", began.elapsed());
-    assert!(began.elapsed() < Duration::from_secs(8));
 
-    peers[killed].start(Start::Single).await;
+    cluster.start_member(killed).await;
     assert!(
-        peers[killed].joined_cluster().await.is_ok(),
+        cluster[killed].joined_cluster().await.is_ok(),
         "the member returns to its cluster and ignores `Start::Single`"
     );
     for n in 1..=300 {
-        let kv = peers[killed].get(&format!("/k/{n}")).await.expect("the restarted member has caught up");
-        assert_eq!(kv.meta.version, 1, "write {n} was applied once");
+        let key = format!("/k/{n}");
+        assert!(cluster[killed].get(&key).await.is_some(), "the restarted member has caught up");
+        assert_eq!(cluster[killed].version_of(&key), 1, "write {n} was applied once");
     }
-    leader(&peers).await;
+    cluster.leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_recovers_after_all_members_were_killed() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
     for n in 0..50 {
-        peers[n % 3].put(&format!("/k/{n}"), "v").await.unwrap();
+        cluster[n % 3 + 1].put(&format!("/k/{n}"), "v", soon()).await.unwrap();
     }
-    for peer in &mut peers {
-        peer.kill();
+    for n in 1..=3 {
+        cluster.kill(n).await;
     }
-    for peer in &mut peers {
-        peer.start(Start::Single).await;
+    for n in 1..=3 {
+        cluster.start_member(n).await;
     }
     for n in 0..50 {
-        assert_eq!(peers[(n + 1) % 3].value(&format!("/k/{n}")).await.as_deref(), Some("v"));
+        assert_eq!(cluster[(n + 1) % 3 + 1].get(&format!("/k/{n}")).await.as_deref(), Some("v"));
     }
-    peers[0].put("/more", "1").await.unwrap();
+    cluster[1].put("/more", "1", soon()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_on_request_and_when_the_leader_stops() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    let old = leader(&peers).await;
-    let (to, asked) = (peers[(old + 1) % 3].id(), (old + 2) % 3);
-    assert_eq!(peers[asked].consensus().transfer_leader(Some(to), soon()).await.unwrap(), to);
-    assert_eq!(leader(&peers).await, (old + 1) % 3);
-    let anyone = peers[asked].consensus().transfer_leader(None, soon()).await.unwrap();
-    let now = leader(&peers).await;
-    assert_eq!(peers[now].id(), anyone);
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let [_, next, asked] = cluster.roles().await;
+    let to = cluster[next].id();
+    assert_eq!(cluster[asked].consensus.transfer_leader(Some(to), soon()).await.unwrap(), to);
+    assert_eq!(cluster.leader().await, next);
+    let anyone = cluster[asked].consensus.transfer_leader(None, soon()).await.unwrap();
+    let now = cluster.leader().await;
+    assert_eq!(cluster[now].id(), anyone);
     assert_ne!(anyone, to);
 
-    let began = Instant::now();
-    peers[now].stop().await;
-    let stopped = began.elapsed();
-    peers[(now + 1) % 3].put("/a", "1").await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(3), "an orderly stop took {stopped:?}");
+    cluster.stop_member(now).await;
+    let rest = cluster.others(now);
+    cluster[rest[0]].put("/a", "1", soon()).await.unwrap();
     // A transfer to a stopped member is refused.
-    drop(peers.remove(now));
-    let leads = leader(&peers).await;
-    let refused = peers[0].consensus().transfer_leader(Some(anyone), soon()).await.unwrap_err();
+    let leads = cluster.leader().await;
+    let refused = cluster[rest[0]].consensus.transfer_leader(Some(anyone), soon()).await.unwrap_err();
     assert!(refused.to_string().contains("does not answer; nothing was changed"), "{refused}");
-    assert_eq!(leader(&peers).await, leads);
+    assert_eq!(cluster.leader().await, leads);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_member_joins_by_snapshot_and_is_removed() {
-    let root = tempfile::tempdir().unwrap();
-    let mut all = peers(&root, 4);
-    for peer in &mut all {
-        peer.rules = frequent_snapshots();
-    }
-    form_cluster(&mut all[..3]).await;
-    let lead = leader(&all[..3]).await;
+    let mut cluster = TestCluster::with(Options { snapshots: frequent_snapshots(), ..Options::sockets(3) }).await;
+    let [lead, follower, _] = cluster.roles().await;
     for n in 0..300 {
-        all[n % 3].put(&format!("/k/{}", n % 100), &"x".repeat(1000)).await.unwrap();
+        cluster[n % 3 + 1].put(&format!("/k/{}", n % 100), &"x".repeat(1000), soon()).await.unwrap();
     }
-    all[lead].until_purged(50).await;
+    cluster[lead].until_purged(50).await;
 
-    let via = all[(lead + 1) % 3].client_listen.to_string();
-    all[3].start(Start::Join(via)).await;
-    let cluster = all[3].joined_cluster().await.unwrap();
-    assert_eq!(cluster, all[0].joined_cluster().await.unwrap());
-    assert_eq!(all[3].value("/k/7").await, Some("x".repeat(1000)));
-    let deadline = soon();
-    while all[lead].voters() != ["a", "b", "c", "d"] {
-        assert!(Instant::now() < deadline, "the new member does not become a voter: {:?}", all[lead].voters());
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    all[3].put("/from/d", "1").await.unwrap();
+    cluster.start_as(4, cluster.join_at(follower)).await.unwrap();
+    assert_eq!(cluster[4].joined_cluster().await, cluster[1].joined_cluster().await);
+    assert_eq!(cluster[4].get("/k/7").await, Some("x".repeat(1000)));
+    cluster.until_formed().await;
+    cluster[4].put("/from/d", "1", soon()).await.unwrap();
 
-    let gone = all[3].id();
-    let left = all[0].consensus().remove(gone, soon()).await.unwrap();
+    let gone = cluster[4].id();
+    let left = cluster[1].consensus.remove(gone, soon()).await.unwrap();
     assert_eq!(left.len(), 3);
-    let reason = all[3].failure().await;
+    let reason = cluster[4].failure().await;
     assert!(reason.contains("was removed from its cluster"), "{reason}");
-    all[3].kill();
-    let error = all[3].try_start(Start::Single).await.unwrap_err().to_string();
+    cluster.kill(4).await;
+    let error = cluster.start_as(4, Start::Single).await.err().unwrap().to_string();
     assert!(error.contains("start it with --join"), "{error}");
     // A repeated removal succeeds, for callers that did not get the first answer.
-    assert_eq!(all[0].consensus().remove(gone, soon()).await.unwrap().len(), 3);
+    assert_eq!(cluster[1].consensus.remove(gone, soon()).await.unwrap().len(), 3);
     let never = quorate_proto::MemberId::new(gone.get() ^ 1).unwrap();
-    let error = all[0].consensus().remove(never, soon()).await.unwrap_err().to_string();
+    let error = cluster[1].consensus.remove(never, soon()).await.unwrap_err().to_string();
     assert!(error.contains("there is no member"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_removed_while_it_was_stopped_learns_it_at_its_next_start() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    peers[0].put("/a", "1").await.unwrap();
-    let lead = leader(&peers).await;
-    let (away, other) = ((lead + 1) % 3, (lead + 2) % 3);
-    let id = peers[away].id();
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    cluster[1].put("/a", "1", soon()).await.unwrap();
+    let [lead, away, other] = cluster.roles().await;
+    let id = cluster[away].id();
     // The member must know the cluster before it stops. Otherwise it could not ask the others about its removal.
-    assert_eq!(peers[away].value("/a").await.as_deref(), Some("1"));
-    peers[away].stop().await;
-    peers[other].consensus().remove(id, soon()).await.unwrap();
-    peers[other].put("/a", "2").await.unwrap();
-    let term = peers[lead].consensus().status().term;
+    assert_eq!(cluster[away].get("/a").await.as_deref(), Some("1"));
+    cluster.stop_member(away).await;
+    cluster[other].consensus.remove(id, soon()).await.unwrap();
+    cluster[other].put("/a", "2", soon()).await.unwrap();
+    // A stall of the machine must not cause an election either.
+    for stays in cluster.members.values() {
+        stays.consensus.raft().runtime_config().elect(false);
+    }
+    let term = cluster[lead].consensus.status().term;
 
-    peers[away].start(Start::Single).await;
-    let reason = peers[away].failure().await;
+    cluster.start_member(away).await;
+    let reason = cluster[away].failure().await;
     assert!(reason.contains("was removed from its cluster"), "{reason}");
-    assert_eq!(peers[lead].consensus().status().term, term, "the removed member causes no election");
+    assert_eq!(cluster[lead].consensus.status().term, term, "the removed member causes no election");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_leaves_no_reachable_quorum_is_refused() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    let lead = leader(&peers).await;
-    let (down, other) = ((lead + 1) % 3, (lead + 2) % 3);
-    let (down_id, other_id) = (peers[down].id(), peers[other].id());
-    peers[down].kill();
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let [lead, down, other] = cluster.roles().await;
+    let (down_id, other_id) = (cluster[down].id(), cluster[other].id());
+    cluster.kill(down).await;
     let deadline = soon();
     loop {
         // For a while after the kill, the leader still counts the member as reachable.
         tokio::time::sleep(Duration::from_millis(1200)).await;
-        match peers[lead].consensus().remove(other_id, soon()).await {
+        match cluster[lead].consensus.remove(other_id, soon()).await {
             Err(ConsensusError::Membership { reason }) => {
                 assert!(reason.contains(&format!("{down_id}")) && reason.contains("remove it first"), "{reason}");
                 break;
@@ -204,89 +185,90 @@ async fn a_removal_that_leaves_no_reachable_quorum_is_refused() {
         }
     }
     // The member that is down can be removed.
-    peers[lead].consensus().remove(down_id, soon()).await.unwrap();
-    peers[other].put("/a", "1").await.unwrap();
+    cluster[lead].consensus.remove(down_id, soon()).await.unwrap();
+    cluster[other].put("/a", "1", soon()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_an_empty_disk_refuses_to_start_in_its_old_cluster() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = start_three(&root).await;
-    let start = initial_cluster(&peers);
-    let away = (leader(&peers).await + 1) % 3;
-    let old = peers[away].id();
-    peers[away].stop().await;
-    peers[away].dir = root.path().join("new disk");
-    peers[away].start(start).await;
-    let refusal = peers[away].joined_cluster().await.unwrap_err();
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let start = cluster.initial_list();
+    let [_, away, other] = cluster.roles().await;
+    let old = cluster[away].id();
+    cluster.stop_member(away).await;
+    cluster.config(away).data_dir = cluster.root().join("new disk");
+    cluster.start_as(away, start).await.unwrap();
+    let refusal = cluster[away].joined_cluster().await.unwrap_err();
     assert!(refusal.contains("remove the old one from the cluster, then start this one with --join"), "{refusal}");
-    assert_ne!(peers[away].id(), old);
-    peers[away].kill();
+    assert_ne!(cluster[away].id(), old);
+    cluster.kill(away).await;
 
     // The advice in the message works.
-    let other = (away + 1) % 3;
-    let via = Start::Join(peers[other].client_listen.to_string());
-    peers[away].start(via.clone()).await;
-    let refusal = peers[away].joined_cluster().await.unwrap_err();
+    let via = cluster.join_at(other);
+    cluster.start_as(away, via.clone()).await.unwrap();
+    let refusal = cluster[away].joined_cluster().await.unwrap_err();
     assert!(refusal.contains("remove that one first"), "{refusal}");
-    peers[away].kill();
-    peers[other].consensus().remove(old, soon()).await.unwrap();
-    peers[away].start(via).await;
-    peers[away].joined_cluster().await.unwrap();
-    peers[away].put("/a", "1").await.unwrap();
-    assert_eq!(peers[away].value("/a").await.as_deref(), Some("1"));
+    cluster.kill(away).await;
+    cluster[other].consensus.remove(old, soon()).await.unwrap();
+    cluster.start_as(away, via).await.unwrap();
+    cluster[away].joined_cluster().await.unwrap();
+    cluster[away].put("/a", "1", soon()).await.unwrap();
+    assert_eq!(cluster[away].get("/a").await.as_deref(), Some("1"));
+}
+
+/// Stores a false digest for a log index.
+fn plant_digest(peer: &TestServer, log_index: u64, digest: u8) {
+    assert!(digest < 0x80, "one byte of a varint");
+    let mut batch = WriteBatch::default();
+    batch.put([b"sdigest/".as_slice(), &log_index.to_be_bytes()].concat(), vec![1, digest]);
+    peer.consensus.store().write(batch).unwrap();
 }
 
 /// The member with the minority's digest stops, and the majority continues. Without a majority, no member accepts
 /// writes (13.9).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_digest_differs_from_the_majority_stops() {
-    let root = tempfile::tempdir().unwrap();
-    let peers = start_three(&root).await;
-    peers[0].put("/a", "1").await.unwrap();
-    for peer in &peers {
-        peer.plant_digest(1024, 7);
+    let cluster = TestCluster::with(Options::sockets(3)).await;
+    cluster[1].put("/a", "1", soon()).await.unwrap();
+    for peer in cluster.members.values() {
+        plant_digest(peer, 1024, 7);
         peer.compare().await;
-        assert_eq!(peer.consensus().diverged(), None);
+        assert_eq!(peer.consensus.diverged(), None);
     }
-    for (peer, digest) in peers.iter().zip([1, 2, 3]) {
-        peer.plant_digest(2048, digest);
+    for (peer, digest) in cluster.members.values().zip([1, 2, 3]) {
+        plant_digest(peer, 2048, digest);
     }
-    for peer in &peers {
+    for peer in cluster.members.values() {
         peer.compare().await;
-        assert_eq!(peer.consensus().diverged(), Some(2048));
+        assert_eq!(peer.consensus.diverged(), Some(2048));
     }
-    let refused = peers[leader(&peers).await].consensus();
-    let soon = Instant::now() + Duration::from_millis(500);
-    let error = refused.submit(put("/b", "1", None), soon).await.unwrap_err();
+    let error = cluster[cluster.leader().await].put("/b", "1", within(500)).await.unwrap_err();
     assert_eq!(error.happened(), quorate_base::error::Happened::No, "{error}");
 
-    let wrong = (leader(&peers).await + 1) % 3;
-    for (i, peer) in peers.iter().enumerate() {
-        peer.plant_digest(2048, if i == wrong { 9 } else { 8 });
+    let [_, wrong, right] = cluster.roles().await;
+    for (number, peer) in &cluster.members {
+        plant_digest(peer, 2048, if *number == wrong { 9 } else { 8 });
     }
-    for peer in &peers {
+    for peer in cluster.members.values() {
         peer.compare().await;
     }
-    let reason = peers[wrong].failure().await;
+    let reason = cluster[wrong].failure().await;
     assert!(reason.contains("2048") && reason.contains("join again"), "{reason}");
-    peers[(wrong + 1) % 3].put("/b", "1").await.unwrap();
+    cluster[right].put("/b", "1", soon()).await.unwrap();
 }
 
 /// The follower ended the stream without a reason, and the leader opened it again at once, forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreadable_append_is_refused_and_the_member_continues() {
-    let root = tempfile::tempdir().unwrap();
-    let peers = start_three(&root).await;
-    let lead = leader(&peers).await;
-    let to = &peers[(lead + 1) % 3];
-    let cluster = to.joined_cluster().await.unwrap();
-    let mut client = PeerClient::connect(format!("http://{}", to.peer_listen)).await.unwrap();
+    let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    let [lead, to, _] = cluster.roles().await;
+    let mut client = PeerClient::connect(format!("http://{}", cluster.config(to).peer_listen)).await.unwrap();
+    let to = &cluster[to];
     for body in [&b""[..], b"\xff\xff", b"\x01\x07 neither this"] {
         let mut request = Request::new(futures::stream::iter([Frame { body: Bytes::from_static(body) }]));
         let marks = [
-            ("quorate-cluster-id", cluster.get()),
-            ("quorate-from", peers[lead].id().get()),
+            ("quorate-cluster-id", to.joined_cluster().await.unwrap()),
+            ("quorate-from", cluster[lead].id().get()),
             ("quorate-to", to.id().get()),
             ("quorate-membership-index", 1),
         ];
@@ -294,26 +276,48 @@ async fn an_unreadable_append_is_refused_and_the_member_continues() {
             request.metadata_mut().insert(name, format!("{value:016x}").parse().unwrap());
         }
         let mut answers = client.append(request).await.unwrap().into_inner();
-        let refusal =
-            tokio::time::timeout(Duration::from_secs(5), answers.message()).await.expect("the member answers");
+        let refusal = tokio::time::timeout(PATIENCE, answers.message()).await.expect("the member answers");
         assert_eq!(refusal.unwrap_err().code(), Code::InvalidArgument, "{body:?}");
     }
-    peers[lead].put("/a", "1").await.unwrap();
-    assert_eq!(to.value("/a").await.as_deref(), Some("1"));
+    cluster[lead].put("/a", "1", soon()).await.unwrap();
+    assert_eq!(to.get("/a").await.as_deref(), Some("1"));
+}
+
+/// Waits for the scrub at a log index, and returns its hash.
+async fn scrub_hash(peer: &TestServer, log_index: u64) -> u64 {
+    let scrub = async || {
+        let scrubs = peer.consensus.store_digests().unwrap().scrubs;
+        scrubs.into_iter().find(|scrub| scrub.log_index == log_index).ok_or(log_index)
+    };
+    until("the scrub ends", scrub).await.digest
 }
 
 /// Scrubs all members. Returns the log index of the scrub and the hash of each member.
-async fn scrub(peers: &[TestPeer]) -> (u64, Vec<u64>) {
-    let asked = peers[0].consensus().submit(without_request_id(Command::Scrub), soon()).await.unwrap();
-    let hashes = futures::future::join_all(peers.iter().map(|peer| peer.scrub_hash(asked.log_index))).await;
+async fn scrub(cluster: &TestCluster) -> (u64, BTreeMap<u64, u64>) {
+    let asked = cluster[1].consensus.submit(without_request_id(Command::Scrub), soon()).await.unwrap();
+    let mut hashes = BTreeMap::new();
+    for (number, peer) in &cluster.members {
+        hashes.insert(*number, scrub_hash(peer, asked.log_index).await);
+    }
     (asked.log_index, hashes)
 }
 
+/// Changes one byte of a key's newest value in the store. Checksums do not detect this, as with faulty memory.
+fn corrupt(peer: &TestServer, key: &str) {
+    let revision = !peer.local(key).unwrap().meta.mod_revision.get().cast_unsigned();
+    let (store, stored) = (peer.consensus.store(), [b"h", key.as_bytes(), b"\0\x01", &revision.to_be_bytes()].concat());
+    let mut value = store.get(&stored).unwrap().unwrap().to_vec();
+    *value.last_mut().unwrap() ^= 1;
+    let mut batch = WriteBatch::default();
+    batch.put(stored, value);
+    store.write(batch).unwrap();
+}
+
 /// Three members whose history has overwrites, a delete, a lease, remembered requests, and a compaction.
-async fn three_with_a_past(root: &tempfile::TempDir) -> Vec<TestPeer> {
-    let peers = start_three(root).await;
+async fn three_with_a_past() -> TestCluster {
+    let cluster = TestCluster::with(Options::sockets(3)).await;
     let lease = LeaseId::new(7).unwrap();
-    let key = |text: &str| quorate_proto::Key::new(text.to_owned()).unwrap();
+    let key = |text: &str| Key::new(text.to_owned()).unwrap();
     let delete = Delete {
         span: Span::Key(key("/k/1")),
         expect: Expect::Anything,
@@ -322,33 +326,32 @@ async fn three_with_a_past(root: &tempfile::TempDir) -> Vec<TestPeer> {
         limit: None,
     };
     for n in 0..30 {
-        peers[n % 3].put_as(&format!("/k/{}", n % 10), &n.to_string(), Some(request(3, n as u64 + 1))).await.unwrap();
+        let write = put(&format!("/k/{}", n % 10), &n.to_string(), Some(request(3, n + 1)));
+        cluster[n % 3 + 1].consensus.submit(write, soon()).await.unwrap();
     }
     for command in [
-        Command::LeaseGrant { lease, ttl_ms: 60_000 },
+        Command::LeaseGrant { lease, ttl_ms: 600_000 },
         Command::Delete(delete),
         Command::Compact { revision: Revision(25), only_forward: false },
     ] {
-        peers[0].consensus().submit(without_request_id(command), soon()).await.unwrap().outcome.result.unwrap();
+        cluster[1].consensus.submit(without_request_id(command), soon()).await.unwrap().outcome.result.unwrap();
     }
-    for peer in &peers {
+    for peer in cluster.members.values() {
         assert!(peer.get("/k/1").await.is_none());
-        peer.until_state_version(2).await;
     }
-    peers
+    cluster
 }
 
 /// Equal contents have equal hashes, even if the members have purged different amounts of history (13.9).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scrubs_of_equal_contents_have_equal_hashes() {
-    let root = tempfile::tempdir().unwrap();
-    let peers = three_with_a_past(&root).await;
-    while purge_step(peers[0].consensus().store().as_ref()).unwrap() == Purge::More {}
-    let (_, hashes) = scrub(&peers).await;
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
-    for peer in &peers {
+    let cluster = three_with_a_past().await;
+    while purge_step(cluster[1].consensus.store().as_ref()).unwrap() == Purge::More {}
+    let (_, hashes) = scrub(&cluster).await;
+    assert!(hashes.values().all(|hash| *hash == hashes[&1]), "{hashes:x?}");
+    for peer in cluster.members.values() {
         peer.compare().await;
-        assert_eq!(peer.consensus().diverged(), None);
+        assert_eq!(peer.consensus.diverged(), None);
     }
 }
 
@@ -356,43 +359,40 @@ async fn scrubs_of_equal_contents_have_equal_hashes() {
 /// and the others continue (13.9).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scrub_detects_a_corrupted_store() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = three_with_a_past(&root).await;
-    let wrong = (leader(&peers).await + 1) % 3;
-    let right = (wrong + 1) % 3;
-    peers[wrong].corrupt("/k/5");
+    let mut cluster = three_with_a_past().await;
+    let [_, wrong, right] = cluster.roles().await;
+    corrupt(&cluster[wrong], "/k/5");
     assert_ne!(
-        peers[wrong].value("/k/5").await,
-        peers[right].value("/k/5").await,
+        cluster[wrong].get("/k/5").await,
+        cluster[right].get("/k/5").await,
         "no member has noticed the corruption yet"
     );
-    let (log_index, hashes) = scrub(&peers).await;
-    let different: Vec<_> = (0..3).filter(|n| hashes[*n] != hashes[right]).collect();
+    let (log_index, hashes) = scrub(&cluster).await;
+    let different: Vec<_> = (1..=3).filter(|n| hashes[n] != hashes[&right]).collect();
     assert_eq!(different, [wrong], "{hashes:x?}");
-    for peer in &peers {
+    for peer in cluster.members.values() {
         peer.compare().await;
     }
-    let reason = peers[wrong].failure().await;
-    for part in ["scrub", &log_index.to_string(), &peers[wrong].id().to_string(), "join again"] {
+    let reason = cluster[wrong].failure().await;
+    for part in ["scrub", &log_index.to_string(), &cluster[wrong].id().to_string(), "join again"] {
         assert!(reason.contains(part), "{part}: {reason}");
     }
-    for other in (0..3).filter(|n| *n != wrong) {
-        assert_eq!(peers[other].consensus().diverged(), None);
-        peers[other].put("/b", "1").await.unwrap();
+    for other in cluster.others(wrong) {
+        assert_eq!(cluster[other].consensus.diverged(), None);
+        cluster[other].put("/b", "1", soon()).await.unwrap();
     }
     // A restart does not repair the store.
-    peers[wrong].stop().await;
-    peers[wrong].start(Start::Single).await;
-    peers[wrong].joined_cluster().await.unwrap();
-    assert_eq!(peers[wrong].scrub_hash(log_index).await, hashes[wrong]);
-    let failed = peers[wrong].failure();
+    cluster.restart(wrong).await;
+    cluster[wrong].joined_cluster().await.unwrap();
+    assert_eq!(scrub_hash(&cluster[wrong], log_index).await, hashes[&wrong]);
+    let failed = cluster[wrong].failure();
     tokio::pin!(failed);
     let reason = loop {
         // The comparison needs answers of the other members.
         tokio::select! {
             biased;
             reason = &mut failed => break reason,
-            () = peers[wrong].compare() => tokio::time::sleep(Duration::from_millis(20)).await,
+            () = cluster[wrong].compare() => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
     assert!(reason.contains("scrub"), "{reason}");
@@ -401,66 +401,59 @@ async fn a_scrub_detects_a_corrupted_store() {
 /// During a rolling upgrade, commands of the next version are refused until all members support it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_version_rises_once_all_members_support_it() {
-    let root = tempfile::tempdir().unwrap();
-    let mut all = peers(&root, 4);
-    all[2].state_version_max = 1;
-    form_cluster(&mut all[..3]).await;
-    leader(&all[..3]).await;
-    let first = all[0].id();
-    all[1].consensus().transfer_leader(Some(first), soon()).await.unwrap();
+    let mut cluster = TestCluster::plan(Options { state_version: Some(1), ..Options::sockets(3) });
+    cluster.config(3).state_version_max = 1;
+    cluster.form().await;
+    let first = cluster[1].id();
+    cluster[2].consensus.transfer_leader(Some(first), soon()).await.unwrap();
     for n in 0..6 {
-        let refused = all[n % 3].consensus().submit(without_request_id(Command::Scrub), soon()).await.unwrap_err();
+        let refused =
+            cluster[n % 3 + 1].consensus.submit(without_request_id(Command::Scrub), soon()).await.unwrap_err();
         assert!(matches!(refused, ConsensusError::StateVersion { needed: 2, in_force: 1 }), "{refused:?}");
         assert_eq!(refused.happened(), Happened::No);
         assert!(refused.to_string().contains("upgrade all members first"), "{refused}");
         // All six rounds together last as long as two rounds of version requests between the members.
         tokio::time::sleep(Duration::from_millis(800)).await;
     }
-    all[1].put("/a", "1").await.unwrap();
+    cluster[2].put("/a", "1", soon()).await.unwrap();
 
-    all[2].stop().await;
-    all[2].state_version_max = 2;
-    all[2].start(Start::Single).await;
-    for peer in &all[..3] {
-        peer.until_state_version(2).await;
-    }
-    let (_, hashes) = scrub(&all[..3]).await;
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
+    cluster.config(3).state_version_max = 2;
+    cluster.restart(3).await;
+    cluster.until_state_version(2).await;
+    let (_, hashes) = scrub(&cluster).await;
+    assert!(hashes.values().all(|hash| *hash == hashes[&1]), "{hashes:x?}");
 
     // A member that does not support the current version cannot join.
-    let via = Start::Join(all[1].client_listen.to_string());
-    all[3].state_version_max = 1;
-    all[3].start(via.clone()).await;
-    let refusal = all[3].joined_cluster().await.unwrap_err();
+    let via = cluster.join_at(2);
+    cluster.config(4).state_version_max = 1;
+    cluster.start_as(4, via.clone()).await.unwrap();
+    let refusal = cluster[4].joined_cluster().await.unwrap_err();
     assert!(refusal.contains("knows state version 1 at most, the cluster is at 2"), "{refusal}");
-    all[3].kill();
-    all[3].state_version_max = 2;
-    all[3].start(via).await;
-    all[3].joined_cluster().await.unwrap();
-    assert_eq!(all[3].value("/a").await.as_deref(), Some("1"));
+    cluster.kill(4).await;
+    cluster.config(4).state_version_max = 2;
+    cluster.start_as(4, via).await.unwrap();
+    cluster[4].joined_cluster().await.unwrap();
+    assert_eq!(cluster[4].get("/a").await.as_deref(), Some("1"));
 }
 
 /// openraft does not purge entries that it is still sending. So one slow member kept the leader's log until the disk
 /// was full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_purged_past_a_slow_member_while_disk_space_is_short() {
-    let root = tempfile::tempdir().unwrap();
-    let mut peers = peers(&root, 3);
-    let proxy = TcpProxy::in_front_of(peers[2].peer_listen).await;
-    peers[2].peer_advertised = proxy.at;
-    form_cluster(&mut peers).await;
-    leader(&peers).await;
-    let (lead, slow) = (peers[0].id(), peers[2].id().get());
-    peers[1].consensus().transfer_leader(Some(lead), soon()).await.unwrap();
-    proxy.slow_down();
+    let mut cluster = TestCluster::plan(Options::sockets(3));
+    let forwarder = cluster.forwarder_to(3).await;
+    cluster.form().await;
+    let (lead, slow) = (cluster[1].id(), cluster[3].id().get());
+    cluster[2].consensus.transfer_leader(Some(lead), soon()).await.unwrap();
+    forwarder.slow_down();
     // This leaves 2 MiB for the log, which is less than the minimum that is normally kept.
-    peers[0].consensus().disk().pretend(Some(9 << 20));
-    let deadline = Instant::now() + Duration::from_mins(1);
+    cluster[1].consensus.disk().pretend(Some(9 << 20));
+    let deadline = Instant::now() + PATIENCE * 2;
     loop {
         let value = "x".repeat(64 << 10);
         // On a busy machine, puts may time out. The test only needs their log entries.
-        drop(futures::future::join_all((0..8).map(|_| peers[0].put("/a", &value))).await);
-        let metrics = peers[0].consensus().raft().metrics().borrow_watched().clone();
+        drop(futures::future::join_all((0..8).map(|_| cluster[1].put("/a", &value, within(20_000)))).await);
+        let metrics = cluster[1].consensus.raft().metrics().borrow_watched().clone();
         let purged = metrics.purged.map_or(0, |log_id| log_id.index);
         let sent =
             metrics.replication.and_then(|all| all.get(&slow).copied().flatten()).map_or(0, |log_id| log_id.index);

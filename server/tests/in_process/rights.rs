@@ -39,8 +39,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::authentication::{run, secure};
 use crate::discovery_support::{instance, registration_of};
-use crate::support::soon;
-use crate::harness::TestServer;
+use crate::harness::{TestServer, soon};
 
 /// May read and write the keys below `/app`, and the service `web`.
 const ALICE: &str = "alice";

@@ -3,18 +3,16 @@
 use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
-use quorate_member::{Call, NodeChange, NodeNotice, NodeWatchEnd, Position, RunResult, Weight, write_in_order};
+use quorate_member::{Call, Needs, NodeChange, NodeNotice, NodeWatchEnd, Position, RunResult, Weight, write_in_order};
 use quorate_proto::{Key, LeaseId, Path};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Command, Principal, Span};
 use quorate_state::nodes::{Claim, Create, LeaseClaim, LeaseSecret, NodeKind, Nodes, Step, StepFailure};
 use quorate_state::outcome::{AccessError, Rejection};
-use quorate_state::versions::STATE_VERSION;
 use quorate_tests::wait::until;
 
-use crate::authentication::{change, run, secure};
-use crate::harness::TestServer;
-use crate::harness::cluster::TestCluster;
+use crate::authentication::{change, secure};
+use crate::harness::{TestCluster, TestServer};
 
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -75,17 +73,12 @@ async fn until_version(server: &TestServer, key: &str, wanted: i64) {
     until(&format!("{key} has the version {wanted}"), look).await;
 }
 
-async fn with_nodes(server: &TestServer) -> Call {
-    run(server, Command::SetStateVersion(STATE_VERSION)).await;
-    server.call_as(Principal::Nobody)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn runs_keep_their_order_through_lost_answers_and_a_killed_leader() {
     let mut cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
-    let call = with_nodes(&cluster.members[&follower]).await;
+    let call = cluster[follower].call_as(Principal::Nobody);
     assert_eq!(words(&write(&call, vec![create("/a")]).await), ["ok"]);
     let results = write(&call, chain("/a", 0..600)).await;
     assert_eq!(words(&results), ["ok"; 600]);
@@ -94,12 +87,12 @@ async fn runs_keep_their_order_through_lost_answers_and_a_killed_leader() {
     // The leader applies the first part, but its answers are lost. The second part waits for the next leader.
     cluster.net.cut(leader, follower);
     let writing = tokio::spawn(async move { write(&call, chain("/a", 600..1200)).await });
-    until_version(&cluster.members[&leader], "/a", 601 + 512).await;
-    cluster.stop_member(leader).await;
+    until_version(&cluster[leader], "/a", 601 + 512).await;
+    cluster.kill(leader).await;
     let results = writing.await.unwrap();
     assert_eq!(words(&results), ["ok"; 600]);
     assert!(results[0].result.as_ref().unwrap().replayed);
-    let server = &cluster.members[&follower];
+    let server = &cluster[follower];
     server.call_as(Principal::Nobody).node_watches().published(results[599].at.log_index).await.unwrap();
     assert_eq!(server.version_of("/a"), 1201);
     cluster.stop().await;
@@ -111,7 +104,7 @@ async fn a_run_with_an_unknown_outcome_is_not_split_for_disk_space() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
-    let call = with_nodes(&cluster.members[&follower]).await;
+    let call = cluster[follower].call_as(Principal::Nobody);
     write(&call, vec![create("/old")]).await;
     cluster.members.values().for_each(|server| server.consensus.disk().pretend(Some(0)));
     cluster.net.cut(leader, follower);
@@ -121,7 +114,7 @@ async fn a_run_with_an_unknown_outcome_is_not_split_for_disk_space() {
     let words = words(&results);
     // On a slow machine, the follower may have forgotten its leader before the first attempt.
     assert!(words[..512] == ["unknown"; 512] || words[..512] == ["not applied"; 512], "{words:?}");
-    assert_eq!((words[512], cluster.members[&leader].version_of("/old")), ("not applied", 1));
+    assert_eq!((words[512], cluster[leader].version_of("/old")), ("not applied", 1));
     cluster.net.heal();
     cluster.stop().await;
 }
@@ -129,7 +122,7 @@ async fn a_run_with_an_unknown_outcome_is_not_split_for_disk_space() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_write_does_not_stop_the_later_ones() {
     let server = TestServer::single().await;
-    let call = with_nodes(&server).await;
+    let call = server.call_as(Principal::Nobody);
     let data = Some(vec![0; server.member.limits().value_bytes_max + 1].into());
     let large = nodes(vec![Step::Create(Create::new(key("/large"), data))]);
     let results = write(&call, vec![create("/a"), create("/a"), large, create("/b")]).await;
@@ -152,9 +145,10 @@ async fn a_refused_write_does_not_stop_the_later_ones() {
     let results = write(&alice, vec![create("/a/1"), create("/c"), create("/a/2")]).await;
     assert_eq!(words(&results), ["ok", "denied", "ok"], "her roles have changed since the login");
 
-    let read = alice.read_nodes(vec!["/a/1".into(), "/".into()], Weight::Light, |_, _, verdicts| {
-        Ok(verdicts.iter().map(Result::is_ok).collect::<Vec<_>>())
-    });
+    let read =
+        alice.read_nodes(vec![Needs::Node("/a/1".into()), Needs::Node("/".into())], Weight::Light, |_, _, verdicts| {
+            Ok(verdicts.iter().map(Result::is_ok).collect::<Vec<_>>())
+        });
     assert_eq!(read.await.unwrap().0, [true, false]);
     let mut watches = alice.node_watches();
     watches.add(b"/a", true).unwrap();
@@ -168,7 +162,7 @@ async fn a_refused_write_does_not_stop_the_later_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_hears_of_its_nodes_and_of_the_next_holder() {
     let server = TestServer::single().await;
-    let call = with_nodes(&server).await;
+    let call = server.call_as(Principal::Nobody);
     let (lease, secret) = (LeaseId::new(7).unwrap(), LeaseSecret([7; 32]));
     let mut watches = call.node_watches();
     watches.follow(lease, Claim::FIRST_HOLDER);

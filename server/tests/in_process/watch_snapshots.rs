@@ -11,8 +11,7 @@ use quorate_proto::v1::watch_request::Request as Ask;
 use quorate_tests::web::Web;
 use tokio::time::timeout_at;
 
-use crate::support::soon;
-use crate::harness::{TestServer, WatchStream};
+use crate::harness::{TestServer, WatchStream, soon};
 
 async fn put(server: &TestServer, key: &str, value: impl Into<Bytes>) -> i64 {
     let request = v1::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };

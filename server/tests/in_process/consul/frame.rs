@@ -14,6 +14,7 @@ use tonic::transport::Endpoint;
 use tower::ServiceExt as _;
 
 use super::*;
+use crate::harness::test_config;
 
 /// Sends the bytes of a request, and returns all bytes until the door closes the connection.
 async fn exchange(agent: &TestAgent, request: &str) -> String {
@@ -27,7 +28,7 @@ async fn exchange(agent: &TestAgent, request: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_are_read_as_clients_write_them() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     assert!(agent.put("kv//a%2Fb//c+d%20%C3%A4?token=&dc=&ns=default&unknown=1", "1").await.is_true());
     assert_eq!(server.version_of("/a/b/c+d ä"), 1);
     let upgrade = "Connection: Upgrade, close\r\nUpgrade: h2c\r\nContent-Type: x/y\r\nTransfer-Encoding: chunked";
@@ -51,8 +52,8 @@ async fn requests_are_read_as_clients_write_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_refusal_has_its_cause_and_none_looks_empty() {
     let limits = Limits { value_bytes_max: 1 << 10, request_bytes_max: 1 << 20, ..Limits::default() };
-    let server = TestServer::single_with(limits).await;
-    let agent = TestAgent::at(&server).await;
+    let server = TestServer::single_with(Config { limits, ..test_config() }).await;
+    let agent = TestAgent::at(&server);
     for (verb, path, status, cause) in [
         ("GET", "kv/a?index=x", 400, "Invalid index"),
         ("GET", "kv/a?index=1&wait=5", 400, "Invalid wait time"),
@@ -98,7 +99,6 @@ async fn each_refusal_has_its_cause_and_none_looks_empty() {
 #[tokio::test(flavor = "multi_thread")]
 async fn web_pages_need_a_listed_origin_and_host() {
     let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
     let http = HttpAccess { origins: vec!["https://ops.example".into()], hosts: vec!["q.example".into()] };
     let agent = TestAgent::open(&server, ConsulSettings::default(), &Config { http, ..Config::default() });
     agent.with_header("origin", "https://other.example").put("kv/a", "1").await.is(403, "http-origins");
@@ -117,9 +117,8 @@ async fn web_pages_need_a_listed_origin_and_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_door_answers_500_until_its_state_version_is_in_force() {
-    let server = TestServer::single().await;
-    let agent = TestAgent::open(&server, ConsulSettings::default(), &Config::default());
-    run(&server, Command::SetStateVersion(quorate_state::versions::NODES)).await;
+    let server = TestServer::single_at(quorate_state::versions::NODES).await;
+    let agent = TestAgent::at(&server);
     let answers = tokio::join!(agent.put("kv/a", "1"), agent.get("catalog/services"), agent.get("status/leader"));
     for answer in <[HttpAnswer; 3]>::from(answers) {
         answer.is(500, "needs state version 6");
@@ -170,6 +169,6 @@ async fn use_access_control(server: &Server) {
         AccountChange::Enable,
     ] {
         let envelope = Envelope { request: None, principal: Principal::Cluster, command: Command::Accounts(change) };
-        server.consensus().submit(envelope, crate::support::soon()).await.unwrap().outcome.result.unwrap();
+        server.consensus().submit(envelope, crate::harness::soon()).await.unwrap().outcome.result.unwrap();
     }
 }

@@ -7,7 +7,7 @@ mod writes;
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use quorate_member::{Freshness, Weight, anyone};
+use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::Revision;
 use quorate_state::command::Principal;
 use quorate_state::outcome::{Change, ChangeKind};
@@ -129,7 +129,7 @@ fn broken_rule(before: &Seen, after: &Seen, is_related: bool) -> Option<&'static
 /// The revision of the store, and its changes after `since`.
 async fn changes(server: &TestServer, since: Option<Revision>) -> (Revision, Vec<Change>) {
     let call = server.call_as(Principal::Cluster);
-    let read = call.read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, move |view, _| {
+    let read = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, move |view| {
         let chunk =
             since.map(|since| view.changes(since.next(), usize::MAX, |_| true)).transpose()?.unwrap_or_default();
         Ok((view.revision(), chunk.revisions.into_iter().flat_map(|revision| revision.changes).collect()))
@@ -199,7 +199,7 @@ async fn a_changed_answer_has_a_higher_index_at_all_members() {
     let asked = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (first, count) = match (asked("QUORATE_SEED"), asked("QUORATE_SEEDS")) {
         (Some(seed), _) => (seed, 1),
-        (None, Some(count)) => (u64::from(rand::random::<u32>()), count),
+        (None, Some(count)) => (quorate_tests::chaos::rng::commit_seed(), count),
         (None, None) => (1, 2),
     };
     let mut coverage = Coverage::default();

@@ -7,13 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_member::access::api_tokens;
 use quorate_proto::{Key, LeaseId, Path, v1};
-use quorate_server::config::Limits;
+use quorate_server::config::{Config, Limits};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Delete, Owner, Put, Span};
 use serde_json::json;
 
 use super::*;
 use crate::authentication::{change, secure};
+use crate::harness::test_config;
 
 async fn native_put(server: &TestServer, key: impl Into<Bytes>, value: impl Into<Bytes>) {
     run(server, Command::Put(Put::new(Key::new(key).unwrap(), value.into(), Owner::None))).await;
@@ -61,7 +62,7 @@ async fn transact(agent: &TestAgent, operations: impl IntoIterator<Item = Value>
 #[tokio::test(flavor = "multi_thread")]
 async fn both_doors_have_one_tree() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     assert!(agent.put("kv/a/b", "1").await.is_true());
     let created = native_get(&server, "/a/b").await.unwrap();
     assert_eq!(created.value, "1");
@@ -104,7 +105,7 @@ async fn both_doors_have_one_tree() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_follows_its_condition_and_an_equal_one_changes_no_index() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let (first, second) = (session(&agent, "1m").await, session(&agent, "0s").await);
     let large = "x".repeat(20_000);
     for (query, value) in [("", "1"), ("", &*large), ("flags=3", "1"), (&*format!("acquire={first}"), "1"), ("", "2")] {
@@ -167,7 +168,7 @@ async fn a_write_follows_its_condition_and_an_equal_one_changes_no_index() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_have_odd_names_and_leave_out_the_instances() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     assert_eq!(agent.get("kv/?keys").await.json(), json!([]));
     for path in ["d/", "d/a//b", "d/../x", "d/sp%20ace+", "d/%C3%A4%2Fz", "dz", "services", "servicesx"] {
         assert!(agent.put(&format!("kv/{path}?flags=1"), path).await.is_true());
@@ -201,7 +202,7 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
 
     // A root has its own `services/`, and no name leaves it.
     let settings = ConsulSettings { kv_root: Some(Path::new("/consul").unwrap()), ..ConsulSettings::default() };
-    let rooted = TestAgent::with(&server, settings).await;
+    let rooted = TestAgent::with(&server, settings);
     assert!(rooted.put("kv/services/a", "").await.is_true() && rooted.put("kv/../dz", "").await.is_true());
     assert_eq!(native_keys(&server, "/consul").await, ["/consul/../dz", "/consul/services/a"]);
     assert_eq!(rooted.get("kv/?keys").await.json(), json!(["../dz", "services/a"]));
@@ -220,7 +221,7 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_waits_for_a_change_of_its_own_answer() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     for name in ["app/a", "app/dir/b", "other/a", "services/web/a"] {
         agent.put(&format!("kv/{name}"), "0").await.json();
     }
@@ -253,8 +254,8 @@ async fn a_query_waits_for_a_change_of_its_own_answer() {
 #[tokio::test(flavor = "multi_thread")]
 async fn names_values_and_answers_have_limits() {
     let limits = Limits { value_bytes_max: 1 << 20, ..Limits::default() };
-    let server = TestServer::single_with(limits).await;
-    let agent = TestAgent::at(&server).await;
+    let server = TestServer::single_with(Config { limits, ..test_config() }).await;
+    let agent = TestAgent::at(&server);
     let name = |bytes: usize| "n".repeat(bytes);
     assert!(agent.put(&format!("kv/{}?flags=1", name(4_082)), "").await.is_true());
     agent.put(&format!("kv/{}?flags=1", name(4_083)), "").await.is(400, "too long for flags");
@@ -284,7 +285,7 @@ async fn names_values_and_answers_have_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rights_count_also_if_an_operation_fails_or_changes_nothing() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     for name in ["mine/a", "seen/a", "hidden/a"] {
         agent.put(&format!("kv/{name}"), "1").await.json();
     }

@@ -52,14 +52,11 @@ pub struct WaitingQuery {
 }
 
 impl TestAgent {
-    pub async fn at(server: &TestServer) -> Self {
-        Self::with(server, ConsulSettings::default()).await
+    pub fn at(server: &TestServer) -> Self {
+        Self::with(server, ConsulSettings::default())
     }
 
-    pub async fn with(server: &TestServer, settings: ConsulSettings) -> Self {
-        if server.member.state_version() < STATE_VERSION {
-            run(server, Command::SetStateVersion(STATE_VERSION)).await;
-        }
+    pub fn with(server: &TestServer, settings: ConsulSettings) -> Self {
         Self::open(server, settings, &Config::default())
     }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::*;
 use crate::authentication::{change, secure};
+use crate::harness::test_config;
 
 /// Each caller has all rights of those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
@@ -113,7 +114,7 @@ fn the_table_of_rights_has_each_route() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_route_needs_its_right_and_no_more() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let session = agent.put_json("session/create", &json!({"Name": "holder", "Node": "n1"})).await.json();
     let session = session["ID"].as_str().unwrap();
     assert!(agent.put(&format!("kv/app/lock?acquire={session}"), "secret").await.is_true());
@@ -155,9 +156,9 @@ async fn each_route_needs_its_right_and_no_more() {
 async fn credentials_count_in_each_place_and_reach_no_log() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("audit.log");
-    let config = Config { audit_log: AuditTarget::File(file.clone()), audit_reads: true, ..Config::default() };
-    let server = TestServer::single_that_counts(&config).await;
-    let agent = TestAgent::at(&server).await;
+    let config = Config { audit_log: AuditTarget::File(file.clone()), audit_reads: true, ..test_config() };
+    let server = TestServer::single_with(config).await;
+    let agent = TestAgent::at(&server);
     assert!(agent.with_header("authorization", &basic("root:wrong")).put("kv/a?token=wrong", "1").await.is_true());
     secure(&server).await;
     let (_, token) = token_of(&server, ROOT).await;
@@ -199,8 +200,8 @@ async fn credentials_count_in_each_place_and_reach_no_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_query_ends_with_its_right_and_counts_as_a_watch() {
     let user_limits = UsageLimits { watches: Some(2), ..UsageLimits::default() };
-    let server = TestServer::single_that_counts(&Config { user_limits, ..Config::default() }).await;
-    let agent = TestAgent::at(&server).await;
+    let server = TestServer::single_with(Config { user_limits, ..test_config() }).await;
+    let agent = TestAgent::at(&server);
     agent.put("kv/app/a", "1").await;
     let (index, early) = (agent.get("kv/app/a").await.index(), agent.begin_wait("kv/app/a", u64::MAX).await);
     secure(&server).await;
@@ -229,8 +230,8 @@ async fn a_waiting_query_ends_with_its_right_and_counts_as_a_watch() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rate_limit_refuses_no_renewal_of_a_session() {
     let connection_limits = UsageLimits { requests: Some(2), ..UsageLimits::default() };
-    let server = TestServer::single_that_counts(&Config { connection_limits, ..Config::default() }).await;
-    let agent = TestAgent::at(&server).await;
+    let server = TestServer::single_with(Config { connection_limits, ..test_config() }).await;
+    let agent = TestAgent::at(&server);
     let session = agent.put("session/create", r#"{"TTL":"1h"}"#).await.json();
     until("the limit", || async { Some(agent.get("acl/list").await.status).filter(|status| *status == 429).ok_or(()) })
         .await;

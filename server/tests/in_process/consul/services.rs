@@ -77,7 +77,7 @@ const CLIENTS: &[(&str, &str, &str, &str)] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn each_client_registers_in_its_own_spelling_and_finds_what_it_wrote() {
     let server = TestServer::single().await;
-    let (agent, endpoint) = (TestAgent::at(&server).await, HealthEndpoint::start().await);
+    let (agent, endpoint) = (TestAgent::at(&server), HealthEndpoint::start().await);
     for (client, body, ids, kinds) in CLIENTS {
         let body = body.replace("PORT", &endpoint.address.port().to_string()).replace("LONG", &"7f".repeat(900));
         let answer = agent.put("agent/service/register", body.clone()).await;
@@ -115,7 +115,7 @@ async fn each_client_registers_in_its_own_spelling_and_finds_what_it_wrote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_named_check_has_its_status_and_outlasts_a_new_registration() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let named = json!({"CheckID": "disk", "Name": "Disk", "Notes": "of /var", "TTL": "1h"});
     register(&agent, service("web", "w", json!({"Check": ttl("passing"), "Checks": [named, ttl("Warning")]}))).await;
     assert_eq!(statuses(&agent, "web").await, "disk=critical service:w:1=passing service:w:3=warning");
@@ -153,7 +153,7 @@ async fn each_named_check_has_its_status_and_outlasts_a_new_registration() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_makes_the_checks_and_ends_a_ttl_without_a_report() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let expiry = async {
         let short = json!({"CheckID": "short", "TTL": "1s", "Status": "passing"});
         register(&agent, service("job", "j", json!({"Checks": [short, ttl("passing")]}))).await;
@@ -192,7 +192,7 @@ async fn the_cluster_makes_the_checks_and_ends_a_ttl_without_a_report() {
 #[tokio::test(flavor = "multi_thread")]
 async fn maintenance_is_a_critical_check_and_the_agent_tells_health_by_its_status() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let definition = service("web", "a", json!({"Check": ttl("passing")}));
     register(&agent, definition.clone()).await;
     register(&agent, service("web", "b", json!({}))).await;
@@ -235,7 +235,7 @@ async fn maintenance_is_a_critical_check_and_the_agent_tells_health_by_its_statu
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_moves_to_another_name_but_not_away_from_a_working_host() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let at = |address: &str| service("web", "web-8080", json!({"Address": address, "Check": ttl("passing")}));
     let addresses = async || column(&agent.get("catalog/service/web").await.json(), "/ServiceAddress");
     register(&agent, service("web", "web-8080", json!({"Address": "10.0.0.9"}))).await;
@@ -310,7 +310,7 @@ const WRONG_CHECKS: &[(&str, &str)] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_request_is_refused_with_its_cause_and_changes_nothing() {
     let server = TestServer::single().await;
-    let (agent, endpoint) = (TestAgent::at(&server).await, HealthEndpoint::start().await);
+    let (agent, endpoint) = (TestAgent::at(&server), HealthEndpoint::start().await);
     register(&agent, service("web", "w", json!({"Check": ttl("passing")}))).await;
     let before = agent.get("health/state/any").await.index();
     for (fields, cause) in WRONG_SERVICES {

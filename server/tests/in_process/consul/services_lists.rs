@@ -7,7 +7,7 @@ use super::services::{column, register, service, statuses, ttl};
 use super::*;
 use crate::discovery_dns::{dig, serve};
 use crate::discovery_support::{Registration, client, health, instance, registration_of, resolve};
-use crate::harness::cluster::TestCluster;
+use crate::harness::TestCluster;
 
 fn filtered(path: &str, filter: &str) -> String {
     let encoded: Vec<String> = filter.bytes().map(|byte| format!("%{byte:02x}")).collect();
@@ -31,7 +31,7 @@ async fn register_shop(agent: &TestAgent) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lists_have_the_fields_that_clients_read() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     for (path, empty) in [("catalog/services", "{}"), ("catalog/nodes", "[]"), ("catalog/node/a", "null")] {
         let answer = agent.get(path).await;
         assert!(answer.text() == empty && answer.index() > 0, "{answer:?}");
@@ -74,7 +74,7 @@ async fn the_lists_have_the_fields_that_clients_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn parameters_and_filters_select_from_each_list() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     register_shop(&agent).await;
     let (web, id, check) = ("health/service/web", "/Service/ID", "/CheckID");
     for (path, pointer, wanted) in [
@@ -129,7 +129,7 @@ async fn parameters_and_filters_select_from_each_list() {
 async fn a_query_at_any_member_waits_for_a_change_of_its_service() {
     let cluster = TestCluster::start().await;
     let [one, other] = cluster.followers().await;
-    let (writer, reader) = (TestAgent::at(one).await, TestAgent::at(other).await);
+    let (writer, reader) = (TestAgent::at(one), TestAgent::at(other));
     let definition = service("web", "w", json!({"Check": ttl("passing")}));
     register(&writer, definition.clone()).await;
     register(&writer, service("web2", "x", json!({"Check": ttl("passing")}))).await;
@@ -172,7 +172,7 @@ async fn a_query_at_any_member_waits_for_a_change_of_its_service() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_of_this_door_is_in_the_native_api_and_in_dns() {
     let server = TestServer::single().await;
-    let (agent, dns) = (TestAgent::at(&server).await, serve(&server));
+    let (agent, dns) = (TestAgent::at(&server), serve(&server));
     let more = json!({"Tags": ["v2"], "Meta": {"zone": "eu-1"}, "Weights": {"Passing": 7}, "Check": ttl("passing")});
     register(&agent, service("Web", "pg/p1", more)).await;
     let found = resolve(&server, v1::ResolveRequest { service: "web".into(), ..Default::default() }).await;
@@ -197,7 +197,7 @@ async fn an_instance_of_this_door_is_in_the_native_api_and_in_dns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_of_another_api_is_listed_but_the_agent_does_not_own_it() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let mut stream = Registration::open(&server).await;
     let native = v1::Instance { zone: "eu-1".into(), tags: vec!["urlprefix-/".into()], ..instance("web", "a") };
     stream.register(v1::RegisterInstance { ttl_ms: 3_600_000, ..registration_of(native) }).await;

@@ -2,7 +2,7 @@
 
 use quorate_member::access::api_tokens;
 use quorate_member::holds::SessionId;
-use quorate_member::{Freshness, Weight, anyone};
+use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::{Key, LeaseId};
 use quorate_server::config::{AuditTarget, UsageLimits};
 use quorate_state::accounts::{Access, AccountChange, ROOT, Right};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::*;
 use crate::authentication::{change, secure};
-use crate::harness::cluster::TestCluster;
+use crate::harness::{TestCluster, test_config};
 
 impl TestAgent {
     pub(super) async fn session_with(&self, body: Value) -> String {
@@ -46,7 +46,7 @@ pub(super) async fn expire(server: &TestServer, lease: LeaseId) {
 /// A key of the store, and the time to live of its lease in ms.
 pub(super) async fn stored(server: &TestServer, key: &str) -> Option<(KeyValue, Option<u64>)> {
     let (call, key) = (server.call_as(Principal::Cluster), Key::new(key.to_owned()).unwrap());
-    let read = call.read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, move |view, _| {
+    let read = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, move |view| {
         let Some(kv) = view.get(&key, None)? else { return Ok(None) };
         let lease = kv.meta.lease.map_or(Ok(None), |lease| view.lease(lease))?;
         Ok(Some((kv, lease.map(|lease| lease.ttl_ms))))
@@ -56,7 +56,7 @@ pub(super) async fn stored(server: &TestServer, key: &str) -> Option<(KeyValue, 
 
 async fn lease_count(server: &TestServer, fresh: Freshness, ttl_ms: u64) -> usize {
     let call = server.call_as(Principal::Cluster);
-    let leases = call.read_if(fresh, anyone, Weight::Light, |view, _| Ok(view.leases(None, usize::MAX)?));
+    let leases = call.read(fresh, Needs::Nothing, Weight::Light, |view| Ok(view.leases(None, usize::MAX)?));
     leases.await.unwrap().iter().filter(|(_, lease)| lease.ttl_ms == ttl_ms).count()
 }
 
@@ -78,7 +78,7 @@ async fn with_role(server: &TestServer, agent: &TestAgent, role: &str) -> TestAg
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_shown_as_it_was_created_or_refused_with_the_cause() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let id = agent.put("session/create", "").await.json()["ID"].as_str().unwrap().to_owned();
     let shown = agent.get(&format!("session/info/{}", id.to_uppercase())).await;
     let defaults = json!([{
@@ -132,7 +132,7 @@ async fn a_session_is_shown_as_it_was_created_or_refused_with_the_cause() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_whole_id_names_a_session() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let id = agent.session_with(json!({"LockDelay": "0s"})).await;
     assert!(agent.acquires("a", &id).await);
     let is_unknown = async |id: &str| {
@@ -159,7 +159,7 @@ async fn only_the_whole_id_names_a_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_of_sessions_waits_until_one_begins_or_ends() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let (first, ended) = (agent.session_with(json!({})).await, agent.session_with(json!({})).await);
     agent.destroys(&ended).await;
     let mut queries = Vec::new();
@@ -183,9 +183,9 @@ async fn a_query_of_sessions_waits_until_one_begins_or_ends() {
 async fn a_session_is_a_lease_of_its_caller_for_rights_limits_and_the_audit_log() {
     let dir = tempfile::tempdir().unwrap();
     let (file, user_limits) = (dir.path().join("audit.log"), UsageLimits { leases: Some(2), ..UsageLimits::default() });
-    let config = Config { audit_log: AuditTarget::File(file.clone()), user_limits, ..Config::default() };
-    let server = TestServer::single_that_counts(&config).await;
-    let agent = TestAgent::at(&server).await;
+    let config = Config { audit_log: AuditTarget::File(file.clone()), user_limits, ..test_config() };
+    let server = TestServer::single_with(config).await;
+    let agent = TestAgent::at(&server);
     secure(&server).await;
     let (owner, other) = (writer_of(&server, &agent, "a", "/a").await, writer_of(&server, &agent, "b", "/b").await);
     let (holder, idle) = (owner.session_with(json!({})).await, owner.session_with(json!({})).await);
@@ -228,19 +228,19 @@ async fn a_create_whose_answer_is_lost_with_the_leader_makes_one_session() {
     let mut cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
-    let agent = TestAgent::at(&cluster.members[&follower]).await;
+    let agent = TestAgent::at(&cluster[follower]);
     assert_eq!(agent.get("session/list").await.json(), json!([]));
     cluster.net.cut(leader, follower);
     let creator = agent.clone();
     let creating = tokio::spawn(async move { creator.session_with(json!({"TTL": "1h"})).await });
     let granted = async |server, fresh| lease_count(server, fresh, 7_200_000).await;
-    let at_leader = &cluster.members[&leader];
+    let at_leader = &cluster[leader];
     until("the grant", || async { if granted(at_leader, Freshness::LOCAL).await == 1 { Ok(()) } else { Err(()) } })
         .await;
-    cluster.stop_member(leader).await;
+    cluster.kill(leader).await;
     let id = creating.await.unwrap();
     let sessions = agent.get("session/list").await.json();
     assert_eq!((sessions.as_array().unwrap().len(), &sessions[0]["ID"]), (1, &json!(id)));
-    assert_eq!(lease_count(&cluster.members[&follower], Freshness::LINEARIZABLE, 7_200_000).await, 1);
+    assert_eq!(lease_count(&cluster[follower], Freshness::LINEARIZABLE, 7_200_000).await, 1);
     cluster.stop().await;
 }

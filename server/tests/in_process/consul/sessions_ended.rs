@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::sessions::{expire, lease_of, stored};
 use super::*;
-use crate::harness::cluster::TestCluster;
+use crate::harness::TestCluster;
 
 /// No session has this id.
 const UNKNOWN: &str = "00000000-0000-002f-f000-00000000001c";
@@ -47,7 +47,7 @@ fn forged(delay_ms: u64) -> Bytes {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_end_of_a_session_releases_or_deletes_its_keys_and_starts_the_delay() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let next = agent.session_with(json!({})).await;
     let ends = [("release", true), ("release", false), ("delete", true), ("delete", false)];
     let delays = [("2m", Some(60_000)), ("1ms", None)];
@@ -92,7 +92,7 @@ async fn each_end_of_a_session_releases_or_deletes_its_keys_and_starts_the_delay
 #[tokio::test(flavor = "multi_thread")]
 async fn other_doors_may_change_a_held_key_and_use_the_lease() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let (id, next) = (agent.session_with(json!({"Behavior": "delete"})).await, agent.session_with(json!({})).await);
     for key in ["deleted", "recreated", "taken", "overwritten", "released"] {
         assert!(agent.acquires(key, &id).await);
@@ -133,7 +133,7 @@ async fn other_doors_may_change_a_held_key_and_use_the_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_may_hold_thousands_of_keys_and_more_bytes_than_one_command() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     for behavior in ["release", "delete"] {
         let id = agent.session_with(json!({"Behavior": behavior})).await;
         for hundred in 0..20 {
@@ -159,12 +159,12 @@ async fn a_session_may_hold_thousands_of_keys_and_more_bytes_than_one_command() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_trusts_no_record_from_before_the_state_version_and_bounds_a_forged_delay() {
-    let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(versions::NODES)).await;
+    let server = TestServer::single_at(versions::NODES).await;
     put_raw(&server, "/old", "kept", Owner::None).await;
     put_raw(&server, "quorate.flags/old", forged(0), Owner::None).await;
     put_raw(&server, "quorate.flags/without", forged(0), Owner::None).await;
-    let agent = TestAgent::at(&server).await;
+    run(&server, Command::SetStateVersion(versions::HOLDS)).await;
+    let agent = TestAgent::at(&server);
     // One revision makes the job look at all these keys together. It cannot finish the last one before the others.
     let lease = quorate_member::new_lease_id();
     let look_at = async |keys: &[&str], last: &str| {
@@ -197,7 +197,7 @@ async fn keys_are_finished_after_a_full_disk_and_by_the_next_leader() {
     let leader = cluster.leader().await;
     // The leader has no door.
     let follower = cluster.others(leader)[0];
-    let agent = TestAgent::at(&cluster.members[&follower]).await;
+    let agent = TestAgent::at(&cluster[follower]);
     let net = Arc::clone(&cluster.net);
     let set_free = |bytes| net.free_bytes.lock().extend((1..=3).map(|id| (id, bytes)));
     let mut sessions = Vec::new();
@@ -206,23 +206,23 @@ async fn keys_are_finished_after_a_full_disk_and_by_the_next_leader() {
         assert!(agent.acquires(key, sessions.last().unwrap()).await);
     }
     assert!(agent.put("kv/void?flags=1", "").await.is_true());
-    delete_raw(&cluster.members[&follower], "/void").await;
+    delete_raw(&cluster[follower], "/void").await;
 
     set_free(10);
     agent.put("session/create", "").await.is(500, "disk");
     agent.destroys(&sessions[0]).await;
-    expire(&cluster.members[&follower], lease_of(&sessions[1])).await;
-    until_gone(&cluster.members[&follower], "/b").await;
+    expire(&cluster[follower], lease_of(&sessions[1])).await;
+    until_gone(&cluster[follower], "/b").await;
     assert_eq!(agent.entry_of("a").await["Session"], sessions[0], "a release needs disk space");
     set_free(u64::MAX);
     until_released(&agent, "a").await;
 
     // The full disk keeps this leader from finishing the key, so the next one must find it.
     set_free(10);
-    expire(&cluster.members[&follower], lease_of(&sessions[2])).await;
-    cluster.stop_member(leader).await;
+    expire(&cluster[follower], lease_of(&sessions[2])).await;
+    cluster.kill(leader).await;
     set_free(u64::MAX);
-    let server = &cluster.members[&follower];
+    let server = &cluster[follower];
     until_gone(server, "/c").await;
     until_gone(server, "quorate.flags/void").await;
     assert_eq!([delay_ms(server, "a").await, delay_ms(server, "c").await], [Some(60_000); 2]);
@@ -278,7 +278,7 @@ impl Balanced {
 #[tokio::test(flavor = "multi_thread")]
 async fn contenders_at_three_members_exclude_each_other_while_the_leader_stops() {
     let mut cluster = TestCluster::start().await;
-    let agents = futures::future::join_all(cluster.members.values().map(TestAgent::at)).await;
+    let agents = cluster.members.values().map(TestAgent::at).collect::<Vec<_>>();
     let steady = agents[0].session_with(json!({"TTL": "1m"})).await;
     assert!(agents[0].acquires("steady", &steady).await);
     let before = agents[0].entry_of("steady").await;
@@ -293,7 +293,7 @@ async fn contenders_at_three_members_exclude_each_other_while_the_leader_stops()
     tokio::join!(futures::future::join_all(contenders), async {
         more_holds().await;
         let leader = cluster.leader().await;
-        cluster.stop_member(leader).await;
+        cluster.kill(leader).await;
         more_holds().await;
         ends.store(true, Ordering::SeqCst);
     });
@@ -326,7 +326,7 @@ async fn a_session_keeps_its_keys_in_a_restored_cluster() {
     assert_eq!(new.ask("GET", "kv/a", Value::Null).await.1, held);
     let command = Command::LeaseRevoke { leases: vec![lease_of(id)], cause: LeaseEnd::Expired };
     let envelope = Envelope { request: None, principal: Principal::Cluster, command };
-    server.consensus().submit(envelope, crate::support::soon()).await.unwrap();
+    server.consensus().submit(envelope, crate::harness::soon()).await.unwrap();
     let wait = format!("kv/a?wait=1m&index={}", held[0]["ModifyIndex"]);
     assert_eq!(new.ask("GET", &wait, Value::Null).await.0, 404);
     server.stop().await;
@@ -336,7 +336,7 @@ async fn a_session_keeps_its_keys_in_a_restored_cluster() {
 #[ignore = "slow: the shortest session lasts 20 s"]
 async fn a_session_expires_unless_it_is_renewed() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let mut sessions = Vec::new();
     for key in ["renewed", "silent"] {
         sessions.push(agent.session_with(json!({"TTL": "10s"})).await);

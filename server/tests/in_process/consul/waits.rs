@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::harness::cluster::TestCluster;
+use crate::harness::TestCluster;
 
 async fn until_watches(server: &TestServer, wanted: u64) {
     until("a number of watches", || async {
@@ -18,7 +18,7 @@ async fn until_watches(server: &TestServer, wanted: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_ends_with_a_change_its_time_its_client_or_its_member() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     agent.put("kv/a", "1").await;
     let (index, idle) = (agent.get("kv/a").await.index(), server.member.status().watches);
     agent.get(&format!("kv/a?raw&index={}", index - 1)).await.is(200, "1");
@@ -50,7 +50,7 @@ async fn a_wait_ends_with_a_change_its_time_its_client_or_its_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_leave_the_answer_as_it_is_do_not_each_cause_a_read() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     agent.put("kv/d/a", "").await;
     let waiting = agent.begin_wait("kv/d/?keys", agent.get("kv/d/?keys").await.index()).await;
     let reads = || u128::from(server.member.tasks().metrics.read_seconds.get_sample_count());
@@ -71,7 +71,7 @@ async fn writes_that_leave_the_answer_as_it_is_do_not_each_cause_a_read() {
 async fn five_thousand_queries_of_one_address_wait_within_the_default_limits() {
     const QUERIES: u64 = 5_000;
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     agent.put("kv/a", "old").await;
     let (index, idle) = (agent.get("kv/a").await.index(), server.member.status().watches);
     // In HTTP/2, the test needs no 10 000 open files. A few more queries have a connection each.
@@ -107,8 +107,7 @@ async fn a_member_without_a_leader_answers_500_unless_the_query_is_stale() {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     let [cut_off, other] = cluster.others(leader)[..] else { panic!("there are two followers") };
-    let (agent, at_other) =
-        (TestAgent::at(&cluster.members[&cut_off]).await, TestAgent::at(&cluster.members[&other]).await);
+    let (agent, at_other) = (TestAgent::at(&cluster[cut_off]), TestAgent::at(&cluster[other]));
     assert!(agent.put("kv/a", "1").await.is_true());
     let index = agent.get("kv/a").await.index();
     let (holder, stale) = (agent.begin_wait("kv/a", index).await, agent.begin_wait("kv/a?stale&raw", index).await);
@@ -131,7 +130,7 @@ async fn a_member_without_a_leader_answers_500_unless_the_query_is_stale() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_prefix_does_not_keep_a_client_with_an_old_index_waiting() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     assert!(agent.put("kv/config/shop/pool", "20").await.is_true());
     let first = agent.get("kv/config/application/?recurse").await.index();
     assert!(agent.put("kv/config/shop/pool", "40").await.is_true());

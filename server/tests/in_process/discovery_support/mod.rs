@@ -9,17 +9,15 @@ use std::time::Duration;
 use quorate_proto::v1;
 use quorate_proto::v1::discovery_client::DiscoveryClient;
 use quorate_proto::v1::register_request::Message;
-use tokio::net::{TcpListener, TcpStream};
+use quorate_tests::chaos::Forwarder;
+use quorate_tests::wait::PATIENCE;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::harness::TestServer;
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 pub fn client(server: &TestServer) -> DiscoveryClient<Channel> {
     DiscoveryClient::new(server.channel())
@@ -82,18 +80,10 @@ impl Registration {
         Self { requests: Some(requests), answers }
     }
 
-    /// Opens a stream over its own connection, which breaks when the relay is cut.
-    pub async fn open_through_relay(server: &TestServer) -> (Self, Relay) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (at, to) = (listener.local_addr().unwrap(), server.client_port.address());
-        let mut relay = JoinSet::new();
-        relay.spawn(async move {
-            let (mut near, _) = listener.accept().await.unwrap();
-            let mut far = TcpStream::connect(to).await.unwrap();
-            tokio::io::copy_bidirectional(&mut near, &mut far).await.unwrap();
-        });
-        let channel = Endpoint::new(format!("http://{at}")).unwrap().connect_lazy();
-        (Self::begin(DiscoveryClient::new(channel)).await, Relay(relay))
+    /// Opens a stream over its own connection, which breaks when the forwarder is reset.
+    pub async fn open_through_forwarder(server: &TestServer) -> (Self, Forwarder) {
+        let (channel, forwarder) = server.channel_through_forwarder().await;
+        (Self::begin(DiscoveryClient::new(channel)).await, forwarder)
     }
 
     async fn ask(&mut self, message: Message) -> Result<v1::RegisterResponse, Status> {
@@ -130,15 +120,6 @@ impl Registration {
         self.requests = None;
         let ended = timeout(PATIENCE, self.answers.message()).await.expect("the stream ends").unwrap();
         assert_eq!(ended, None);
-    }
-}
-
-/// Forwards one connection between a client and its member.
-pub struct Relay(JoinSet<()>);
-
-impl Relay {
-    pub async fn cut(mut self) {
-        self.0.shutdown().await;
     }
 }
 

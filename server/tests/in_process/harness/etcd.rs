@@ -3,10 +3,9 @@
 //! Invariants:
 //! - Codes and texts of refusals must match exactly.
 
-use std::time::Duration;
-
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::mvccpb::KeyValue;
+use quorate_tests::wait::PATIENCE;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -113,7 +112,7 @@ impl EtcdWatchStream {
     }
 
     pub async fn try_next(&mut self) -> Result<Option<pb::WatchResponse>, tonic::Status> {
-        timeout(Duration::from_secs(20), self.answers.message()).await.expect("a message arrives")
+        timeout(PATIENCE, self.answers.message()).await.expect("a message arrives")
     }
 
     pub async fn next(&mut self) -> pb::WatchResponse {

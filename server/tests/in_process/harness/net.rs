@@ -1,4 +1,4 @@
-//! The in-process network. Members call each other directly unless the connection is cut.
+//! The direct network. Members call each other directly unless the connection is cut.
 //!
 //! Invariants:
 //! - Each direction is cut separately. A request needs an open connection when it starts, and its answer needs one when
@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -20,12 +20,28 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
-use quorate_consensus::Consensus;
+use quorate_consensus::cluster::disk_space::DiskSpace;
+use quorate_consensus::data_dir::DataDir;
 use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
+use quorate_consensus::log::disk::{LogDisk, LogLoad, LogOp, RocksLogDisk};
 use quorate_consensus::peers::contact::Contacts;
-use quorate_consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use quorate_consensus::store::read_cache::Caches;
+use quorate_consensus::store::snapshotter::SnapshotRules;
+use quorate_consensus::types::{Entry, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use quorate_consensus::{Consensus, Params};
 use quorate_proto::MemberId;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
+
+use super::server::Parts;
+
+pub fn member_id(id: u64) -> MemberId {
+    MemberId::new(id).unwrap()
+}
+
+pub fn node(id: u64) -> Node {
+    Node { name: format!("m{id}"), peer_address: format!("m{id}:1"), client_address: format!("m{id}:2") }
+}
 
 #[derive(Default)]
 pub struct Net {
@@ -38,15 +54,38 @@ pub struct Net {
 }
 
 impl Net {
-    pub fn new() -> Arc<Self> {
-        Arc::new(Self::default())
+    /// Starts the consensus of a member on this network.
+    pub(super) async fn start(
+        self: Arc<Self>,
+        id: u64,
+        dir: &DataDir,
+        parts: &Parts,
+        snapshot_rules: SnapshotRules,
+        log_fails: Arc<AtomicBool>,
+    ) -> Consensus {
+        let link = Link { net: self.clone(), contacts: Arc::default(), from: id, to: id };
+        let params = Params {
+            id: member_id(id),
+            state: dir.state(),
+            snapshots: dir.snapshots(),
+            log: Arc::new(FaultyDisk { disk: RocksLogDisk::open(&dir.log()).unwrap(), fails: log_fails }),
+            caches: Caches::new(parts.config.cache_bytes),
+            tasks: parts.tasks.clone(),
+            runtime: Handle::current(),
+            sink: parts.recorder.clone(),
+            contacts: link.contacts.clone(),
+            peers: Arc::new(link.clone()),
+            network: link,
+            disk: Arc::new(DiskSpace::new(dir.path().to_owned(), parts.config.disk_reserve_bytes)),
+            timing: parts.config.timing,
+            snapshot_rules,
+        };
+        let consensus = Consensus::start(params).await.unwrap();
+        self.members.lock().insert(id, consensus.clone());
+        consensus
     }
 
-    pub fn add(&self, id: u64, consensus: Consensus) {
-        self.members.lock().insert(id, consensus);
-    }
-
-    pub fn remove(&self, id: u64) {
+    pub(super) fn remove(&self, id: u64) {
         self.members.lock().remove(&id);
     }
 
@@ -101,30 +140,19 @@ enum Lost {
     Answer,
 }
 
-/// openraft's connection from one member to another.
-pub struct Link {
+/// A member's end of the network. openraft gets a copy for each member that it calls.
+#[derive(Clone)]
+struct Link {
     net: Arc<Net>,
     contacts: Arc<Contacts>,
     from: u64,
     to: u64,
 }
 
-impl Link {
-    pub fn factory(net: Arc<Net>, contacts: Arc<Contacts>, from: u64) -> LinkFactory {
-        LinkFactory { net, contacts, from }
-    }
-}
-
-pub struct LinkFactory {
-    net: Arc<Net>,
-    contacts: Arc<Contacts>,
-    from: u64,
-}
-
-impl RaftNetworkFactory<TypeConfig> for LinkFactory {
-    type Network = Link;
-    async fn new_client(&mut self, target: u64, _node: &Node) -> Link {
-        Link { net: self.net.clone(), contacts: self.contacts.clone(), from: self.from, to: target }
+impl RaftNetworkFactory<TypeConfig> for Link {
+    type Network = Self;
+    async fn new_client(&mut self, to: u64, _node: &Node) -> Self {
+        Self { to, ..self.clone() }
     }
 }
 
@@ -211,44 +239,49 @@ impl RaftNetworkV2<TypeConfig> for Link {
     }
 }
 
-/// Sends requests to the leader.
-pub struct TestPeers {
-    net: Arc<Net>,
-    from: u64,
-}
-
-impl TestPeers {
-    pub fn new(net: Arc<Net>, from: u64) -> Self {
-        Self { net, from }
-    }
-
-    async fn forward<T, F: Future<Output = Result<T, ConsensusError>>>(
-        &self,
-        leader: MemberId,
-        deadline: Instant,
-        call: impl FnOnce(Consensus) -> F,
-    ) -> Result<T, ConsensusError> {
-        let no_quorum = |happened| ConsensusError::NoQuorum { reason: "the leader was not reached".into(), happened };
-        match tokio::time::timeout_at(deadline, self.net.call(self.from, leader.get(), call)).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(Lost::Request)) => Err(no_quorum(Happened::No)),
-            Ok(Err(Lost::Answer)) => Err(no_quorum(Happened::Unknown)),
-            Err(_) => Err(ConsensusError::Deadline { waiting_for: "the leader", happened: Happened::Unknown }),
-        }
-    }
-}
-
-impl Peers for TestPeers {
+impl Peers for Link {
     fn ask(
         &self,
         leader: MemberId,
         call: LeaderCall,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<LeaderAnswer, ConsensusError>> {
-        self.forward(leader, deadline, move |target| async move { target.answer(call, deadline).await }).boxed()
+        let no_quorum = |happened| ConsensusError::NoQuorum { reason: "the leader was not reached".into(), happened };
+        let call = move |target: Consensus| async move { target.answer(call, deadline).await };
+        let asked = tokio::time::timeout_at(deadline, self.net.call(self.from, leader.get(), call));
+        Box::pin(asked.map(move |answer| match answer {
+            Ok(Ok(result)) => result,
+            Ok(Err(Lost::Request)) => Err(no_quorum(Happened::No)),
+            Ok(Err(Lost::Answer)) => Err(no_quorum(Happened::Unknown)),
+            Err(_) => Err(ConsensusError::Deadline { waiting_for: "the leader", happened: Happened::Unknown }),
+        }))
     }
 
     fn free_bytes(&self, member: MemberId) -> Option<u64> {
         self.net.free_bytes.lock().get(&member.get()).copied()
+    }
+}
+
+/// A log's disk whose writes fail on demand.
+struct FaultyDisk {
+    disk: RocksLogDisk,
+    fails: Arc<AtomicBool>,
+}
+
+impl LogDisk for FaultyDisk {
+    fn load(&self) -> std::io::Result<LogLoad> {
+        self.disk.load()
+    }
+    fn write(&self, ops: &[LogOp], sync: bool) -> std::io::Result<()> {
+        if self.fails.load(Ordering::SeqCst) {
+            return Err(std::io::Error::other("the disk is broken"));
+        }
+        self.disk.write(ops, sync)
+    }
+    fn read(&self, start: u64, end: u64, bytes_max: u64) -> std::io::Result<Vec<Entry>> {
+        self.disk.read(start, end, bytes_max)
+    }
+    fn bytes(&self) -> u64 {
+        self.disk.bytes()
     }
 }

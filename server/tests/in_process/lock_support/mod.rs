@@ -8,17 +8,16 @@ use std::time::Duration;
 
 use quorate_member::locks::Cost;
 use quorate_proto::v1;
-use tokio::io::copy_bidirectional;
+use quorate_tests::chaos::Forwarder;
+use quorate_tests::wait::PATIENCE;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::harness::{TestServer, detail};
 
 pub type Acquired = Result<v1::AcquireResponse, Status>;
-
-const PATIENCE: Duration = Duration::from_secs(20);
 
 pub fn lock(server: &TestServer) -> v1::lock_client::LockClient<Channel> {
     v1::lock_client::LockClient::new(server.channel())
@@ -178,21 +177,13 @@ pub async fn until_deleted(server: &TestServer, key: &str) {
 /// A client with its own connection, which can be cut.
 pub struct Client {
     pub channel: Channel,
-    relay: JoinHandle<()>,
+    forwarder: Forwarder,
 }
 
 impl Client {
     pub async fn connect(server: &TestServer) -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, member) = (listener.local_addr().unwrap(), server.client_port.address());
-        let relay = tokio::spawn(async move {
-            let (mut client, _) = listener.accept().await.unwrap();
-            let mut member = tokio::net::TcpStream::connect(member).await.unwrap();
-            // Any error ends the relay.
-            let _ = copy_bidirectional(&mut client, &mut member).await;
-        });
-        let channel = Endpoint::new(format!("http://{address}")).unwrap().connect_lazy();
-        Self { channel, relay }
+        let (channel, forwarder) = server.channel_through_forwarder().await;
+        Self { channel, forwarder }
     }
 
     pub fn acquire(&self, name: &str, lease: i64, id: u64) -> impl Future<Output = Acquired> + use<> {
@@ -202,7 +193,7 @@ impl Client {
     }
 
     /// Ends the connection for the client and the member.
-    pub fn cut(&self) {
-        self.relay.abort();
+    pub async fn cut(&self) {
+        self.forwarder.reset().await;
     }
 }

@@ -23,8 +23,7 @@ async fn until_monitored(port: &Port, name: &str, wanted: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_door_serves_from_its_state_version_on_and_words_tell_its_state() {
-    let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(quorate_state::versions::NODES - 1)).await;
+    let server = TestServer::single_at(quorate_state::versions::NODES - 1).await;
     let port = open_with(&server, None, SaslUsers::default());
     let address = port.address();
     assert_eq!(answer_to(address, &after_handshake(&[])).await, b"", "an answer would end the client's session");
@@ -68,7 +67,7 @@ async fn the_door_serves_from_its_state_version_on_and_words_tell_its_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_frame_ends_only_its_own_connection() {
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut bystander = Session::new(&port).await;
     bystander.ok(ephemeral("/a")).await;
 
@@ -114,7 +113,7 @@ async fn a_client_that_never_reads_holds_up_only_itself() {
     /// Their replies have a gigabyte, and their requests fit into the buffer of a socket.
     const READS: u64 = 1_000;
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut bystander = Session::new(&port).await;
     bystander.ok(Request::Create(Create::new("/big", Some(vec![7; 1_000_000].into()), Mode::Persistent))).await;
 
@@ -144,7 +143,7 @@ async fn a_client_that_is_behind_with_its_replies_can_write_and_keeps_its_sessio
     /// Far more megabytes than the buffers of a socket hold.
     const LARGE: i32 = 24;
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut bystander = Session::new(&port).await;
     let megabyte = Bytes::from(vec![7; 1_000_000]);
     bystander.ok(Request::Create(Create::new("/big", Some(megabyte.clone()), Mode::Persistent))).await;
@@ -175,7 +174,7 @@ async fn a_small_request_cannot_read_a_large_node_without_end() {
     /// Their data would have 50 GB.
     const READS: usize = 50_000;
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut session = Session::new(&port).await;
     session.ok(Request::Create(Create::new("/big", Some(vec![7; 1_000_000].into()), Mode::Persistent))).await;
 

@@ -10,6 +10,7 @@ use quorate_zookeeper_wire::{Acl, permission};
 
 use super::*;
 use crate::authentication::secure;
+use crate::harness::test_config;
 
 /// The identity that `ZooKeeper` computes for `super:test`.
 const SUPER: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
@@ -67,7 +68,7 @@ pub(super) async fn sasl<S: AsyncRead + AsyncWrite + Unpin>(
 #[tokio::test(flavor = "multi_thread")]
 async fn without_access_control_a_login_only_adds_an_identity() {
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let (mut owner, mut other) = (Session::of(&port, "super:test").await, Session::of(&port, "super:other").await);
     owner.ok(digest("super:test")).await;
     assert_eq!(owner.identities().await, ["ip:127.0.0.1", "digest:super"]);
@@ -109,9 +110,9 @@ async fn without_access_control_a_login_only_adds_an_identity() {
 async fn a_login_is_a_user_or_a_token_and_leaves_no_secret_in_the_audit_log() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("audit.log");
-    let config = Config { audit_log: AuditTarget::File(file.clone()), audit_reads: true, ..Config::default() };
-    let server = TestServer::single_that_counts(&config).await;
-    let port = open(&server).await;
+    let config = Config { audit_log: AuditTarget::File(file.clone()), audit_reads: true, ..test_config() };
+    let server = TestServer::single_with(config).await;
+    let port = open(&server);
     secure(&server).await;
     add_user(&server, "team:a").await;
     let ((_, token), (_, of_root)) = (add_token(&server, "team:a", None).await, add_token(&server, ROOT, None).await);
@@ -157,7 +158,7 @@ async fn a_login_lasts_as_long_as_its_password_its_user_or_its_token() {
     let server = TestServer::single().await;
     let session_ttl = Duration::from_secs(2);
     server.owner.use_key(SessionKey::temporary(), session_ttl);
-    let port = open(&server).await;
+    let port = open(&server);
     for name in ["alice", "bob"] {
         add_user(&server, name).await;
     }
@@ -204,7 +205,6 @@ async fn a_login_lasts_as_long_as_its_password_its_user_or_its_token() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sasl_is_a_login_with_the_name_and_the_password_of_the_file() {
     let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
     add_user(&server, "alice").await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let (_, token) = add_token(&server, "alice", None).await;

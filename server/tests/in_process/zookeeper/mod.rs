@@ -42,9 +42,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 /// A session on one connection.
 pub struct Session<S = TcpStream>(Client<S>);
 
-/// Opens the door at a member, and raises the state version that it needs.
-pub async fn open(server: &TestServer) -> Port {
-    run(server, Command::SetStateVersion(STATE_VERSION)).await;
+/// Opens the door at a member.
+pub fn open(server: &TestServer) -> Port {
     open_with(server, None, SaslUsers::default())
 }
 
@@ -159,7 +158,7 @@ fn watch(path: &str) -> Request {
     Request::Exists { path: path.to_owned(), watch: true }
 }
 
-fn set(path: &str, data: impl Into<Bytes>) -> Request {
+pub fn set(path: &str, data: impl Into<Bytes>) -> Request {
     Request::SetData { path: path.to_owned(), data: Some(data.into()), version: ANY_VERSION }
 }
 

@@ -18,7 +18,7 @@ fn watch_all(path: &str) -> Request {
 #[tokio::test(flavor = "multi_thread")]
 async fn both_doors_have_one_tree() {
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut session = Session::new(&port).await;
     session.ok(watch_all("/")).await;
 
@@ -62,7 +62,6 @@ async fn both_doors_have_one_tree() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_root_keeps_the_nodes_apart_from_other_keys() {
     let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
     let port = open_with(&server, Path::new("/zk/one").ok(), SaslUsers::default());
     let mut session = Session::new(&port).await;
     session.ok(watch_all("/")).await;
@@ -92,7 +91,7 @@ async fn a_root_keeps_the_nodes_apart_from_other_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_deletes_emptied_containers_and_old_nodes_with_a_ttl() {
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut session = Session::new(&port).await;
     let with_ttl = |path, ttl_ms| Create { op: CreateOp::Ttl { ttl_ms }, ..node(path, Mode::Ttl) };
     // One multi, so that no parent is ever empty before its child.

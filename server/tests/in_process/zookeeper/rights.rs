@@ -31,7 +31,7 @@ enum Native {
 impl Secured {
     async fn start() -> Self {
         let server = TestServer::single().await;
-        let port = open(&server).await;
+        let port = open(&server);
         secure(&server).await;
         let (_, token) = add_token(&server, ROOT, None).await;
         let mut root = Session::of(&port, &format!("root:{token}")).await;

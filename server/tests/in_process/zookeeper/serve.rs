@@ -66,7 +66,7 @@ async fn secure(server: &Server) -> String {
         AccountChange::Enable,
     ] {
         let envelope = Envelope { request: None, principal: Principal::Cluster, command: Command::Accounts(change) };
-        server.consensus().submit(envelope, crate::support::soon()).await.unwrap().outcome.result.unwrap();
+        server.consensus().submit(envelope, crate::harness::soon()).await.unwrap().outcome.result.unwrap();
     }
     text
 }

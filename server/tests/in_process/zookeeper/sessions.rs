@@ -7,7 +7,7 @@ use quorate_tests::wait::until;
 use quorate_zookeeper_wire::Watches;
 
 use super::*;
-use crate::harness::cluster::TestCluster;
+use crate::harness::TestCluster;
 
 /// Resumes a session as clients do: a closed connection means "try again", and "expired" is final.
 async fn resume(session: &Session, port: &Port) -> Session {
@@ -17,20 +17,14 @@ async fn resume(session: &Session, port: &Port) -> Session {
     .await
 }
 
-async fn open_all(cluster: &TestCluster) -> BTreeMap<u64, Port> {
-    run(&cluster.members[&cluster.leader().await], Command::SetStateVersion(STATE_VERSION)).await;
-    let mut ports = BTreeMap::new();
-    for (id, member) in &cluster.members {
-        member.consensus.read_barrier(crate::support::soon()).await.unwrap();
-        ports.insert(*id, open_with(member, None, SaslUsers::default()));
-    }
-    ports
+fn open_all(cluster: &TestCluster) -> BTreeMap<u64, Port> {
+    cluster.members.iter().map(|(id, member)| (*id, open(member))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_ends_by_silence_or_by_request_and_not_with_its_connection() {
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     let mut first = Session::new(&port).await;
     first.ok(ephemeral("/kept")).await;
 
@@ -78,7 +72,7 @@ async fn a_session_ends_by_silence_or_by_request_and_not_with_its_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_quorum_falls_silent_and_never_says_expired() {
     let cluster = TestCluster::start().await;
-    let ports = open_all(&cluster).await;
+    let ports = open_all(&cluster);
     let alone = cluster.leader().await;
     let others = cluster.others(alone);
     let (cut_off, reachable) = (&ports[&alone], &ports[&others[0]]);
@@ -124,7 +118,7 @@ async fn a_member_without_a_quorum_falls_silent_and_never_says_expired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_and_its_nodes_survive_a_rolling_restart() {
     let mut cluster = TestCluster::start().await;
-    let mut ports = open_all(&cluster).await;
+    let mut ports = open_all(&cluster);
     until("the words show a leader and its two followers", || async {
         let mut answers = String::new();
         for port in ports.values() {
@@ -139,12 +133,12 @@ async fn a_session_and_its_nodes_survive_a_rolling_restart() {
     let before = session.data("/lock").await;
 
     for id in 1..=3 {
-        cluster.members[&id].consensus.hand_over_before_stop().await;
-        cluster.members[&id].owner.close();
+        cluster[id].consensus.hand_over_before_stop().await;
+        cluster[id].owner.close();
         ports[&id].drain(PATIENCE).await;
         session.closes().await;
         cluster.restart(id).await;
-        ports.insert(id, open_with(&cluster.members[&id], None, SaslUsers::default()));
+        ports.insert(id, open_with(&cluster[id], None, SaslUsers::default()));
         session = resume(&session, &ports[&(id % 3 + 1)]).await;
         assert_eq!(session.data("/lock").await, before);
     }
@@ -155,7 +149,7 @@ async fn a_session_and_its_nodes_survive_a_rolling_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_session_can_read_and_delete_while_the_disk_is_full() {
     let server = TestServer::single().await;
-    let port = open(&server).await;
+    let port = open(&server);
     put(&server, "/old", "data").await;
     server.consensus.disk().pretend(Some(0));
     let mut session = Session::new(&port).await;
@@ -169,7 +163,6 @@ async fn a_new_session_can_read_and_delete_while_the_disk_is_full() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_watches_report_keys_that_another_door_has_deleted() {
     let server = TestServer::single().await;
-    run(&server, Command::SetStateVersion(STATE_VERSION)).await;
     let port = open_with(&server, Some(Path::new("/zk").unwrap()), SaslUsers::default());
     for key in ["/zk/a", "/zk/a/b"] {
         put(&server, key, "data").await;

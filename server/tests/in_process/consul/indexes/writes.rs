@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_member::{Freshness, Weight, anyone};
+use quorate_member::{Freshness, Needs, Weight};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::{LeaseId, Revision, v1};
 use quorate_state::command::Principal;
@@ -18,8 +18,7 @@ use serde_json::json;
 use crate::consul::TestAgent;
 use crate::consul::sessions::expire;
 use crate::discovery_support::{self, Registration};
-use crate::harness::cluster::TestCluster;
-use crate::harness::{TestServer, etcd};
+use crate::harness::{TestCluster, TestServer, etcd};
 use crate::zookeeper;
 
 #[rustfmt::skip]
@@ -76,7 +75,7 @@ impl History {
     pub async fn begin(seed: u64) -> Self {
         let (cluster, mut agents) = (TestCluster::start().await, BTreeMap::new());
         for (id, server) in &cluster.members {
-            agents.insert(*id, TestAgent::at(server).await);
+            agents.insert(*id, TestAgent::at(server));
         }
         let watched_session = agents[&1].session_with(json!({})).await;
         let (random, (sessions, registrations, steps)) = (StdRng::seed_from_u64(seed), Default::default());
@@ -84,7 +83,7 @@ impl History {
     }
 
     pub fn server(&self) -> &TestServer {
-        &self.cluster.members[&self.at]
+        &self.cluster[self.at]
     }
 
     pub fn shuffled_kinds(&mut self) -> Vec<&'static str> {
@@ -99,7 +98,7 @@ impl History {
         let follower = self.cluster.others(self.cluster.leader().await)[0];
         self.agents.remove(&follower);
         self.cluster.restart(follower).await;
-        self.agents.insert(follower, TestAgent::at(&self.cluster.members[&follower]).await);
+        self.agents.insert(follower, TestAgent::at(&self.cluster[follower]));
         self.steps.push(format!("restart of member {follower}"));
     }
 
@@ -240,7 +239,7 @@ impl History {
     }
 
     async fn zookeeper(&self, verb: &str, Choices { path, variant, value, .. }: Choices) {
-        let port = zookeeper::open(self.server()).await;
+        let port = zookeeper::open(self.server());
         let (data, version) = (Some(vec![value].into()), ANY_VERSION);
         let node = |path: &str, mode| Create::new(path, data.clone(), mode);
         let request = match (verb, variant) {
@@ -261,7 +260,7 @@ impl History {
     /// Ends the lease of a key, an instance, a check, a maintenance or a holder.
     async fn end_lease(&mut self) {
         let call = self.server().call_as(Principal::Cluster);
-        let leased = call.read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, |view, _| {
+        let leased = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, |view| {
             let mut leased = BTreeMap::<Vec<u8>, LeaseId>::new();
             view.leased_keys(|lease, key| {
                 let is_wanted = ["/", "quorate.ttl/", "quorate.maintenance/", "quorate.held/"].map(str::as_bytes);

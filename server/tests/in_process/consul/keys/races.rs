@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures::future::join_all;
 
 use super::*;
-use crate::harness::cluster::TestCluster;
+use crate::harness::TestCluster;
 
 const WRITERS: usize = 48;
 
@@ -15,7 +15,7 @@ async fn concurrent_writers_all_finish_and_see_each_other() {
     cluster.leader().await;
     let mut agents = Vec::new();
     for server in cluster.members.values() {
-        agents.push(TestAgent::at(server).await);
+        agents.push(TestAgent::at(server));
     }
     each_kind_of_write_finishes(&agents).await;
     a_tree_that_is_read_and_deleted_loses_no_key(&agents).await;
@@ -111,7 +111,7 @@ async fn during_puts(put: impl AsyncFn(String), work: impl Future<Output = ()>) 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_that_loses_races_does_not_hold_up_the_others() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let put = async |value: String| assert!(agent.put("kv/busy", value).await.is_true());
     // The third read of a transaction belongs to its first turn.
     let reads_before = AtomicU64::new(0);

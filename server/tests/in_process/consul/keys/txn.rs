@@ -19,7 +19,7 @@ fn without_indexes(entry: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_takes_effect_in_one_revision_or_names_each_failure() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let id = session(&agent, "0s").await;
     let written = [set("a", "1"), op("lock", "l", json!({"Session": id})), bare("get", "a"), bare("get-or-empty", "z")];
     let written = transact(&agent, written).await.json();
@@ -76,7 +76,7 @@ async fn a_transaction_takes_effect_in_one_revision_or_names_each_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_largest_transaction_fits_and_a_listing_has_the_flags_of_each_step() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let id = session(&agent, "0s").await;
     let lock = |number: usize| op("lock", &format!("k/{number:04}"), json!({"Session": id, "Flags": number}));
     transact(&agent, (0..129).map(lock)).await.is(413, "129 > 128");
@@ -144,7 +144,7 @@ impl Model {
 #[tokio::test(flavor = "multi_thread")]
 async fn random_transactions_that_repeat_keys_equal_their_operations_in_order() {
     let server = TestServer::single().await;
-    let agent = TestAgent::at(&server).await;
+    let agent = TestAgent::at(&server);
     let sessions = [session(&agent, "0s").await, session(&agent, "0s").await];
     let verbs = ["set", "set", "lock", "lock", "unlock", "check-session", "delete", "delete-tree", "get-tree"];
     let (mut random, mut model) = (StdRng::seed_from_u64(49), Model::default());
