@@ -8,8 +8,6 @@
 mod discovery_support;
 mod harness;
 mod lock_support;
-mod peer_support;
-mod support;
 
 // The tests.
 mod authentication;
