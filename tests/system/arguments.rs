@@ -122,6 +122,9 @@ fn bad_arguments_are_refused_with_the_way_out() {
     refused(&["mv", "/a"], "TO");
     refused(&["watch", "/a", "--children", "--subtree"], "cannot be used with");
     refused(&["watch", "/a", "--no-puts", "--no-deletes"], "cannot be used with");
+    refused(&["watch"], "KEY");
+    refused(&["watch", "--", "echo", "changed"], "the key is missing");
+    refused(&["watch", "--keep-going", "--", "./changed"], "KEY");
     refused(&["lease", "grant", "soon"], "unit");
     refused(&["lease", "ttl", "xyz"], "hexadecimal");
     refused(&["compact"], "REVISION");

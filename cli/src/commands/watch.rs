@@ -5,6 +5,7 @@
 //! - Each change is printed exactly once, even if connections break or members fail.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,8 +49,8 @@ Examples:
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct WatchArgs {
     /// Key to watch, or a path with --children or --subtree
-    #[arg(value_parser = input::prefix_parser(), add = candidates::keys())]
-    pub key: Bytes,
+    #[arg(value_parser = input::prefix_parser(), add = candidates::keys(), required_unless_present = "command")]
+    key: Option<Bytes>,
     /// Watch the direct children of the path
     #[arg(long, group = "scope")]
     pub children: bool,
@@ -75,14 +76,29 @@ pub struct WatchArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
     /// Go on with the next revision if COMMAND fails
-    #[arg(long, requires = "command")]
+    #[arg(long, requires_all = ["key", "command"])]
     pub keep_going: bool,
     /// End COMMAND after this time, and count it as failed
-    #[arg(long, value_name = "DURATION", value_parser = input::duration, requires = "command")]
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, requires_all = ["key", "command"])]
     pub command_timeout: Option<Duration>,
     /// Command to run for each revision, instead of printing its events
     #[arg(last = true, value_name = "COMMAND")]
-    pub command: Vec<OsString>,
+    command: Vec<OsString>,
+}
+
+impl WatchArgs {
+    pub fn has_command(&self) -> bool {
+        self.key.is_some() && !self.command.is_empty()
+    }
+
+    /// In `watch -- KEY`, the two dashes only end the flags, as they do for other verbs.
+    fn key(&self) -> Result<Bytes, Failure> {
+        match (&self.key, &self.command[..]) {
+            (Some(key), _) => Ok(key.clone()),
+            (None, [key]) => Ok(Bytes::copy_from_slice(key.as_bytes())),
+            (None, _) => Err(Failure::Usage("the key is missing; write `quorate watch KEY -- COMMAND`".to_owned())),
+        }
+    }
 }
 
 pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<(), Failure> {
@@ -120,14 +136,15 @@ async fn note_if_future(from: i64, client: &Client) -> Result<(), Failure> {
 }
 
 fn builder(args: &WatchArgs, client: &Client) -> Result<Watch, Failure> {
+    let key = &args.key()?;
     let mut watch = if args.prefix {
-        client.watch(&args.key).prefix()
+        client.watch(key).prefix()
     } else if args.children {
-        client.watch(directory(&args.key)?).children()
+        client.watch(directory(key)?).children()
     } else if args.subtree {
-        client.watch(directory(&args.key)?).subtree()
+        client.watch(directory(key)?).subtree()
     } else {
-        client.watch(input::key(&args.key)?)
+        client.watch(input::key(key)?)
     };
     if let Some(revision) = args.from {
         watch = watch.from(Revision(revision));

@@ -91,12 +91,17 @@ pub fn path_of(method: &MethodDescriptor) -> String {
 /// directory may end with a slash.
 fn check_key(key: &str, verb: &str, is_directory: bool) -> Result<(), Refusal> {
     let is_ambiguous = key.starts_with('/') && verb == "DELETE" || key.ends_with('/') && !is_directory;
-    if is_ambiguous || key.contains("//") {
-        return Err(Refusal::invalid(
-            "the path has an empty segment; remove the extra slash, or write it as %2F if it is a part of the key",
-        ));
+    if !is_ambiguous && !key.contains("//") {
+        return Ok(());
     }
-    Ok(())
+    let segments: Vec<&str> = key.split('/').filter(|segment| !segment.is_empty()).collect();
+    let short = segments.join("/");
+    let stored = percent_decode_str(&short).decode_utf8_lossy();
+    let end = if is_directory && key.ends_with('/') && !short.is_empty() { "/" } else { "" };
+    Err(Refusal::invalid(format!(
+        "the path has an empty segment; version 0.2.0 took it for the key /{stored}, which is at /v1/keys/{short}{end}; \
+         for a key that has the extra slash, write that slash as %2F"
+    )))
 }
 
 /// `None`: the path does not fit the pattern.
