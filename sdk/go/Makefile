@@ -21,7 +21,7 @@ GEN_GO := $(OUT)/tools/google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11/pro
 GEN_GRPC := $(OUT)/tools/google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2/protoc-gen-go-grpc
 STATICCHECK := $(OUT)/tools/honnef.co/go/tools/cmd/staticcheck@v0.7.0/staticcheck
 
-.PHONY: verify generate fresh-stubs test adapter package test-install bench
+.PHONY: verify generate fresh-stubs test adapter package test-install test-released bench
 
 verify: fresh-stubs $(STATICCHECK)
 	@diff -r $(OUT)/stubs/$(STUBS) $(STUBS) || { echo "the stubs are stale; run make -C sdk/go generate"; exit 1; }
@@ -60,6 +60,11 @@ package:
 
 test-install: package
 	./test-install.sh $(ARCHIVE)
+
+test-released:
+	mkdir -p $(OUT) && go doc -all . >$(OUT)/doc && go doc -all ./quoratetest >>$(OUT)/doc
+	awk -f list-api.awk $(OUT)/doc >$(OUT)/go.txt
+	../../tests/released/compare $(OUT)/go.txt
 
 bench:
 	GOFLAGS='$(PLAIN)' go run ./internal/bench

@@ -36,7 +36,7 @@ CLASS_PATH = $(DEPENDENCIES):$(OUT)/classes/classes.jar
 # The archive has the classes that a client needs, parsed and verified. The JVM's own log must not go to stdout.
 SHARED = -XX:SharedArchiveFile=$(OUT)/archive/classes.jsa -Xlog:disable -Xlog:all=warning:stderr
 
-.PHONY: generate format verify test adapter package test-install bench
+.PHONY: generate format verify test adapter package test-install test-released bench
 
 generate: $(STUBS)
 
@@ -58,6 +58,11 @@ package: $(PACKAGED)
 
 test-install: package
 	MAVEN_OPTS="$(QUICK) $$MAVEN_OPTS" tools/test-install $(OUT)/dist $(OUT)/repository
+
+test-released: $(CLASSES)
+	@javap $(addprefix -J,$(QUICK)) -protected -constants $(OUT)/classes/classes/quorate/*.class > $(OUT)/javap
+	awk -f tools/list-api.awk $(OUT)/javap > $(OUT)/java.txt
+	../../tests/released/compare $(OUT)/java.txt
 
 bench: $(CLASSES)
 	@java -cp $(CLASS_PATH) Bench

@@ -14,7 +14,7 @@ TOOLS := $(OUT)/tools-$(shell { $(PYTHON) --version; cat tools/requirements.txt 
 READY := $(TOOLS)/ready
 RUN := PYTHONPATH=$(CURDIR)/src $(TOOLS)/bin/python
 
-.PHONY: verify generate format test adapter package test-install bench
+.PHONY: verify generate format test adapter package test-install test-released bench
 
 verify: $(READY)
 	rm -rf $(OUT)/generated && sh tools/generate.sh $(OUT)/generated && $(RUN) tools/make_plain.py $(OUT)/generated
@@ -53,6 +53,10 @@ package: $(READY)
 
 test-install: package
 	$(RUN) tools/check_install.py $(OUT)/dist/*.whl $(TOOLS)/wheels
+
+test-released: $(READY)
+	$(RUN) tools/list_api.py >$(OUT)/python.txt
+	../../tests/released/compare $(OUT)/python.txt
 
 bench: $(READY)
 	$(RUN) tools/bench.py

@@ -1,8 +1,7 @@
 //! Commands, flags, settings, exit codes and output of the command line.
-//!
-//! `QUORATE_BINARY=/path/to/quorate` runs another version, for example to record it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate_server::config::SETTINGS;
@@ -12,6 +11,7 @@ use quorate_tests::process::{binary, without_settings};
 use serde_json::Value;
 
 use super::keeps_all_lines;
+use crate::support::run;
 
 fn quorate(arguments: &[&str]) -> Command {
     let mut command = without_settings(Command::new(binary()));
@@ -72,8 +72,8 @@ fn list(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
 }
 
 /// Commands of a user, one after the other. `AWAY` is an address without a server. Add commands at the end, because the
-/// lists number them.
-const SESSION: [&str; 114] = [
+/// lists number them. The lists have the position of each column of a table, so a new column must go last.
+const SESSION: &[&str] = &[
     "put /a 1",
     "put /a 2 --previous",
     "put /a 3 --if-absent",
@@ -188,6 +188,22 @@ const SESSION: [&str; 114] = [
     "user revoke alice orders",
     "user delete alice",
     "user delete alice",
+    "status -o table",
+    "member list -o table",
+    "ls / --long -o table",
+    "history /a -o table",
+    "lock job -- quorate lock job --who -o table",
+    "lock job -- quorate lock --list -o table",
+    "service register web a --address 10.0.0.1 --port 80 --permanent",
+    "service list -o table",
+    "service list web -o table",
+    "role grant orders read /a",
+    "role list -o table",
+    "user list -o table",
+    "token list -o table",
+    "auth enable --dry-run -o table",
+    "at -o table",
+    "serve --check -o table",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,27 +214,28 @@ async fn exit_codes_and_output_stay() {
         .unwrap();
     std::fs::write(directory.join("wrong.txn"), "compere /first\n").unwrap();
     std::fs::write(directory.join("password"), "correct horse 17\n").unwrap();
-    cluster.wait_for_accounts().await;
-    // Some commands run `quorate` again.
-    let programs = directory.join("programs");
-    std::fs::create_dir(&programs).unwrap();
-    std::os::unix::fs::symlink(binary(), programs.join("quorate")).unwrap();
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    std::fs::create_dir(directory.join("quorate")).unwrap();
+    std::fs::write(directory.join("quorate/config.toml"), "[clusters.test]\nendpoints = [\"127.0.0.1:1\"]\n").unwrap();
     let away = address::free().to_string();
 
     let mut lines = BTreeSet::new();
     for (number, typed) in SESSION.iter().enumerate() {
-        let output = Command::new("bash")
+        let output = bash(directory)
             .args(["-c", &format!("quorate {}", typed.replace("AWAY", &away))])
-            .current_dir(directory)
-            .env("PATH", &path)
             .env("QUORATE_ENDPOINTS", &cluster.places[0].client)
             .env("QUORATE_OUTPUT", "json")
-            .stdin(Stdio::null())
             .output()
             .unwrap();
         let name = format!("{:02} quorate {typed}", number + 1);
         lines.insert(format!("{name}: exit code {}", output.status.code().unwrap()));
+        if typed.ends_with("-o table") {
+            let text = String::from_utf8(output.stdout).unwrap();
+            let head = text.lines().find(|line| !line.contains(char::is_lowercase));
+            let head = head.unwrap_or_else(|| panic!("{name} prints no table: {text}"));
+            let columns = head.split("  ").map(str::trim).filter(|column| !column.is_empty());
+            lines.extend(columns.zip(1..).map(|(column, position)| format!("{name}: column {position} is {column}")));
+            continue;
+        }
         for document in serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>() {
             shape("", &document.unwrap_or_else(|error| panic!("{name}: {error}: {output:?}")), &mut |line| {
                 lines.insert(format!("{name}: {line}"));
@@ -228,8 +245,40 @@ async fn exit_codes_and_output_stay() {
     keeps_all_lines("session.txt", &lines, |_| false);
 }
 
+/// Version 0.3.0 took the key of `watch -- KEY` for a command.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_dashes_end_the_flags_of_each_verb() {
+    let cluster = Cluster::start(1).await;
+    for (typed, said) in [
+        ("put -- -key -1", ""),
+        ("get -- -key", "-1"),
+        ("watch --from 1 --count 1 -- -key", "-key = -1"),
+        ("delete -- -key", ""),
+        ("put -- /a/b 2", ""),
+        ("watch --subtree --from 1 --count 1 -- /a", "/a/b = 2"),
+        ("watch /a/b --from 1 --count 1 -- printenv QUORATE_WATCH_KEY", "/a/b"),
+        ("cp -- /a /c", ""),
+        ("mv -- /c /d", ""),
+        ("ls -- /d", "b"),
+        ("tree -- /d", "b"),
+        ("stat -- /d/b", "/d/b"),
+    ] {
+        let (code, stdout, stderr) = run(&cluster, &typed.split(' ').collect::<Vec<_>>());
+        assert!(code == 0 && stdout.contains(said), "{typed}: exit code {code}\n{stdout}{stderr}");
+    }
+}
+
+/// A shell in `directory`, which is also its home. It finds the program as `quorate`.
+pub fn bash(directory: &Path) -> Command {
+    let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let mut bash = without_settings(Command::new("bash"));
+    bash.current_dir(directory).env("PATH", path).env("HOME", directory).env("XDG_CONFIG_HOME", directory);
+    bash.stdin(Stdio::null());
+    bash
+}
+
 /// Each field with its type. The elements of a list are described together.
-fn shape(path: &str, value: &Value, line: &mut impl FnMut(String)) {
+pub fn shape(path: &str, value: &Value, line: &mut impl FnMut(String)) {
     let kind = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",

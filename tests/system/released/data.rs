@@ -5,21 +5,34 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::{LeaseId, Revision};
+use quorate::{Client, LeaseId, Revision};
+use quorate_state::versions::{HOLDS, NODES};
 use quorate_tests::cluster::{Cluster, Place};
-use quorate_tests::process::{binary, without_settings};
-use quorate_tests::wait::until;
+use quorate_tests::process::{binary, releases, without_settings};
+use quorate_tests::wait::{PATIENCE, until};
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper;
-use quorate_zookeeper_wire::{ClientError, Create, Mode, Request, Response, Stat};
-use serde_json::Value;
-
-use super::releases;
+use quorate_zookeeper_wire::{ClientError, Create, ErrorCode, Mode, Request, Response, Stat};
+use serde_json::{Value, json};
 
 /// A restored snapshot continues at least this many revisions after the saved one.
 const RESTORED_AHEAD: i64 = 1_000_000_000;
 const QUESTIONS: [(&str, [&str; 2]); 3] =
     [("ls", ["ls", "/"]), ("versioned", ["get", "/config/versioned"]), ("worker", ["get", "/workers/7"])];
+
+/// The first state version with accounts.
+const ACCOUNTS: u32 = 3;
+
+fn state_version(release: &Path) -> u32 {
+    std::fs::read_to_string(release.join("state-version")).unwrap().trim().parse().unwrap()
+}
+
+/// The releases that know this state version.
+fn releases_since(version: u32) -> Vec<PathBuf> {
+    let releases: Vec<_> = releases().into_iter().filter(|release| state_version(release) >= version).collect();
+    assert!(!releases.is_empty(), "no release has the state version {version}");
+    releases
+}
 
 /// Unpacks the data of a release into a directory, and returns the folder in it.
 fn unpack(release: &Path, directory: &Path) -> PathBuf {
@@ -170,12 +183,20 @@ async fn killed_members_of_a_release_form_their_cluster_again() {
         }
         cluster.run(0);
         cluster.run(1);
-        // The third member may still have the released program, which cannot read nodes.
         cluster.wait_for_leader().await;
-        let refused = zookeeper::session(cluster.zookeeper(0)).await.err();
-        assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
+        // After this read, the member has applied the whole log of the release.
+        let first = Client::builder().endpoints([&cluster.places[0].client]).deadline(PATIENCE).build().unwrap();
+        first.get("/config/versioned").await.unwrap();
+        // The third member may still have the released program, so the state version stays.
+        let version = cluster.status(0).await.unwrap().state_version;
+        assert_eq!(version, state_version(&release));
+        if version < NODES {
+            let refused = zookeeper::session(cluster.zookeeper(0)).await.err();
+            assert!(refused.as_ref().is_some_and(ClientError::is_connection_loss), "{refused:?}");
+        }
         let (status, text) = Web::new(cluster.consul(0)).text("GET /v1/kv/config/versioned", "").await;
-        assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
+        let is_refused = status == 500 && text.contains("state version 6");
+        assert!(if version < HOLDS { is_refused } else { status == 200 }, "{status} {text}");
         cluster.run_all().await;
         answers_as_released(&cluster, &data, "three");
         nodes_are_read_and_extended(&cluster).await;
@@ -208,8 +229,7 @@ async fn a_released_snapshot_is_restored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_member_keeps_its_accounts_locks_and_services() {
-    // The first release had no access control.
-    for release in releases().iter().filter(|release| !release.ends_with("737f6eb")) {
+    for release in &releases_since(ACCOUNTS) {
         let mut cluster = Cluster::prepare(1, &[]);
         let data = unpack(release, cluster.dir()).join("secured");
         std::fs::rename(data.join("n1"), &cluster.places[0].data).unwrap();
@@ -237,4 +257,63 @@ async fn a_released_member_keeps_its_accounts_locks_and_services() {
             assert!(output.status.code() == Some(code) && text.contains(said), "{typed}: {}\n{text}", output.status);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_member_keeps_the_data_of_zookeepers_and_consuls_clients() {
+    for release in releases_since(HOLDS) {
+        let mut cluster = Cluster::prepare(1, &[]);
+        let data = unpack(&release, cluster.dir());
+        std::fs::rename(data.join("doors/n1"), &cluster.places[0].data).unwrap();
+        cluster.places[0].name = "quorate".to_owned();
+        open_ports(&mut cluster.places[0]);
+        cluster.run_all().await;
+        let released: Value = serde_json::from_slice(&std::fs::read(data.join("expect.doors")).unwrap()).unwrap();
+        nodes_are_as_released(&cluster, &released["nodes"]).await;
+
+        let consul = Web::new(cluster.consul(0));
+        let keys = consul.ok("GET /v1/kv/app?recurse", "").await;
+        assert!(contains(&keys, &released["kv/app?recurse"]), "{keys:#}");
+        let entries = consul.ok("GET /v1/health/service/api", "").await;
+        let instances: Value = entries.as_array().unwrap().iter().map(|entry| entry["Service"].clone()).collect();
+        assert!(contains(&instances, &released["health/service/api"]), "{instances:#}");
+        // The released session still holds its key.
+        let holder = keys[2]["Session"].as_str().unwrap();
+        let other = consul.ok("PUT /v1/session/create", "").await["ID"].as_str().unwrap().to_owned();
+        consul.ok(&format!("PUT /v1/session/renew/{holder}"), "").await;
+        for (query, session, is_done) in
+            [("acquire", &*other, false), ("release", holder, true), ("acquire", &*other, true)]
+        {
+            assert_eq!(consul.ok(&format!("PUT /v1/kv/app/leader?{query}={session}"), "").await, is_done, "{query}");
+        }
+    }
+}
+
+/// `released` has the data, the stat, the ACL and the children of each node. The data is in the notation of Python.
+async fn nodes_are_as_released(cluster: &Cluster, released: &Value) {
+    let mut session = zookeeper::session(cluster.zookeeper(0)).await.unwrap();
+    let mut call = async |request: Request| session.call(&request).await.unwrap().result;
+    let private = Request::GetData { path: "/zk/private".to_owned(), watch: false };
+    assert_eq!(call(private).await.err(), Some(ErrorCode::NoAuth));
+    call(Request::Auth { scheme: "digest".to_owned(), credentials: "app:fixture".into() }).await.unwrap();
+    for (path, released) in released.as_object().unwrap() {
+        let (Ok(Response::Data { data, stat }), Ok(Response::Acl { acl, .. }), Ok(Response::Children(mut children))) = (
+            call(Request::GetData { path: path.clone(), watch: false }).await,
+            call(Request::GetAcl { path: path.clone() }).await,
+            call(Request::GetChildren { path: path.clone(), watch: false }).await,
+        ) else {
+            panic!("{path} cannot be read");
+        };
+        let data = data.map_or("None".to_owned(), |data| format!("b'{}'", String::from_utf8_lossy(&data)));
+        let stat = json!({
+            "aversion": stat.aversion, "ctime": stat.ctime, "cversion": stat.cversion, "czxid": stat.czxid,
+            "dataLength": stat.data_length, "ephemeralOwner": stat.ephemeral_owner, "mtime": stat.mtime,
+            "mzxid": stat.mzxid, "numChildren": stat.num_children, "pzxid": stat.pzxid, "version": stat.version,
+        });
+        let acl: Value = acl.iter().map(|entry| json!([entry.permissions, entry.scheme, entry.id])).collect();
+        children.sort();
+        assert_eq!(&json!([data, stat, acl, children]), released, "{path}");
+    }
+    let created = call(Request::Create(Create::new("/zk/queue/n-", None, Mode::Sequential))).await;
+    assert!(matches!(&created, Ok(Response::Created { path, .. }) if path == "/zk/queue/n-0000000003"), "{created:?}");
 }
