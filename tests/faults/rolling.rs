@@ -1,25 +1,36 @@
 //! Rolling restarts, upgrades and changes to TLS: one member after the other is stopped and started again. No request
 //! fails that its client may repeat. The clients use keys, leases, watches, locks and elections.
 
+mod sessions;
+
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use quorate::{Client, MemberId, Reason, Tls};
+use quorate_consensus::archive;
+use quorate_consensus::store::read_cache::Caches;
+use quorate_consensus::store::rocks::RocksStore;
 use quorate_proto::peer::HelloRequest;
 use quorate_proto::peer::peer_client::PeerClient;
-use quorate_state::versions::{HOLDS, NODES};
+use quorate_state::store::Store as _;
+use quorate_state::versions::{HOLDS, NODES, STATE_VERSION};
+use quorate_state::view::View;
 use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{REPLAYED, RunResult};
 use quorate_tests::checkers::history::Outcome;
-use quorate_tests::cluster::Cluster;
-use quorate_tests::process::{binary, released};
+use quorate_tests::cluster::{Cluster, Place};
+use quorate_tests::process::{binary, released, without_settings};
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use quorate_tests::{turn, zookeeper};
 use quorate_zookeeper_wire::ClientError;
 
 use crate::histories::{Run, start};
+use sessions::Sessions;
 
 /// The library repeats a call until this deadline.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -37,45 +48,79 @@ async fn a_rolling_restart_fails_no_retryable_request() {
     end(run, &cluster).await;
 }
 
+/// Each release is upgraded on trial, and returns. A release without Consul's port is then upgraded for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
-async fn an_upgrade_from_a_released_program_fails_no_retryable_request() {
+async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_request() {
     turn::alone();
     let programs = tempfile::tempdir().unwrap();
     for program in released(programs.path()) {
+        println!("the release {}", program.display());
+        let version = state_version_max(&program).await;
         let mut cluster = Cluster::prepare(3, &[]);
         for place in &mut cluster.places {
-            place.program.clone_from(&program);
+            use_program(place, &program, version);
         }
         cluster.run_all().await;
-        let version = state_version_max(&cluster, 0).await;
+        cluster.wait_for_state_version(version).await;
+        let sessions = Sessions::open(&cluster, version).await;
         let run = start(&cluster, PATIENCE).await;
-        let old_leader = cluster.wait_for_leader().await;
-        let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
-        // The old leader has one new follower, which then leads two old followers.
-        upgrade(&run, &mut cluster, first).await;
-        lead(&run, &cluster, first).await;
-        // An old leader has two new followers.
-        lead(&run, &cluster, old_leader).await;
-        upgrade(&run, &mut cluster, second).await;
-        if version < ACCOUNTS {
-            accounts_need_all_members(&cluster.places[second].client).await;
+        upgrade_on_trial(&run, &mut cluster, &sessions, version).await;
+        is_restored_by(&program, &cluster).await;
+        for member in 0..3 {
+            let fault = run.load.recorder().fault(format!("{member} is killed and returns to the release"));
+            cluster.kill(member);
+            use_program(&mut cluster.places[member], &program, version);
+            cluster.run(member);
+            run.healed(fault, &cluster).await;
+            sessions.assert_alive(&cluster).await;
         }
-        if version < NODES {
-            zookeeper_port_needs_all_members(&run, &cluster, first).await;
-        }
+        assert_eq!(cluster.status(0).await.unwrap().state_version, version);
         if version < HOLDS {
-            let (status, text) = Web::new(cluster.consul(first)).text("PUT /v1/kv/upgraded/", "").await;
-            assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
+            upgrade_for_good(&run, &mut cluster, version).await;
         }
-        upgrade(&run, &mut cluster, old_leader).await;
-        cluster.wait_for_consul().await;
-        let door = Web::new(cluster.consul(first));
-        assert_eq!(door.text("GET /v1/kv/upgraded/", "").await.0, 404, "the refused put has no effect");
-        assert_eq!(door.text("GET /v1/catalog/services", "").await.0, 200);
-        zookeeper::session(cluster.zookeeper(first)).await.unwrap();
+        sessions.close(&cluster).await;
         end(run, &cluster).await;
+        assert_same_scrubs(&cluster).await;
     }
+}
+
+/// Upgrades all members, and holds the state version. On the way, each program leads the other one.
+async fn upgrade_on_trial(run: &Run, cluster: &mut Cluster, sessions: &Sessions, version: u32) {
+    let old_leader = cluster.wait_for_leader().await;
+    let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
+    let hold = ["--state-version-max".to_owned(), version.to_string()];
+    // A new leader has two old followers. Then an old leader has two new followers.
+    for (member, leader) in [(first, first), (second, old_leader)] {
+        upgrade(run, cluster, member, &hold).await;
+        sessions.assert_alive(cluster).await;
+        lead(run, cluster, leader).await;
+        sessions.assert_alive(cluster).await;
+    }
+    upgrade(run, cluster, old_leader, &hold).await;
+    sessions.assert_alive(cluster).await;
+}
+
+/// The last old member holds back all that it cannot read. The state version rises with its restart.
+async fn upgrade_for_good(run: &Run, cluster: &mut Cluster, version: u32) {
+    let old_leader = cluster.wait_for_leader().await;
+    let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
+    upgrade(run, cluster, first, &[]).await;
+    upgrade(run, cluster, second, &[]).await;
+    if version < ACCOUNTS {
+        accounts_need_all_members(&cluster.places[second].client).await;
+    }
+    if version < NODES {
+        zookeeper_port_needs_all_members(run, cluster, first).await;
+    }
+    let (status, text) = Web::new(cluster.consul(first)).text("PUT /v1/kv/upgraded/", "").await;
+    assert!(status == 500 && text.contains("state version 6"), "{status} {text}");
+    upgrade(run, cluster, old_leader, &[]).await;
+    cluster.wait_for_state_version(HOLDS).await;
+    let door = Web::new(cluster.consul(first));
+    assert_eq!(door.text("GET /v1/kv/upgraded/", "").await.0, 404, "the refused put has no effect");
+    assert_eq!(door.text("GET /v1/catalog/services", "").await.0, 200);
+    zookeeper::session(cluster.zookeeper(first)).await.unwrap();
 }
 
 /// First the members accept TLS too, while programs write without it. Then they need TLS, while a program writes with it.
@@ -127,10 +172,60 @@ async fn a_rolling_change_to_tls_fails_no_retryable_request() {
     assert!(plain.get("/written").await.is_err(), "a member still answers without TLS");
 }
 
-/// The highest state version that the program of a member knows.
-async fn state_version_max(cluster: &Cluster, member: usize) -> u32 {
-    let mut peer = PeerClient::connect(format!("http://{}", cluster.places[member].peer)).await.unwrap();
+/// The highest state version that a program knows. A member tells it to the other members.
+async fn state_version_max(program: &Path) -> u32 {
+    let mut alone = Cluster::prepare(1, &[]);
+    program.clone_into(&mut alone.places[0].program);
+    alone.run_all().await;
+    let mut peer = PeerClient::connect(format!("http://{}", alone.places[0].peer)).await.unwrap();
     peer.hello(HelloRequest::default()).await.unwrap().into_inner().state_version_max
+}
+
+/// Gives a member this program from its next start on, with the ports that its state version has.
+fn use_program(place: &mut Place, program: &Path, version: u32) {
+    program.clone_into(&mut place.program);
+    (place.zookeeper, place.consul) = (None, None);
+    if version >= NODES {
+        place.open_zookeeper_port();
+    }
+    if version >= HOLDS {
+        place.open_consul_port();
+    }
+}
+
+/// The released program restores a snapshot of the upgraded cluster, and serves it.
+async fn is_restored_by(program: &Path, cluster: &Cluster) {
+    cluster.client().await.put("/saved", "by the new program").await.unwrap();
+    let file = cluster.dir().join("new.qsnap");
+    std::fs::write(&file, snapshot(cluster, 0).await).unwrap();
+    let mut restored = Cluster::prepare(1, &[]);
+    program.clone_into(&mut restored.places[0].program);
+    let mut restore = without_settings(Command::new(program));
+    let output = restore.args(["snapshot", "restore"]).arg(file).args(restored.places[0].arguments()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    restored.run_all().await;
+    assert_eq!(restored.client().await.get("/saved").await.unwrap().into_value().unwrap(), "by the new program");
+}
+
+/// Members begin a scrub only after ten minutes. So this function scrubs a snapshot of each.
+async fn assert_same_scrubs(cluster: &Cluster) {
+    let scrubs = until("snapshots at one log index", || async {
+        let mut scrubs = Vec::new();
+        for member in cluster.running() {
+            let directory = tempfile::tempdir().unwrap();
+            archive::unpack(&snapshot(cluster, member).await[..], directory.path()).unwrap();
+            let store = RocksStore::open_read_only(directory.path(), &Caches::new(8 << 20).blocks).unwrap();
+            scrubs.push(View::new(store.snapshot()).unwrap().scrub(|_| true).unwrap().unwrap());
+        }
+        if scrubs.iter().all(|scrub| scrub.index == scrubs[0].index) { Ok(scrubs) } else { Err(scrubs) }
+    })
+    .await;
+    assert!(scrubs.iter().all(|scrub| *scrub == scrubs[0]), "scrubs differ: {scrubs:x?}");
+}
+
+async fn snapshot(cluster: &Cluster, member: usize) -> Vec<u8> {
+    let client = Client::builder().endpoints([&cluster.places[member].client]).deadline(PATIENCE).build().unwrap();
+    client.snapshot().await.unwrap().try_collect::<Vec<_>>().await.unwrap().concat()
 }
 
 /// The old leader cannot read a change of accounts, so the new member must refuse it, and say why.
@@ -160,11 +255,10 @@ async fn restart_with(run: &Run, cluster: &mut Cluster, member: usize, arguments
     run.go_on(200).await;
 }
 
-async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize) {
-    cluster.places[member].program = binary();
-    cluster.places[member].open_zookeeper_port();
-    cluster.places[member].open_consul_port();
-    restart(run, cluster, member).await;
+async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize, flags: &[String]) {
+    use_program(&mut cluster.places[member], &binary(), STATE_VERSION);
+    let arguments = [&cluster.arguments(member), flags].concat();
+    restart_with(run, cluster, member, &arguments).await;
 }
 
 /// Transfers leadership to this member. Then the mixed cluster works for a while.
