@@ -43,6 +43,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 #[cfg(debug_assertions)]
 use quorate_state::flaw::Flaw;
+use quorate_tests::chaos::rng::commit_seed;
 #[cfg(debug_assertions)]
 use quorate_tests::checkers::zookeeper::{EVENT_FIRST, FENCED, IN_ORDER, REPLY_FIRST};
 use scenarios::{STUCK, Scenario};
@@ -61,7 +62,7 @@ const FIRST: [u64; 2] = [1, 2];
 /// The seeds that `make test-slow` adds.
 const FIXED: [u64; 3] = [3, 4, 5];
 
-/// The number of further seeds, which are random.
+/// The number of further seeds, which follow from the commit.
 const NEW: u64 = 2;
 
 /// The number of seeds for each scenario. `make check` runs only the first.
@@ -84,7 +85,8 @@ fn complain(replay: &str, report: &Report) -> String {
 }
 
 fn new_seeds(count: u64) -> Vec<u64> {
-    (0..count).map(|_| rand::random_range(0..u64::from(u32::MAX))).collect()
+    let first = commit_seed();
+    (first..first + count).collect()
 }
 
 /// Runs the seeds on all cores and prints the progress. Returns the complaint about each seed that failed.
@@ -277,6 +279,10 @@ fn rule_of(bug: Bug) -> &'static str {
     }
 }
 
+/// The planted bugs that stop a member before a checker sees them, each with a part of the panic's message.
+#[cfg(debug_assertions)]
+const PANICS: [(Bug, &str); 1] = [(Bug::Inside(Flaw::VoteNotSaved), "does not follow")];
+
 /// The first violation in a run with this bug. If there is none, it prints how often the run reached the bug.
 #[cfg(debug_assertions)]
 fn finds(bug: Bug, by: By) -> Option<String> {
@@ -293,13 +299,20 @@ fn finds(bug: Bug, by: By) -> Option<String> {
             }
             found
         }
-        // A member that loses its votes may panic, but not in a scenario.
-        Err(_) => matches!(by, By::Seed(_)).then(|| "it panicked".to_owned()),
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+            let text = text.unwrap_or_default();
+            let is_expected = PANICS.iter().any(|(planted, part)| *planted == bug && text.contains(part));
+            if !is_expected {
+                println!("{bug:?}: {by:?} ended in a panic that the table does not expect: {text}");
+            }
+            is_expected.then(|| format!("a panic: {text}"))
+        }
     }
 }
 
-/// The run in the table is tried first, then other seeds. `QUORATE_BUGS` sets a number of seeds and searches for every
-/// bug from the first seed, which gives the numbers for the table.
+/// Each bug gets only its run in the table. `QUORATE_BUGS` searches this many seeds and all scenarios instead, which
+/// gives the numbers for the table. `QUORATE_BUG` selects the bugs with this text in their names.
 #[cfg(debug_assertions)]
 #[test]
 #[ignore = "slow: simulates many runs"]
@@ -312,15 +325,11 @@ fn every_planted_bug_is_found() {
     let (next, missed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let work = || {
         while let Some((bug, by)) = bugs.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
-            let seeds = (1..=seeds_max.unwrap_or(40)).map(By::Seed);
-            let scenarios = Scenario::ALL.map(By::Scenario);
-            let before = Some(*by).filter(|_| seeds_max.is_none());
-            let mut runs = before.into_iter().chain(seeds).chain(scenarios);
-            // Random runs do not find bugs that need a scenario.
-            let found = match by {
-                By::Scenario(_) if seeds_max.is_none() => finds(*bug, *by).map(|wrong| (*by, wrong)),
-                _ => runs.find_map(|by| Some((by, finds(*bug, by)?))),
+            let runs = match seeds_max {
+                Some(last) => (1..=last).map(By::Seed).chain(Scenario::ALL.map(By::Scenario)).collect(),
+                None => vec![*by],
             };
+            let found = runs.into_iter().find_map(|by| Some((by, finds(*bug, by)?)));
             if let Some((by, wrong)) = found {
                 println!("{bug:?}: found by {by:?}: {}", wrong.lines().next().unwrap_or_default());
             } else {
@@ -331,5 +340,6 @@ fn every_planted_bug_is_found() {
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    assert!(missed.lock().is_empty(), "not found: {:?}", missed.lock());
+    let missed = missed.into_inner();
+    assert!(missed.is_empty(), "not found: {missed:?}; `QUORATE_BUG=NAME make flaws SEEDS=20` searches another run");
 }
