@@ -200,7 +200,7 @@ fn paths_named(text: &str) -> Vec<String> {
 fn every_path_that_the_documents_name_exists() {
     let mut documents = Vec::new();
     walk(&root().join("docs"), &mut documents);
-    documents.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
+    documents.extend(["README.md", "CHANGELOG.md", "tests/README.md"].map(|name| root().join(name)));
     let mut wrong = Vec::new();
     for document in documents.iter().filter(|path| path.extension().is_some_and(|e| e == "md") && path.exists()) {
         for path in paths_named(&std::fs::read_to_string(document).unwrap()) {
@@ -297,21 +297,32 @@ fn each_type_of_a_member_has_a_name_of_its_own() {
     report("types with the same name", &twice.map(|(name, files)| format!("{name}: {files:?}")).collect::<Vec<_>>());
 }
 
-/// The tiers name their programs, so another program would be in none.
+/// The words of the commands with `$(TEST)` in these targets of the Makefile.
+fn test_commands<'a>(makefile: &'a str, targets: &[&str]) -> Vec<&'a str> {
+    let recipe = |target: &&str| {
+        let rule = makefile.lines().skip_while(|line| line.split_once(':').is_none_or(|(name, _)| name != *target));
+        rule.skip(1).take_while(|line| line.starts_with('\t')).collect::<Vec<_>>()
+    };
+    targets.iter().flat_map(recipe).filter(|line| line.contains("$(TEST)")).flat_map(str::split_whitespace).collect()
+}
+
+/// The tiers and the stages of `make ci` name their programs, so another program would be in none.
 #[test]
 fn the_makefile_runs_every_test_program() {
-    let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
-    let tiers: Vec<&str> =
-        makefile.lines().filter(|line| line.contains("$(TEST)")).flat_map(str::split_whitespace).collect();
+    let [makefile, ci] = ["Makefile", "scripts/ci"].map(|name| std::fs::read_to_string(root().join(name)).unwrap());
+    let stages: Vec<&str> = ci.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace).collect();
+    let targets = makefile.lines().filter_map(|line| Some(line.split_once(':')?.0));
+    let left_out = targets.filter(|target| target.starts_with("stage-") && !stages.contains(target));
+    report("stages that scripts/ci does not run", &left_out.map(str::to_owned).collect::<Vec<_>>());
     let programs =
         rust_files().into_iter().filter(|path| is_test(path) && is_crate_root(path) && path.ends_with("main.rs"));
     let names: Vec<String> =
         programs.map(|path| shown(&path).trim_end_matches("/main.rs").rsplit('/').next().unwrap().to_owned()).collect();
     assert!(names.len() >= 5, "{names:?}");
-    report(
-        "programs in no tier",
-        &names.into_iter().filter(|name| !tiers.contains(&name.as_str())).collect::<Vec<_>>(),
-    );
+    for (rule, targets) in [("programs in no tier", &["check", "test"][..]), ("programs in no stage", &stages)] {
+        let run = test_commands(&makefile, targets);
+        report(rule, &names.iter().filter(|name| !run.contains(&name.as_str())).cloned().collect::<Vec<_>>());
+    }
 }
 
 #[test]
