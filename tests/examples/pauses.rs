@@ -26,7 +26,9 @@ async fn main() -> ExitCode {
     let rng = Rng::from_environment();
     foreign::install().await;
     println!("members run {}", process::binary().display());
-    let mut cluster = Cluster::start(3).await;
+    // `Cluster::start` would wait for a state version that an older program does not know.
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.run_all().await;
     let client = cluster.client().await;
     let mut all = Findings::default();
     for minute in 1..=minutes {

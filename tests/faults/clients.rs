@@ -15,7 +15,7 @@ const FILES: u32 = 1_024;
 const CLIENTS: usize = 2_000;
 
 fn of(endpoints: &[String]) -> Client {
-    ClientBuilder::default().endpoints(endpoints).deadline(Duration::from_secs(5)).build().unwrap()
+    ClientBuilder::default().endpoints(endpoints).deadline(PATIENCE).build().unwrap()
 }
 
 /// A connection that has sent a request. `None`: the member has refused it.
@@ -54,12 +54,14 @@ async fn a_member_refuses_clients_before_it_runs_out_of_files() {
 
     // A database may close a file, which leaves room for one more client.
     let clients = std::cell::RefCell::new(clients);
-    let error = until("the member to refuse a client", || async {
+    until("the member to refuse a client", || async {
         clients.borrow_mut().extend(served(address));
-        of(full).get("/a").await.err().ok_or("it is served")
-    });
-    let error = error.await.to_string();
-    assert!(error.contains("use another member"), "{error}");
+        match of(full).get("/a").deadline(Duration::from_secs(2)).await {
+            Err(error) if error.to_string().contains("use another member") => Ok(()),
+            other => Err(other),
+        }
+    })
+    .await;
     let after = of(&cluster.endpoints());
     for n in 0..40 {
         before.put(format!("/b/{n}"), vec![7; 1 << 20]).await.unwrap();

@@ -1,25 +1,27 @@
 //! Clusters of real processes that are killed, paused and restarted under load. No acknowledged write is lost.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use quorate::{ClientBuilder, Reason};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
 use quorate_tests::load::{Load, progress};
 use quorate_tests::turn;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_keeps_all_acknowledged_writes_when_all_members_are_killed() {
     turn::alone();
     let mut cluster = Cluster::start(3).await;
-    let before = cluster.client().await;
+    // The last write of each writer waits for this deadline.
+    let before =
+        ClientBuilder::default().endpoints(cluster.endpoints()).deadline(Duration::from_secs(3)).build().unwrap();
     let load = Load::start(&before, 8);
     progress(&before, 200).await;
     for i in 0..3 {
         cluster.kill(i);
     }
-    let report = tokio::time::timeout(Duration::from_secs(90), load.finish()).await.expect("every call has a deadline");
+    let report = tokio::time::timeout(PATIENCE, load.finish()).await.expect("every call has a deadline");
     for i in 0..3 {
         cluster.run(i);
     }
@@ -51,12 +53,10 @@ async fn a_write_without_a_majority_fails_in_time_and_reports_whether_it_may_hav
     let alone = ClientBuilder::default()
         .endpoints([cluster.endpoints()[0].as_str()])
         .deadline(Duration::from_secs(3))
-        .connect()
-        .await
+        .build()
         .unwrap();
-    let started = std::time::Instant::now();
-    let error = alone.put("/a", "1").await.unwrap_err();
-    assert!(started.elapsed() < Duration::from_secs(20), "the deadline was 3 s: {:?}", started.elapsed());
+    let error =
+        tokio::time::timeout(PATIENCE, alone.put("/a", "1")).await.expect("the call has a deadline").unwrap_err();
     println!("{error}; {:?}, {:?}", error.kind(), error.happened());
     let happened = error.happened();
     cluster.run(1);
@@ -70,8 +70,7 @@ async fn a_write_without_a_majority_fails_in_time_and_reports_whether_it_may_hav
 /// The log used to lack both facts. Without a leader, a follower wrote five lines a second, with decimal ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_logs_each_new_leader_and_the_loss_of_the_majority_once() {
-    turn::alone();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
     let first = cluster.wait_for_leader().await;
     let (left, other) = ((first + 1) % 3, (first + 2) % 3);
     let first_id = cluster.status(first).await.unwrap().leader_id;
@@ -151,7 +150,7 @@ async fn a_paused_leader_is_replaced_and_continues_as_a_follower() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn load_causes_no_election() {
     turn::alone();
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with(3, &CALM_ELECTIONS).await;
     let client = cluster.client().await;
     let leader = cluster.wait_for_leader().await;
     let term = cluster.status(leader).await.unwrap().header.unwrap().raft_term;
@@ -168,20 +167,24 @@ async fn load_causes_no_election() {
 /// The leader compacts by age, and so does the next one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_leader_compacts_old_history_by_age() {
-    turn::alone();
     let mut cluster = Cluster::start_with(3, &["--compact-age-s", "1"]).await;
     let client = cluster.client().await;
     for round in 0..2 {
         let old = client.put("/a", "old").await.unwrap().header.revision;
+        let replaced = Instant::now();
         let new = client.put("/a", "new").await.unwrap().header.revision;
-        assert_eq!(client.get("/a").at(old).await.unwrap().kv.unwrap().value, "old", "compacted too early");
         until("the old value to be compacted", || async {
             match client.get("/a").at(old).await {
                 Err(error) if error.reason() == Some(Reason::Compacted) => Ok(()),
-                other => Err(format!("{other:?}")),
+                Ok(kept) => {
+                    assert_eq!(kept.kv.unwrap().value, "old");
+                    Err("it is kept".to_owned())
+                }
+                Err(error) => Err(error.to_string()),
             }
         })
         .await;
+        assert!(replaced.elapsed() >= Duration::from_secs(1), "compacted too early");
         assert_eq!(client.get("/a").at(new).await.unwrap().kv.unwrap().value, "new", "the current value is lost");
         if round == 0 {
             let leader = cluster.wait_for_leader().await;

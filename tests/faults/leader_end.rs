@@ -62,7 +62,6 @@ async fn killed_leaders_lose_no_acknowledged_write_and_apply_none_twice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_end_of_a_killed_leader_is_detected() {
-    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let id = cluster.status(leader).await.unwrap().leader_id;
@@ -84,7 +83,6 @@ async fn only_the_end_of_a_killed_leader_is_detected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_leader_without_network_is_replaced_only_after_timeouts() {
-    turn::alone();
     let network = Network::new(3);
     let mut cluster = Cluster::prepare(3, &[]);
     cluster.move_into(&network);

@@ -196,7 +196,6 @@ async fn a_lock_has_one_holder_while_leaders_are_cut_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_granted_in_queue_order_after_the_leader_was_killed() {
-    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let session = client.lease(Duration::from_secs(30)).grant().await.unwrap();
@@ -241,7 +240,6 @@ async fn token_of_a_hold(client: &Client) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_increase_across_restarts_and_deletion_of_the_lock_directory() {
-    turn::alone();
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let mut tokens = vec![token_of_a_hold(&client).await];
@@ -262,7 +260,7 @@ async fn tokens_increase_across_restarts_and_deletion_of_the_lock_directory() {
     tokens.push(token_of_a_hold(&client).await);
     // All members stop during a hold: first in good order, then as in a power failure.
     for killed in [false, true] {
-        let guard = client.lock("/tokens/two").acquire().await.unwrap();
+        let guard = client.lock("/tokens/two").ttl(Duration::from_mins(10)).acquire().await.unwrap();
         tokens.push(guard.token().0);
         for member in 0..3 {
             if killed { cluster.kill(member) } else { cluster.stop(member) }

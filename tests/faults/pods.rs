@@ -72,7 +72,6 @@ async fn members_100_ms_apart_keep_their_leader_their_reads_and_their_locks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
-    turn::alone();
     let pods = Pods::new().await;
     let mut cluster = pods.cluster(&[]);
     cluster.run_all().await;
@@ -81,13 +80,12 @@ async fn doctor_names_a_member_that_is_too_far_for_the_timeouts() {
         let mut doctor = tokio::process::Command::new(quorate_tests::process::binary());
         doctor.args(["doctor", "--endpoints", &cluster.places[0].client]);
         let text = quorate_tests::foreign::text(&quorate_tests::foreign::output(&mut doctor, PATIENCE).await);
-        if text.contains("n1: a round trip to n3 takes 3") { Ok(text) } else { Err(text) }
+        // A stall of the machine makes the near member look far for a moment.
+        let is_exact = text.contains("n1: a round trip to n3 takes 3") && !text.contains("n1: a round trip to n2");
+        if is_exact { Ok(text) } else { Err(text) }
     };
     let text = until("the finding", doctor).await;
-    assert!(
-        text.contains("more than half of election-min-ms (250)") && !text.contains("n1: a round trip to n2"),
-        "{text}"
-    );
+    assert!(text.contains("more than half of election-min-ms (250)"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,7 +146,6 @@ async fn swapped_addresses_with_stale_or_slow_dns_break_no_guarantee() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
 async fn a_cluster_begins_although_dns_is_slow() {
-    turn::alone();
     let pods = Pods::new().await;
     pods.delay_dns(ms(1_200));
     let (cluster, _certificates) = secured(&pods).await;
@@ -214,8 +211,7 @@ async fn a_client_of_a_service_leaves_a_pod_that_is_cut_off() {
 
     pods.isolate(follower);
     let outlasts_its_lease = pass(ttl + ms(500));
-    let (written, ()) =
-        tokio::join!(writer.put("/config", "after").deadline(Duration::from_secs(12)), outlasts_its_lease);
+    let (written, ()) = tokio::join!(writer.put("/config", "after").deadline(PATIENCE), outlasts_its_lease);
     let seen = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(seen.revision, written.unwrap().header.revision);
     lock.check().unwrap();

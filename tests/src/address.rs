@@ -1,21 +1,24 @@
 //! Loopback addresses that no other test on this machine uses at the same time.
 //!
 //! Invariants:
-//! - An address is given out again only after 254 others. Two processes almost never share one, because it contains the
+//! - An address is given out again only after 1 022 others. Two processes almost never share one, because it contains the
 //!   process id. All of 127.0.0.0/8 is this machine, so the ports can be the same everywhere.
 //! - No outgoing connection uses such an address, because those come from 127.0.0.1. So the address is free as soon as
 //!   its listener is closed, and a restarted member can use it again.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+
+/// A process has this many addresses. A long test keeps its own while the tests beside it use hundreds.
+const ADDRESSES: u32 = 1 << 10;
 
 /// A loopback address for one listener.
 pub fn loopback() -> Ipv4Addr {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    match NEXT.fetch_add(1, Ordering::Relaxed) {
+    static NEXT: AtomicU32 = AtomicU32::new(1);
+    match NEXT.fetch_add(1, Ordering::Relaxed) % ADDRESSES {
         // This address belongs to `free`.
         0 => loopback(),
-        last => of_this_process(last),
+        number => of_this_process(number),
     }
 }
 
@@ -26,11 +29,10 @@ pub fn free() -> SocketAddrV4 {
     SocketAddrV4::new(of_this_process(0), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-fn of_this_process(last: u8) -> Ipv4Addr {
-    let pid = std::process::id();
-    let [_, _, high, low] = (pid % 0x7fff).to_be_bytes();
+fn of_this_process(number: u32) -> Ipv4Addr {
+    let [_, high, middle, low] = (std::process::id() % 0x1fff * ADDRESSES + number).to_be_bytes();
     // The range starts at 127.64.x.y, so that 127.0.0.1 and its neighbours stay free.
-    Ipv4Addr::new(127, 64 + (high & 0x7f), low, last)
+    Ipv4Addr::new(127, 64 + high, middle, low)
 }
 
 pub fn at(address: Ipv4Addr, port: u16) -> String {

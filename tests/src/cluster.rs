@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate::{Client, ClientBuilder};
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::{StatusRequest, StatusResponse};
+use quorate_state::versions::STATE_VERSION;
 use tempfile::TempDir;
 
 use crate::address::{at, loopback};
@@ -17,6 +18,9 @@ use crate::netns::Network;
 use crate::process::{Process, binary};
 use crate::turn;
 use crate::wait::{PATIENCE, until};
+
+/// Flags with election timeouts that outlast a stall of the machine. The defaults would then cause an election.
+pub const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
 
 /// The ZooKeeper port serves once this state version is in force.
 const ZOOKEEPER_STATE_VERSION: u32 = 5;
@@ -50,35 +54,37 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `size` members of a new cluster and waits until all know the leader. One member starts without
-    /// `--cluster`.
+    /// Starts `size` members of a new cluster. Waits until all know the leader and have the newest state version. One
+    /// member starts without `--cluster`.
     pub async fn start(size: usize) -> Self {
         Self::start_with(size, &[]).await
     }
 
     /// The same with additional flags for each member.
     pub async fn start_with(size: usize, extra: &[&str]) -> Self {
-        let mut cluster = Self::prepare(size, extra);
-        cluster.run_all().await;
-        cluster
+        Self::prepare(size, extra).started().await
     }
 
-    /// The same with a ZooKeeper port on each member. Waits until all these ports serve.
+    /// The same with a ZooKeeper port on each member.
     pub async fn start_with_zookeeper(size: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::prepare(size, extra);
         cluster.places.iter_mut().for_each(Place::open_zookeeper_port);
-        cluster.run_all().await;
-        cluster.wait_for_zookeeper().await;
-        cluster
+        cluster.started().await
     }
 
-    /// The same with a Consul port on each member. Waits until all these ports serve.
+    /// The same with a Consul port on each member.
     pub async fn start_with_consul(size: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::prepare(size, extra);
         cluster.places.iter_mut().for_each(Place::open_consul_port);
-        cluster.run_all().await;
-        cluster.wait_for_consul().await;
-        cluster
+        cluster.started().await
+    }
+
+    /// Starts prepared members, and waits as [`Self::start`] does. Members that stay at an older state version need
+    /// [`Self::run_all`] instead.
+    pub async fn started(mut self) -> Self {
+        self.run_all().await;
+        self.wait_for_state_version(STATE_VERSION).await;
+        self
     }
 
     /// Prepares `size` members without starting them, so that a test can change them first.
@@ -125,15 +131,6 @@ impl Cluster {
         self.wait_for_leader().await;
     }
 
-    /// Waits until the cluster knows users, which takes a moment after its start.
-    pub async fn wait_for_accounts(&self) {
-        until("state version 3", || async {
-            let version = self.status(0).await?.state_version;
-            if version >= 3 { Ok(()) } else { Err(version.to_string()) }
-        })
-        .await;
-    }
-
     /// Waits until the ZooKeeper ports of all running members serve, which takes a moment after the cluster's start.
     pub async fn wait_for_zookeeper(&self) {
         self.wait_for_state_version(ZOOKEEPER_STATE_VERSION).await;
@@ -144,9 +141,10 @@ impl Cluster {
         self.wait_for_state_version(CONSUL_STATE_VERSION).await;
     }
 
-    async fn wait_for_state_version(&self, wanted: u32) {
+    /// Waits until all running members have at least this state version.
+    pub async fn wait_for_state_version(&self, wanted: u32) {
         for i in self.running() {
-            until("the state version that a port needs", || async {
+            until(&format!("state version {wanted}"), || async {
                 let version = self.status(i).await?.state_version;
                 if version >= wanted { Ok(()) } else { Err(version.to_string()) }
             })

@@ -8,6 +8,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use tokio::process::Command;
+use tokio::sync::OnceCell;
 
 /// A client that takes longer hangs.
 const PATIENCE: Duration = Duration::from_mins(3);
@@ -27,9 +28,14 @@ pub fn installed() -> PathBuf {
     target.expect("tests are built into a target directory").join("foreign-clients")
 }
 
+/// Installs the clients. The script takes seconds even if all are there, so it runs once for a test program.
 pub async fn install() {
-    let output = output(Command::new(root().join("scripts/foreign-clients")).arg(installed()), PATIENCE).await;
-    assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
+    static DONE: OnceCell<()> = OnceCell::const_new();
+    let run = async || {
+        let output = output(Command::new(root().join("scripts/foreign-clients")).arg(installed()), PATIENCE).await;
+        assert!(output.status.success(), "scripts/foreign-clients failed:\n{}", text(&output));
+    };
+    DONE.get_or_init(run).await;
 }
 
 /// The program that `TEST_<NAME>` names, such as `TEST_ETCD`, or else that of the system's package. The `PATH` comes

@@ -1,8 +1,8 @@
 //! Turns: the tests of one program share six permits, which stand for two cores. A starved cluster would only test the
 //! machine.
 //!
-//! A single member takes one permit, a quiet cluster three, and a test under load all six. The harness takes the turn
-//! when it starts members. A test under load calls [`alone`] in its first line.
+//! Three idle members use a tenth of a core, and take one permit. The harness takes this turn when it starts members.
+//! A test that needs more calls [`half`] or [`alone`] in its first line.
 //!
 //! Invariants:
 //! - A turn belongs to the thread of a test, and ends with that thread. Do not take one in a spawned task.
@@ -13,7 +13,7 @@ use std::cell::RefCell;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// `.cargo/config.toml` gives a test program as many threads.
+/// The Makefile gives a test program as many threads.
 const ALL: u32 = 6;
 
 static PERMITS: Semaphore = Semaphore::const_new(ALL as usize);
@@ -24,10 +24,15 @@ thread_local! {
 
 /// Blocks until the machine has room for this many members with little load.
 pub fn for_members(count: usize) {
-    take(if count > 1 { ALL / 2 } else { 1 });
+    take(u32::try_from(count.div_ceil(3)).map_or(ALL, |permits| permits.clamp(1, ALL)));
 }
 
-/// Blocks until no other test has a turn. For tests that cause load, or that a slow member would fail.
+/// Blocks until a core is free. For tests that send requests without a pause, or start many programs.
+pub fn half() {
+    take(ALL / 2);
+}
+
+/// Blocks until no other test has a turn. For tests that cause load, or that one needless election would fail.
 pub fn alone() {
     take(ALL);
 }

@@ -63,7 +63,7 @@ impl Member {
         second.args(["serve", "--listen", &free().to_string(), "--data-dir"]).arg(self.dir.path());
         let second = second.stdout(output.try_clone().unwrap()).stderr(output.try_clone().unwrap()).status().unwrap();
         assert_eq!(second.code(), Some(1), "it says why, or cannot: {second}");
-        self.put().unwrap();
+        until("the member to serve on", || async { self.put() }).await;
         kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
         let status = self.child.wait().unwrap();
         assert!(status.success(), "{status}");

@@ -21,8 +21,8 @@ use quorate_proto::v1;
 use quorate_proto::v1::lock_client::LockClient;
 use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::foreign;
 use quorate_tests::wait::until;
+use quorate_tests::{foreign, turn};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -32,6 +32,7 @@ const PATIENCE: Duration = Duration::from_mins(3);
 
 /// Runs a program of tests/conformance against a new cluster.
 async fn program(interpreter: &Path, name: &str) {
+    turn::half();
     foreign::install().await;
     let cluster = Cluster::start(3).await;
     let members: Vec<_> = cluster.places.iter().map(|place| place.client.clone()).collect();
@@ -54,6 +55,7 @@ async fn python_etcd3_works() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Python"]
 async fn the_examples_of_the_native_api_work() {
+    turn::half();
     foreign::install().await;
     let cluster = Cluster::start(1).await;
     let page = std::fs::read_to_string(foreign::root().join("docs/api.md")).unwrap();
@@ -82,18 +84,18 @@ async fn node_etcd3_works() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Python, Node and Go"]
 async fn clients_log_in_over_tls_with_the_users_of_etcdctl() {
+    turn::half();
     foreign::install().await;
     let dir = tempfile::tempdir().unwrap();
     let (member, carol) = (dir.path().join("member"), dir.path().join("carol"));
     let flags = ["--client-tls-dir", member.to_str().unwrap(), "--tls", "optional"];
-    let mut cluster = Cluster::prepare(3, &flags);
+    let cluster = Cluster::prepare(3, &flags);
     let members: Vec<_> = cluster.places.iter().map(|place| place.client.clone()).collect();
     let hosts: Vec<_> = members.iter().filter_map(|address| Some(address.split_once(':')?.0)).collect();
     let authority = Authority::new("CA");
     authority.write_member(&member, &hosts);
     authority.sign_client("carol").write(&carol, &authority.certificate());
-    cluster.run_all().await;
-    cluster.wait_for_accounts().await;
+    let cluster = cluster.started().await;
 
     let installed = foreign::installed();
     for (interpreter, name) in [
@@ -198,7 +200,7 @@ async fn the_etcd_client_crate_watches_and_keeps_leases_alive() {
 
     let mut seen = Vec::new();
     while seen.len() < 3 {
-        let response = tokio::time::timeout(Duration::from_secs(30), watch.next()).await.unwrap().unwrap().unwrap();
+        let response = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap();
         for event in response.events() {
             let value = |kv: Option<&etcd_client::KeyValue>| kv.map(|kv| kv.value_str().unwrap().to_owned());
             seen.push((event.event_type(), event.kv().unwrap().mod_revision(), value(event.prev_kv())));

@@ -100,8 +100,12 @@ async fn an_instance_can_be_found_updated_drained_and_removed() {
     let services = client.services().await.unwrap();
     assert_eq!((services[0].name.as_str(), services[0].instances, services[0].healthy), ("orders", 1, 1));
 
-    let taken = client.register(instance("a")).deadline(Duration::from_secs(1)).await.unwrap_err();
-    assert_eq!(taken.reason(), Some(quorate::Reason::InstanceExists));
+    // On a slow machine the deadline may end before the first answer.
+    until("the refusal of a taken id", || async {
+        let taken = client.register(instance("a")).deadline(Duration::from_secs(1)).await.unwrap_err();
+        if taken.reason() == Some(quorate::Reason::InstanceExists) { Ok(()) } else { Err(taken) }
+    })
+    .await;
     drop(registration);
     known(&client, &[]).await;
     assert!(!client.deregister("orders", "a").await.unwrap());

@@ -9,7 +9,6 @@
 //! - Commands run unchanged, except that another loopback address replaces 127.0.0.1.
 //! - An error message names the document, the line and the command.
 
-use std::fmt::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -137,23 +136,49 @@ pub fn three_members() -> String {
     commands(text.split_once(CLUSTER).unwrap().1.split_once("\n## ").unwrap().0)
 }
 
+fn run_page(page: &str) {
+    turn::half();
+    let document = root().join(page);
+    let text = std::fs::read_to_string(&document).unwrap();
+    assert!(has_commands(&text), "{page} has no commands: remove its test");
+    let prelude = if ["README.md", "docs/install.md"].contains(&page) { String::new() } else { three_members() };
+    run(&document, &text, &prelude).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+fn has_commands(page: &str) -> bool {
+    !commands(page).trim().is_empty()
+}
+
+/// Defines a test for each page, and the list of these pages.
+macro_rules! pages {
+    ($($test:ident: $page:literal,)*) => {
+        const PAGES: &[&str] = &[$($page),*];
+        $(#[test] fn $test() { run_page($page); })*
+    };
+}
+
+pages! {
+    the_readme_works: "README.md",
+    the_page_concepts_works: "docs/concepts.md",
+    the_page_discovery_works: "docs/discovery.md",
+    the_page_files_works: "docs/files.md",
+    the_page_http_works: "docs/http.md",
+    the_page_install_works: "docs/install.md",
+    the_page_locks_works: "docs/locks.md",
+    the_page_monitoring_works: "docs/monitoring.md",
+    the_page_operations_works: "docs/operations.md",
+    the_page_security_works: "docs/security.md",
+    the_page_settings_works: "docs/settings.md",
+    the_page_zookeeper_works: "docs/zookeeper.md",
+}
+
 #[test]
-fn every_command_of_the_documents_works_as_it_stands() {
-    turn::alone();
-    let readme = root().join("README.md");
-    let install = root().join("docs/install.md");
-    let cluster = three_members();
-    let mut documents: Vec<PathBuf> =
-        std::fs::read_dir(root().join("docs")).unwrap().map(|each| each.unwrap().path()).collect();
-    documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    documents.retain(|path| !path.ends_with(RECIPES) && !path.ends_with(CONSUL));
-    documents.sort();
-    let mut wrong = String::new();
-    for document in std::iter::once(&readme).chain(&documents) {
-        let prelude = if [&readme, &install].contains(&document) { "" } else { &*cluster };
-        if let Err(failure) = run(document, &std::fs::read_to_string(document).unwrap(), prelude) {
-            writeln!(wrong, "{failure}").unwrap();
-        }
+fn every_page_with_commands_has_a_test() {
+    let names = std::fs::read_dir(root().join("docs")).unwrap().map(|each| each.unwrap().file_name());
+    let pages = names.map(|name| Path::new("docs").join(name));
+    for page in pages.filter(|page| page.extension().is_some_and(|extension| extension == "md")) {
+        let has_test = PAGES.iter().chain(&[RECIPES, CONSUL]).any(|tested| page == Path::new(tested));
+        let text = std::fs::read_to_string(root().join(&page)).unwrap();
+        assert!(has_test || !has_commands(&text), "add {} to `pages!` in documents.rs", page.display());
     }
-    assert!(wrong.is_empty(), "\n{wrong}");
 }

@@ -9,6 +9,7 @@ use std::process::{Output, Stdio};
 use futures::StreamExt as _;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::turn;
+use quorate_tests::wait::until;
 use rustix::process::Signal;
 
 use crate::support::{self, json, quorate, run, signal};
@@ -208,14 +209,23 @@ async fn tab_offers_keys_members_services_and_leases() {
 async fn a_waiting_command_names_silent_members_and_the_lock_holder() {
     let cluster = Cluster::start(1).await;
     let nobody = "127.0.0.1:1";
-    let (code, _, said) = run(&cluster, &["get", "/a", "--endpoints", nobody, "--timeout", "5s"]);
-    assert_eq!(code, 5);
+    // On a slow machine a command may reach its time limit before it says what it waits for.
+    let said = until("a note on the silent member", || async {
+        let (code, _, said) = run(&cluster, &["get", "/a", "--endpoints", nobody, "--timeout", "5s"]);
+        assert_eq!(code, 5);
+        if said.contains("trying again") { Ok(said) } else { Err(said) }
+    })
+    .await;
     let told = said.lines().next().unwrap();
     assert!(told.contains(nobody) && told.contains("trying again") && said.lines().count() == 2, "{said}");
 
     let (mut holder, _) = support::start(&cluster, &["lock", "jobs", "--owner", "somebody"]);
-    let (code, _, said) = run(&cluster, &["lock", "jobs", "--wait", "4s", "--", "true"]);
-    assert!(code == 7 && said.contains("waiting for the lock jobs: held by somebody"), "{said}");
+    until("a note on the holder", || async {
+        let (code, _, said) = run(&cluster, &["lock", "jobs", "--wait", "4s", "--", "true"]);
+        assert_ne!(code, 0, "the lock is taken");
+        if code == 7 && said.contains("waiting for the lock jobs: held by somebody") { Ok(()) } else { Err(said) }
+    })
+    .await;
     signal(&holder, Signal::INT);
     holder.wait().unwrap();
 }

@@ -1,13 +1,12 @@
 //! Values never appear in the log of a member or in its audit log, whatever happens to the requests that carry them.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
 use futures::StreamExt as _;
 use quorate_proto::v1;
 use quorate_proto::v1::kv_client::KvClient;
 use quorate_tests::cluster::Cluster;
+use quorate_tests::wait::PATIENCE;
 use serde_json::Value;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
@@ -22,7 +21,7 @@ async fn send_values(cluster: &Cluster) {
     client.put("/secret/a", MARKER).await.unwrap();
     client.put("/secret/a", format!("{MARKER}2")).await.unwrap();
     assert!(client.get("/secret/a").await.unwrap().into_value().unwrap().starts_with(MARKER.as_bytes()));
-    timeout(Duration::from_secs(30), watch.next()).await.unwrap().unwrap().unwrap();
+    timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap();
     // A document of discovery with a fault that quotes it.
     client.put("/services/web/a", format!("{{\"address\":\"h\",\"port\":\"{MARKER}\"}}")).await.unwrap();
 

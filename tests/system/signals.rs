@@ -29,8 +29,8 @@ setsid --fork sh "$0" "" apart
 listen main
 "#;
 
-/// A lock that is free soon after its keep-alives stop. With this ttl, the machine may stall for a second.
-const SHORT_LOCK: [&str; 6] = ["lock", "jobs", "--ttl", "2s", "--grace", "0s"];
+/// A lock that is free soon after its keep-alives stop. With this ttl, the machine may stall for two seconds.
+const SHORT_LOCK: [&str; 6] = ["lock", "jobs", "--ttl", "4s", "--grace", "0s"];
 
 /// A Perl program that creates the command `$ARGV[0]`. Until its stdin ends, it holds a file lease on the command, so
 /// that `exec` waits as it does for a slow file server. 1024 is `F_SETLEASE`, and 1 is `F_WRLCK`.
@@ -115,7 +115,7 @@ fn free(cluster: &Cluster, lock: &str) {
 
 /// Asserts that [`SHORT_LOCK`] stays held for twice its ttl.
 async fn assert_kept_alive(cluster: &Cluster) {
-    busy(cluster, &["lock", "jobs", "--wait", "4s", "--", "true"]).await;
+    busy(cluster, &["lock", "jobs", "--wait", "8s", "--", "true"]).await;
 }
 
 fn children(process: Pid) -> Vec<Pid> {

@@ -306,7 +306,7 @@ fn services_say_which_documents_and_settings_have_no_effect() {
 #[test]
 fn a_registration_says_what_it_waits_for_and_what_is_not_checked() {
     let member = Member::start();
-    let register = ["service", "register", "web", "a", "--address", "127.0.0.1", "--port", "80", "--ttl", "5s"];
+    let register = ["service", "register", "web", "a", "--address", "127.0.0.1", "--port", "80", "--ttl", "1h"];
     let check = ["--check", "tcp:127.0.0.1:80"];
     let start = || {
         let mut client = member.client(&[&register[..], &check].concat());
@@ -317,12 +317,14 @@ fn a_registration_says_what_it_waits_for_and_what_is_not_checked() {
     let (mut killed, mut lines) = start();
     let refused = "quorate: 127.0.0.1 is not within check-networks: it is not checked";
     assert_eq!(lines.next().unwrap(), refused);
+    let registered = BufReader::new(killed.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
     killed.kill().unwrap();
     killed.wait().unwrap();
     member.ok(&["service", "maintenance", "on", "web", "a", "--note", "disks"]);
     let (mut again, mut lines) = start();
     let waiting = lines.next().unwrap();
     assert!(waiting.contains("waiting") && waiting.contains("registered by another: 127.0.0.1:80"), "{waiting}");
+    member.ok(&["lease", "revoke", registered.split_once(" under lease ").unwrap().1]);
     assert_eq!(lines.next().unwrap(), refused);
     assert_eq!(lines.next().unwrap(), "quorate: callers do not see it: maintenance (disks)");
     interrupt(&again);

@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use quorate::{Client, ClientBuilder, Reason, Reflector, Revision, WatchStream};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::binary;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 
 async fn client(endpoints: &[String]) -> Client {
     ClientBuilder::default().endpoints(endpoints).deadline(Duration::from_secs(30)).connect().await.unwrap()
@@ -62,10 +62,7 @@ impl Held {
         assert_eq!(self.reflector.get("/config/b").unwrap().value, "after");
         // The watch must report that it missed events.
         let error = loop {
-            match tokio::time::timeout(Duration::from_secs(30), self.watch.next())
-                .await
-                .expect("the watch reports an error")
-            {
+            match tokio::time::timeout(PATIENCE, self.watch.next()).await.expect("the watch reports an error") {
                 Some(Ok(events)) => {
                     assert!(events.revision.0 < 1_000_000_000, "the watch continued without the missed events");
                 }
@@ -83,7 +80,7 @@ impl Held {
 async fn a_member_that_lost_its_disk_joins_as_a_new_member() {
     let mut cluster = Cluster::start(3).await;
     let mut held = Held::take(&cluster.endpoints()).await;
-    let guard = held.client.lease(Duration::from_secs(20)).grant().await.unwrap();
+    let guard = held.client.lease(Duration::from_mins(10)).grant().await.unwrap();
     held.client.put("/config/mine", "x").lease(&guard).await.unwrap();
     let lost = (0..3).find(|i| cluster.processes[*i].is_some()).unwrap();
     let lost_id = cluster.status(lost).await.unwrap().member.unwrap().id;

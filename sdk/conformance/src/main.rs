@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::{FutureExt as _, StreamExt as _};
-use quorate_tests::cluster::Cluster;
+use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::check::{Outcome, ensure};
@@ -31,8 +31,6 @@ use crate::scene::Scene;
 const CASE_TIME_MAX: Duration = Duration::from_mins(3);
 /// A late loss shows for less than a second, which a busy machine may miss. So a planted fault gets several tries.
 const PLANT_TRIES: usize = 3;
-/// On a busy machine, the default timeouts would cause elections that no case has asked for.
-const CALM_ELECTIONS: [&str; 4] = ["--election-min-ms", "1500", "--election-max-ms", "2000"];
 
 /// Tests client libraries against real members.
 #[derive(Parser)]

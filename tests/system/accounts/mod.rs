@@ -7,7 +7,6 @@ use std::process::{Command, Stdio};
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, without_settings};
-use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use serde_json::Value as Json;
 
@@ -90,14 +89,10 @@ impl Shell {
 }
 
 /// Adds root, a role, the user alice and a token. Returns the token.
-async fn set_up(anybody: &Shell) -> String {
+fn set_up(anybody: &Shell) -> String {
     anybody.fails("auth enable", PRECONDITION, "quorate user add root");
-    // A young cluster does not know users before its leader has raised the state version.
-    until("the user root", || async {
-        let ended = anybody.run_with("user add root", &format!("{ROOT_PASSWORD}\n"));
-        if ended.code == 0 { Ok(()) } else { Err(ended) }
-    })
-    .await;
+    let added = anybody.run_with("user add root", &format!("{ROOT_PASSWORD}\n"));
+    assert_eq!(added.code, 0, "{added:?}");
     anybody.ok("role add config");
     anybody.ok("role grant config read-write /config/");
     let added = anybody.run_with("user add alice", &format!("{ALICE_PASSWORD}\n"));
@@ -114,7 +109,7 @@ async fn set_up(anybody: &Shell) -> String {
 async fn an_operator_secures_a_running_member_and_opens_it_again() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
-    let token = set_up(&anybody).await;
+    let token = set_up(&anybody);
     let (root, alice) = (anybody.user("root", ROOT_PASSWORD), anybody.user("alice", ALICE_PASSWORD));
     anybody.ok("put /config/a 1");
     assert!(anybody.ok("auth can alice write /other").contains("once it is enabled: no"));
@@ -151,7 +146,7 @@ async fn an_operator_secures_a_running_member_and_opens_it_again() {
 async fn users_change_their_own_password_and_a_held_command_keeps_the_credentials() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
-    set_up(&anybody).await;
+    set_up(&anybody);
     anybody.ok("auth enable");
     let alice = anybody.user("alice", ALICE_PASSWORD);
     let changed = alice.run_with("user password alice", "new password\n");
@@ -170,7 +165,7 @@ async fn users_change_their_own_password_and_a_held_command_keeps_the_credential
 async fn a_grant_means_what_was_typed_and_a_refusal_spells_the_missing_one() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
-    set_up(&anybody).await;
+    set_up(&anybody);
     let grant = |keys: &str| format!("role grant config read-write {keys}");
     for spelling in ["'/backup/v1..v2/' --no-range", "'/backup/v1../backup/v2/'"] {
         anybody.fails(&grant("/backup/v1..v2/"), USAGE, spelling);
@@ -192,7 +187,7 @@ async fn a_grant_means_what_was_typed_and_a_refusal_spells_the_missing_one() {
 async fn a_name_with_a_colon_is_managed_and_logs_in() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
-    set_up(&anybody).await;
+    set_up(&anybody);
     anybody.ok("user add system:master --no-password");
     anybody.ok("user grant system:master config");
     // Some editors begin a file with a byte order mark.

@@ -53,7 +53,7 @@ async fn until_keys(shell: &Shell, directory: &str, count: usize) {
 async fn waiting_commands_keep_their_places_when_access_control_is_enabled() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
-    let program = anybody.with("QUORATE_TOKEN", &set_up(&anybody).await);
+    let program = anybody.with("QUORATE_TOKEN", &set_up(&anybody));
     let (root, alice) = (anybody.user("root", ROOT_PASSWORD), anybody.user("alice", ALICE_PASSWORD));
     let (mut holder, mut leader) =
         (Job::start(&root, "lock /config/l --ttl 1m"), Job::start(&root, "elect /config/e a --ttl 1m"));
@@ -85,7 +85,7 @@ async fn waiting_commands_keep_their_places_when_access_control_is_enabled() {
 async fn a_dry_run_names_the_callers_that_would_be_refused() {
     let cluster = Cluster::start(3).await;
     let anybody = Shell::new(&cluster);
-    let program = anybody.with("QUORATE_TOKEN", &set_up(&anybody).await);
+    let program = anybody.with("QUORATE_TOKEN", &set_up(&anybody));
     program.ok("put /config/a 1");
     anybody.user("alice", ALICE_PASSWORD).ok("get /config/a");
     let refused = || {
@@ -110,7 +110,7 @@ async fn a_dry_run_names_the_callers_that_would_be_refused() {
 async fn holders_read_new_credentials_from_their_files_or_name_the_cause() {
     let cluster = Cluster::start(1).await;
     let anybody = Shell::new(&cluster);
-    let token = set_up(&anybody).await;
+    let token = set_up(&anybody);
     anybody.ok("auth enable");
     let root = anybody.user("root", ROOT_PASSWORD);
     let (password_file, token_file) = (cluster.dir().join("password"), cluster.dir().join("token"));
@@ -119,12 +119,12 @@ async fn holders_read_new_credentials_from_their_files_or_name_the_cause() {
     let mut with_files = [
         Job::start(
             &anybody,
-            &format!("--user alice --password-file {} lock /config/a --ttl 4s", password_file.display()),
+            &format!("--user alice --password-file {} lock /config/a --ttl 8s", password_file.display()),
         ),
-        Job::start(&anybody, &format!("--token-file {} lock /config/b --ttl 4s", token_file.display())),
+        Job::start(&anybody, &format!("--token-file {} lock /config/b --ttl 8s", token_file.display())),
     ];
     // This lease outlasts the others, if they are not renewed.
-    let mut without_file = Job::start(&anybody.user("alice", ALICE_PASSWORD), "lock /config/c --ttl 9s");
+    let mut without_file = Job::start(&anybody.user("alice", ALICE_PASSWORD), "lock /config/c --ttl 17s");
     for job in with_files.iter_mut().chain([&mut without_file]) {
         job.until_held();
     }

@@ -48,6 +48,7 @@ async fn the_go_example_is_safe() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Node"]
 async fn the_node_example_is_safe() {
+    turn::half();
     foreign::install().await;
     let example =
         Example::new("etcd-clients.md", "execFileSync", "backup.mjs", "quorate lock backup -- node backup.mjs");
@@ -59,6 +60,7 @@ async fn the_node_example_is_safe() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Python"]
 async fn the_python_example_is_safe() {
+    turn::half();
     foreign::install().await;
     let command = "quorate lock backup -- python backup.py";
     Example::new("etcd-clients.md", "subprocess.run", "backup.py", command).await.is_safe().await;

@@ -19,7 +19,7 @@ fn manual() -> String {
 #[ignore = "slow: needs Consul and HAProxy"]
 async fn each_command_of_the_manual_works_as_it_stands() {
     foreign::install().await;
-    turn::for_members(3);
+    turn::half();
     let program = consul::program();
     let programs = format!("PATH={}:$PATH:/usr/sbin", program.parent().unwrap().display());
     // The last job ends a manual that hangs.

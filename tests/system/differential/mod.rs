@@ -90,7 +90,7 @@ async fn two_etcds_have_equal_responses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: compares many sequences"]
 async fn quorate_answers_as_etcd_does() {
-    turn::for_members(WORKERS);
+    turn::half();
     let seeds = seeds(SEEDS, SEEDS);
     let next = AtomicU64::new(seeds.start);
     let began = Instant::now();
@@ -185,7 +185,7 @@ async fn every_exception_still_exists() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: compares many sequences"]
 async fn falsified_responses_are_detected_and_shortened() {
-    turn::for_members(WORKERS);
+    turn::half();
     let next = AtomicUsize::new(0);
     let work = (0..WORKERS).map(|_| async {
         let (one, other) = tokio::join!(Etcd::start(), Etcd::start());

@@ -2,9 +2,9 @@
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::etcd::Etcd;
-use quorate_tests::foreign;
 use quorate_tests::wait::PATIENCE;
 use quorate_tests::web::Web;
+use quorate_tests::{foreign, turn};
 use serde_json::{Value as Json, json};
 use tokio::process::Command;
 
@@ -95,7 +95,6 @@ fn normalise(json: &mut Json) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_answers_are_those_of_etcd() {
     let (cluster, etcd) = (Cluster::start(1).await, Etcd::start().await);
-    cluster.wait_for_accounts().await;
     let (ours, theirs, mut different) = (web(&cluster, 0), Web::new(etcd.endpoint()), Vec::new());
     for line in REQUESTS.trim().lines() {
         let (path, request) = line.split_once(' ').unwrap_or((line, ""));
@@ -121,6 +120,7 @@ async fn the_answers_are_those_of_etcd() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: needs Python"]
 async fn etcd3gw_etcd3_py_and_curl_go_on_when_a_member_is_killed() {
+    turn::half();
     let python = python().await;
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;

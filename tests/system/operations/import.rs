@@ -44,7 +44,6 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
     for verb in accounts.split(';') {
         etcdctl(from, verb).await.ok();
     }
-    cluster.wait_for_accounts().await;
     let import =
         async |flags: &str| quorate(&cluster, &format!("import etcd --from {from} --output json {flags}")).await;
     let figures = |text: String| {
@@ -86,7 +85,6 @@ async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_ag
     fill(&mut theirs).await;
     theirs.delete(&b"\0\xff"[..], None).await.unwrap();
     theirs.put("/z/large", vec![7; 5_000], None).await.unwrap();
-    cluster.wait_for_accounts().await;
     let mut refused = async |flags: &str, code, text: &str| {
         let ran = quorate(&cluster, &format!("import etcd --from {from} {flags}")).await;
         ran.assert(code, text);
@@ -126,7 +124,6 @@ async fn an_import_checks_sizes_and_rights_before_its_first_write_and_logs_in_ag
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_reads_an_etcd_with_a_self_signed_certificate_or_names_the_way() {
     let cluster = Cluster::start(1).await;
-    cluster.wait_for_accounts().await;
     let dir = cluster.dir().display();
     let start = |name: &str, arguments: String| {
         let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();

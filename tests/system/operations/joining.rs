@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate_state::versions::STATE_VERSION;
 use quorate_tests::certificates::{Authority, wanted};
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::binary;
@@ -13,7 +14,7 @@ use super::{quorate, run};
 
 /// Enables access control. Gives the flags with which `root` logs in.
 async fn secure(cluster: &Cluster) -> String {
-    cluster.wait_for_accounts().await;
+    cluster.wait_for_state_version(STATE_VERSION).await;
     let password = cluster.dir().join("password");
     std::fs::write(&password, "correct horse 17").unwrap();
     let client = cluster.client().await;

@@ -159,13 +159,11 @@ async fn json_needs_the_rights_of_grpc_with_and_without_tls() {
     let dir = tempfile::tempdir().unwrap();
     let [member, alice, audit] = ["member", "alice", "audit"].map(|name| dir.path().join(name));
     let [tls_dir, audit_log] = [&member, &audit].map(|path| path.to_str().unwrap());
-    let mut cluster =
-        Cluster::prepare(1, &["--client-tls-dir", tls_dir, "--tls", "optional", "--audit-log", audit_log]);
+    let cluster = Cluster::prepare(1, &["--client-tls-dir", tls_dir, "--tls", "optional", "--audit-log", audit_log]);
     let (authority, address) = (Authority::new("CA"), cluster.places[0].client.clone());
     authority.write_member(&member, &[address.split_once(':').unwrap().0]);
     authority.sign_client("alice").write(&alice, &authority.certificate());
-    cluster.run_all().await;
-    cluster.wait_for_accounts().await;
+    let mut cluster = cluster.started().await;
     let web = web(&cluster, 0);
     web.ok("POST /v1/auth/user-add", r#"{"name": "root", "password": "pass:word"}"#).await;
     web.ok("POST /v1/auth/grant-role", r#"{"user": "root", "role": "root"}"#).await;

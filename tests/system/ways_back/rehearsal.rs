@@ -130,7 +130,8 @@ impl Rehearsal {
             self.token = token;
         }
         self.check_logs();
-        let clusters = self.clusters_with_a_leader().await;
+        let answered = async || Some(self.clusters_with_a_leader().await).filter(|all| !all.is_empty()).ok_or("none");
+        let clusters = until("a member with a leader", answered).await;
         assert_eq!(clusters.len(), 1, "{clusters:x?}");
         clusters.into_iter().next().unwrap()
     }

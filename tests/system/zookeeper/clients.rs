@@ -12,8 +12,8 @@ use std::path::Path;
 use quorate::{Access, Grant, KeySet};
 use quorate_tests::certificates::Authority;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::foreign;
 use quorate_tests::wait::PATIENCE;
+use quorate_tests::{foreign, turn};
 use serde_json::Value as Json;
 use tokio::process::Command;
 
@@ -60,6 +60,7 @@ const TOUR: [(&str, &str); 23] = [
 #[tokio::test]
 #[ignore = "slow: needs Java and Python"]
 async fn zkcli_and_kazoo_work_and_share_one_tree_with_the_command_line() {
+    turn::half();
     foreign::install().await;
     let dir = tempfile::tempdir().unwrap();
     let jaas = write(dir.path(), "jaas.conf", JAAS);
@@ -127,8 +128,7 @@ async fn clients_log_in_by_certificate_token_password_and_sasl() {
     cluster.places[0].open_zookeeper_port();
     let authority = Authority::new("CA");
     authority.write_member(&tls, &[cluster.zookeeper(0).split_once(':').unwrap().0]);
-    cluster.run_all().await;
-    cluster.wait_for_zookeeper().await;
+    let cluster = cluster.started().await;
     let token = enable_access_control(&cluster).await;
 
     let trust = vec![

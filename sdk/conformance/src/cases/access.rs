@@ -20,7 +20,6 @@ fn right_of(user: &str) -> Grant {
 /// Starts a member with access control. Alice and Bob each have a role with their name, and may use only their subtree.
 async fn secured_member(scene: &mut Scene, flags: &[&str]) -> Outcome<Cluster> {
     let cluster = scene.own_members(1, flags).await?;
-    cluster.wait_for_accounts().await;
     let auth = scene.store.auth();
     auth.user_add("root", ROOT_PASSWORD).await?;
     auth.grant_role("root", "root").await?;

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::without_settings;
 use quorate_tests::wait::PATIENCE;
-use quorate_tests::{consul, foreign};
+use quorate_tests::{consul, foreign, turn};
 use serde_json::Value as Json;
 use tokio::process::Command;
 use tokio::sync::{Mutex, SetOnce};
@@ -73,6 +73,7 @@ struct Referee<'c> {
 #[tokio::test]
 #[ignore = "slow: needs Consul, HAProxy, Prometheus, Python, Node and Go"]
 async fn locks_watches_and_scrapes_survive_killed_leaders_behind_a_balancer() {
+    turn::half();
     foreign::install().await;
     let mut cluster = Cluster::start_with_consul(3, &[]).await;
     let balancer = Balancer::start(&cluster).await;

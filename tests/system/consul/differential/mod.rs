@@ -102,7 +102,7 @@ const FALSIFICATIONS: [Falsification; 9] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Consul, and compares many sequences"]
 async fn three_members_answer_as_consul_does() {
-    turn::for_members(3);
+    turn::half();
     let (reference, cluster) = tokio::join!(Reference::start_with(&FLAGS), Cluster::start_with_consul(3, &[]));
     let pair = Pair::new(reference.address(), &[0, 1, 2].map(|i| cluster.consul(i)));
     let seeds = seeds(SEEDS, SEEDS);

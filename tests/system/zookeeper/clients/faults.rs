@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use quorate::{Client, ClientBuilder, LeaseId, Txn};
 use quorate_tests::cluster::Cluster;
-use quorate_tests::foreign;
 use quorate_tests::wait::PATIENCE;
+use quorate_tests::{foreign, turn};
 use tokio::process::Command;
 use tokio::sync::SetOnce;
 
@@ -67,6 +67,7 @@ struct Referee<'c> {
 #[tokio::test]
 #[ignore = "slow: needs Java, Python, Go and ZooKeeper's C client"]
 async fn locks_sessions_and_watches_survive_killed_leaders_and_paused_members() {
+    turn::half();
     foreign::install().await;
     let mut cluster = Cluster::start_with_zookeeper(3, &[]).await;
     let mut clients = Clients::start(&cluster).await;

@@ -88,7 +88,7 @@ fn each_stat(frames: &mut [Seen], change: fn(&mut Stat)) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Java, and compares many sequences"]
 async fn three_members_answer_as_zookeeper_does() {
-    turn::for_members(3);
+    turn::half();
     let (reference, cluster) = servers(3, &[]).await;
     let pair = Pair::new(reference.address(), (0..3).map(|i| cluster.zookeeper(i).to_owned()).collect());
     let mut stories = scenarios(&pair).await;
