@@ -1,15 +1,17 @@
-//! Every door has rights, limits, the audit log and metrics. A new door needs a row in [`DOORS`].
+//! Every door has rights, limits, the audit log, metrics and the dry run. A new door needs a row in [`DOORS`].
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate_member::Port;
+use quorate_member::access::api_tokens;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
 use quorate_server::config::{AuditTarget, Config, UsageLimits};
 use quorate_state::accounts::{Access, AccountChange, Right};
-use quorate_state::command::Span;
+use quorate_state::command::{Principal, Span};
 use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use quorate_zookeeper_wire::ErrorCode;
@@ -17,24 +19,27 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
+
+use Action::{FindInstance, Read, ReadInTxn, Register, Report, Resolve, Write};
 
 use crate::authentication::{change, secure};
 use crate::consul::TestAgent;
-use crate::harness::TestServer;
+use crate::harness::{TestServer, test_config};
 use crate::zookeeper::{self, Session};
 
-/// The folder of a door, one of its APIs, and the method with which that API reads.
-const DOORS: [(&str, Api, &str); 8] = [
-    ("grpc", Api::Native, "/quorate.v1.Kv/Get"),
-    ("grpc", Api::Etcd, "/etcdserverpb.KV/Range"),
-    ("grpc", Api::NativeJson, "/quorate.v1.Kv/Get"),
-    ("grpc", Api::EtcdJson, "/etcdserverpb.KV/Range"),
-    ("dns", Api::Dns, "/dns/Query"),
-    ("zookeeper", Api::ZooKeeper, "/zookeeper/getData"),
-    ("consul", Api::Consul, "/consul/kv/get"),
-    ("grpc", Api::Prometheus, "/prometheus/targets"),
+/// The folder of a door, one of its APIs, the method of its first action, and its actions.
+const DOORS: [(&str, Api, &str, &[Action]); 8] = [
+    ("grpc", Api::Native, "/quorate.v1.Kv/Get", &[Read, Write, Resolve, Report]),
+    ("grpc", Api::Etcd, "/etcdserverpb.KV/Range", &[Read, Write, ReadInTxn]),
+    ("grpc", Api::NativeJson, "/quorate.v1.Kv/Get", &[Read, Write, Resolve, Register, Report]),
+    ("grpc", Api::EtcdJson, "/etcdserverpb.KV/Range", &[Read, Write, ReadInTxn]),
+    ("dns", Api::Dns, "/dns/Query", &[Resolve]),
+    ("zookeeper", Api::ZooKeeper, "/zookeeper/getData", &[Read, Write]),
+    ("consul", Api::Consul, "/consul/kv/get", &[Read, Write, Resolve, Register, Report, FindInstance]),
+    ("grpc", Api::Prometheus, "/prometheus/targets", &[Resolve]),
 ];
+const DOCUMENT: &str = r#"{"address":"10.0.0.1","port":80}"#;
 /// DNS has the rights of this role. The other APIs get a token of it.
 const ROLE: &str = "dns";
 
@@ -50,7 +55,22 @@ enum Api {
     Prometheus,
 }
 
-/// One connection for each API, of a caller that may read only the service `open`.
+/// A request about one service.
+#[derive(Debug, Clone, Copy)]
+enum Action {
+    /// Reads the key of an instance.
+    Read,
+    ReadInTxn,
+    Write,
+    /// Reads the instances.
+    Resolve,
+    Register,
+    /// Reports a health that the instance has already, so it writes nothing.
+    Report,
+    FindInstance,
+}
+
+/// One connection for each API, of a caller that has rights only on the service `open`.
 struct Visitor {
     token: String,
     channel: Channel,
@@ -64,57 +84,48 @@ struct Visitor {
 
 impl Visitor {
     async fn of(server: &TestServer) -> Self {
-        secure(server).await;
-        zookeeper::put(server, "/services/open/1", r#"{"address":"10.0.0.1","port":80}"#).await;
+        let zookeeper = zookeeper::open(server);
+        zookeeper::put(server, "/services/open/1", DOCUMENT).await;
+        zookeeper::put(server, "/services/closed/1", DOCUMENT).await;
         let span = Span::Subtree(quorate_proto::Path::new("/services/open").unwrap());
-        let right = Right::Keys { span, access: Access::Read };
+        let right = Right::Keys { span, access: Access::ReadWrite };
         change(server, AccountChange::RoleAdd { name: ROLE.to_owned() }).await;
         change(server, AccountChange::RoleGrant { name: ROLE.to_owned(), right }).await;
-        let (id, record, token) = quorate_member::access::api_tokens::create(ROLE.to_owned(), None, String::new());
-        change(server, AccountChange::TokenAdd { id, token: record }).await;
-        let web = Web::new(&server.client_port.address().to_string()).with_header("authorization", &token);
+        let web = Web::new(&server.client_port.address().to_string());
         let dns = TcpStream::connect(crate::discovery_dns::serve(server)).await.unwrap();
-        let zookeeper = zookeeper::open(server).await;
-        let consul = TestAgent::at(server).await.as_user(&token);
-        Self { token, channel: server.channel(), web, dns, consul, zookeeper, session: None }
+        let consul = TestAgent::at(server);
+        Self { token: String::new(), channel: server.channel(), web, dns, consul, zookeeper, session: None }
     }
 
-    /// Reads an instance of a service. Returns whether the API has answered, and not refused.
-    async fn reads(&mut self, api: Api, service: &str) -> bool {
+    /// Takes a new token. Returns how a refusal names it.
+    async fn log_in(&mut self, server: &TestServer) -> String {
+        let (id, record, token) = api_tokens::create(ROLE.to_owned(), None, String::new());
+        change(server, AccountChange::TokenAdd { id, token: record }).await;
+        (self.token, self.session) = (token, None);
+        Principal::ApiToken(id).to_string()
+    }
+
+    /// Returns whether the API has answered, and not refused.
+    async fn asks(&mut self, api: Api, action: Action, service: &str) -> bool {
         let key = format!("/services/{service}/1");
-        let grpc = |code| match code {
-            Code::Ok => true,
-            Code::PermissionDenied | Code::ResourceExhausted => false,
-            other => panic!("{api:?}: {other}"),
-        };
-        let http = |(status, text): (u16, String)| match status {
-            200 | 404 => true,
-            403 | 429 => false,
-            other => panic!("{api:?}: {other} {text}"),
-        };
         match api {
-            Api::Native => {
-                let request = self.request(v1::GetRequest { key: key.into(), ..Default::default() });
-                let answer = v1::kv_client::KvClient::new(self.channel.clone()).get(request).await;
-                grpc(answer.map_or_else(|status| status.code(), |_| Code::Ok))
-            }
-            Api::Etcd => {
-                let request = self.request(pb::RangeRequest { key: key.into(), ..Default::default() });
-                let answer = pb::kv_client::KvClient::new(self.channel.clone()).range(request).await;
-                grpc(answer.map_or_else(|status| status.code(), |_| Code::Ok))
-            }
-            Api::NativeJson => http(self.web.text(&format!("GET /v1/keys{key}"), "").await),
-            Api::EtcdJson => {
-                let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, key);
-                http(self.web.text("POST /v3/kv/range", json!({"key": key}).to_string()).await)
-            }
-            Api::Prometheus => http(self.web.text(&format!("GET /v1/prometheus/targets?service={service}"), "").await),
-            Api::Consul => {
-                let answer = self.consul.get(&format!("kv{key}")).await;
-                http((answer.status, answer.text()))
+            Api::Native | Api::Etcd => match self.call(api, action, service, key).await.map_err(|status| status.code())
+            {
+                Ok(()) => true,
+                Err(Code::PermissionDenied | Code::ResourceExhausted) => false,
+                Err(other) => panic!("{api:?} {action:?}: {other}"),
+            },
+            Api::NativeJson | Api::EtcdJson | Api::Prometheus | Api::Consul => {
+                match self.fetch(api, action, service, &key).await {
+                    (200, _) => true,
+                    (403 | 429, _) => false,
+                    // An instance that the caller may not read is unknown to it.
+                    (404, _) if matches!((api, action), (Api::Consul, Report | FindInstance)) => false,
+                    other => panic!("{api:?} {action:?}: {other:?}"),
+                }
             }
             Api::Dns => match self.query(&format!("{service}.service.q.example")).await {
-                0 | 3 => true,
+                0 => true,
                 5 => false,
                 other => panic!("the DNS code {other}"),
             },
@@ -122,13 +133,90 @@ impl Visitor {
                 if self.session.is_none() {
                     self.session = Some(Session::of(&self.zookeeper, &format!("{ROLE}:{}", self.token)).await);
                 }
-                match self.session.as_mut().unwrap().ask(zookeeper::get(&key)).await {
+                let request =
+                    if matches!(action, Write) { zookeeper::set(&key, DOCUMENT) } else { zookeeper::get(&key) };
+                match self.session.as_mut().unwrap().ask(request).await {
                     Ok(_) => true,
                     Err(ErrorCode::NoAuth) => false,
                     Err(other) => panic!("the ZooKeeper code {other}"),
                 }
             }
         }
+    }
+
+    /// A request over gRPC.
+    async fn call(&self, api: Api, action: Action, service: &str, key: String) -> Result<(), Status> {
+        let (key, value, service) = (Bytes::from(key), Bytes::from(DOCUMENT), service.to_owned());
+        let mut native = v1::kv_client::KvClient::new(self.channel.clone());
+        let mut services = v1::discovery_client::DiscoveryClient::new(self.channel.clone());
+        let mut etcd = pb::kv_client::KvClient::new(self.channel.clone());
+        let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
+        match (api, action) {
+            (Api::Native, Read) => {
+                native.get(self.request(v1::GetRequest { key, ..Default::default() })).await.map(drop)
+            }
+            (Api::Native, Write) => {
+                native.put(self.request(v1::PutRequest { key, value, ..Default::default() })).await.map(drop)
+            }
+            (Api::Native, Resolve) => {
+                services.resolve(self.request(v1::ResolveRequest { service, ..Default::default() })).await.map(drop)
+            }
+            (Api::Native, Report) => {
+                let (id, health) = ("1".to_owned(), v1::Health::Passing.into());
+                let report = v1::ReportHealthRequest { service, id, health, ..Default::default() };
+                services.report_health(self.request(report)).await.map(drop)
+            }
+            (Api::Etcd, Read) => etcd.range(self.request(range)).await.map(drop),
+            (Api::Etcd, Write) => {
+                etcd.put(self.request(pb::PutRequest { key, value, ..Default::default() })).await.map(drop)
+            }
+            (Api::Etcd, ReadInTxn) => {
+                let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }];
+                etcd.txn(self.request(pb::TxnRequest { success, ..Default::default() })).await.map(drop)
+            }
+            _ => panic!("{api:?} has no {action:?}"),
+        }
+    }
+
+    /// A request over HTTP. Returns the status and the text of the answer.
+    async fn fetch(&self, api: Api, action: Action, service: &str, key: &str) -> (u16, String) {
+        let base64 = |text: &str| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, text);
+        let (verb, path, body) = match (api, action) {
+            (Api::NativeJson, Read) => ("GET", format!("v1/keys{key}"), String::new()),
+            (Api::NativeJson, Write) => ("PUT", format!("v1/keys{key}"), DOCUMENT.to_owned()),
+            (Api::NativeJson, Resolve) => ("GET", format!("v1/services/{service}"), String::new()),
+            (Api::NativeJson, Register) => {
+                ("PUT", format!("v1/services/{service}/2?ttl=1h&address=10.0.0.2&port=80"), String::new())
+            }
+            (Api::NativeJson, Report) => {
+                ("PUT", format!("v1/services/{service}/1/health?health=passing"), String::new())
+            }
+            (Api::EtcdJson, Read) => ("POST", "v3/kv/range".to_owned(), json!({"key": base64(key)}).to_string()),
+            (Api::EtcdJson, Write) => {
+                ("POST", "v3/kv/put".to_owned(), json!({"key": base64(key), "value": base64(DOCUMENT)}).to_string())
+            }
+            (Api::EtcdJson, ReadInTxn) => (
+                "POST",
+                "v3/kv/txn".to_owned(),
+                json!({"success": [{"request_range": {"key": base64(key)}}]}).to_string(),
+            ),
+            (Api::Prometheus, Resolve) => ("GET", format!("v1/prometheus/targets?service={service}"), String::new()),
+            (Api::Consul, Read) => ("GET", format!("kv{key}"), String::new()),
+            (Api::Consul, Write) => ("PUT", format!("kv{key}"), DOCUMENT.to_owned()),
+            (Api::Consul, Resolve) => ("GET", format!("health/service/{service}"), String::new()),
+            (Api::Consul, Register) => {
+                let instance = json!({"Name": service, "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}});
+                ("PUT", "agent/service/register".to_owned(), instance.to_string())
+            }
+            (Api::Consul, Report) => ("PUT", format!("agent/check/pass/service:{service}"), String::new()),
+            (Api::Consul, FindInstance) => ("GET", format!("agent/service/{service}"), String::new()),
+            _ => panic!("{api:?} has no {action:?}"),
+        };
+        if matches!(api, Api::Consul) {
+            let answer = self.consul.as_user(&self.token).send(verb, &path, body).await;
+            return (answer.status, answer.text());
+        }
+        self.web.with_header("authorization", &self.token).text(&format!("{verb} /{path}"), body).await
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -191,19 +279,21 @@ fn door_folders() -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_door_refuses_limits_audits_and_measures() {
     assert_eq!(door_folders(), DOORS.iter().map(|door| door.0.to_owned()).collect(), "each door needs a row");
-    for (_, api, method) in DOORS {
+    for (_, api, method, actions) in DOORS {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("audit.log");
         let connection_limits = UsageLimits { requests: Some(2), ..UsageLimits::default() };
         let audit_log = AuditTarget::File(file.clone());
-        let config = Config { connection_limits, audit_log, audit_reads: true, ..Config::default() };
-        let server = TestServer::single_that_counts(&config).await;
+        let config = Config { connection_limits, audit_log, audit_reads: true, ..test_config() };
+        let server = TestServer::single_with(config).await;
         let mut visitor = Visitor::of(&server).await;
+        visitor.log_in(&server).await;
+        secure(&server).await;
 
-        assert!(visitor.reads(api, "open").await, "{api:?}");
-        assert!(!visitor.reads(api, "closed").await, "{api:?} ignores a missing right");
+        assert!(visitor.asks(api, actions[0], "open").await, "{api:?}");
+        assert!(!visitor.asks(api, actions[0], "closed").await, "{api:?} ignores a missing right");
         let (mut answered, began) = (0, Instant::now());
-        while visitor.reads(api, "open").await {
+        while visitor.asks(api, actions[0], "open").await {
             answered += 1;
             assert!(answered < 1_000, "{api:?} has no limit");
             // This protocol cannot refuse a request for its rate, so its client waits. A slow machine only adds time.
@@ -221,6 +311,80 @@ async fn each_door_refuses_limits_audits_and_measures() {
             measured(&server, method, code).await;
         }
         server.stop().await;
+    }
+}
+
+/// The reasons of the callers that the dry run lists.
+async fn listed(server: &TestServer) -> Vec<String> {
+    let (callers, _) = server.call_as(Principal::Cluster).would_refuse().await.unwrap();
+    callers.into_iter().map(|caller| caller.reason).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_dry_run_lists_each_request_that_is_then_refused() {
+    let server = TestServer::single().await;
+    let mut visitor = Visitor::of(&server).await;
+    let requests = || DOORS.iter().flat_map(|(_, api, _, actions)| actions.iter().map(|action| (*api, *action)));
+    let mut missed = Vec::new();
+    for (api, action) in requests() {
+        // The list has one entry for each host, method and sender.
+        let token = visitor.log_in(&server).await;
+        let sender = if matches!(api, Api::Dns) { format!("the role {ROLE}") } else { token };
+        let before = listed(&server).await;
+        assert!(visitor.asks(api, action, "open").await, "{api:?} {action:?}");
+        assert_eq!(listed(&server).await, before, "{api:?} {action:?} has its right");
+        assert!(visitor.asks(api, action, "closed").await, "{api:?} {action:?} is refused too early");
+        let is_it =
+            |reason: &String| reason.contains(&format!("{sender} may not")) && reason.contains("/services/closed");
+        if !listed(&server).await.iter().any(is_it) {
+            missed.push((api, action));
+        }
+    }
+    assert!(missed.is_empty(), "the dry run does not list {missed:?}");
+
+    secure(&server).await;
+    for (api, action) in requests() {
+        assert!(visitor.asks(api, action, "open").await, "{api:?} {action:?}");
+        assert!(!visitor.asks(api, action, "closed").await, "{api:?} {action:?} ignores a missing right");
+    }
+    server.stop().await;
+}
+
+/// Such a client gets no token while access control is disabled, so only its connection names its user.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_dry_run_knows_the_rights_of_an_etcd_client_with_a_password() {
+    let server = TestServer::single().await;
+    let visitor = Visitor::of(&server).await;
+    let (name, password) = ("alice".to_owned(), "secret".to_owned());
+    let hash = server.call_as(Principal::Cluster).hash_password(password.clone()).await.unwrap();
+    change(&server, AccountChange::UserAdd { name: name.clone(), password: Some(hash) }).await;
+    change(&server, AccountChange::UserGrantRole { name: name.clone(), role: ROLE.to_owned() }).await;
+    let login = pb::AuthenticateRequest { name, password };
+    let refused = pb::auth_client::AuthClient::new(visitor.channel.clone()).authenticate(login).await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: authentication is not enabled");
+
+    let mut etcd = pb::kv_client::KvClient::new(visitor.channel.clone());
+    for key in ["/services/open/1", "/services/closed/1"] {
+        etcd.range(pb::RangeRequest { key: key.into(), ..Default::default() }).await.unwrap();
+    }
+    let reasons = listed(&server).await;
+    assert!(matches!(&reasons[..], [only] if only.contains("alice may not read /services/closed/1")), "{reasons:?}");
+    server.stop().await;
+}
+
+/// The dry run would not see such a check. A door states its `Needs` instead.
+#[test]
+fn no_door_checks_a_right_by_itself() {
+    let mut folders = vec![server_folder().join("doors")];
+    while let Some(folder) = folders.pop() {
+        for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let text = std::fs::read_to_string(&path).unwrap();
+                assert!(!text.contains("view.may") && !text.contains("role_may_read"), "{}", path.display());
+            }
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 use secured::Secured;
 use table::{Needs, Rpc, SERVICES};
 use things::Things;
-use wire::number;
+use wire::{number, text};
 
 /// Members call each other on another port, with their certificates.
 const BETWEEN_MEMBERS: &str = "quorate.peer.v1";
@@ -215,6 +215,49 @@ async fn every_rpc_wants_its_right_and_no_other() {
         }
     }
     assert!(wrong.is_empty(), "{} calls:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// A caller with the right is not listed, and one without it is listed once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_dry_run_lists_every_rpc_whose_right_is_missing() {
+    /// While access control is disabled, these name no sender or do nothing.
+    const SWITCHES: [&str; 4] = ["Enable", "AuthEnable", "AuthDisable", "Authenticate"];
+    let mut matrix = Matrix::start().await;
+    // This list is not refused. But it reads each lock, so the dry run names one that it would leave out.
+    let mut expected = vec!["/quorate.v1.Lock/List".to_owned()];
+    for (service, rpcs) in SERVICES {
+        for rpc in rpcs.iter().filter(|rpc| !SWITCHES.contains(&rpc.name)) {
+            matrix.secured.ask("quorate.v1.Auth/Disable", "").await;
+            let (method, request) = (format!("{service}/{}", rpc.name), matrix.things.fill_in(rpc.request));
+            for who in [Who::OtherRole, Who::RightRole] {
+                let answer = matrix.secured.wire.call(&method, &request, matrix.token(who, rpc.needs)).await;
+                // The second call may find that the first one has used up its things.
+                if who == Who::OtherRole {
+                    assert_eq!(
+                        answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
+                        rpc.ends,
+                        "{method}: {answer:?}"
+                    );
+                }
+            }
+            expected.extend(refusal(service, rpc.needs, Who::OtherRole).map(|_| format!("/{method}")));
+            if !matches!(rpc.needs, Needs::Nothing | Needs::Read) {
+                matrix.make_things().await;
+            }
+        }
+    }
+    matrix.secured.ask("quorate.v1.Auth/Disable", "").await;
+    let answer = matrix.secured.ask("quorate.v1.Auth/WouldRefuse", "").await;
+    let callers = answer.get_field_by_name("callers").unwrap();
+    let callers = callers.as_list().unwrap().iter().map(|caller| caller.as_message().unwrap());
+    // The harness asks for the members without credentials.
+    let mut listed: Vec<String> = callers
+        .filter(|caller| text(caller, "reason") != "no credentials")
+        .map(|caller| text(caller, "call"))
+        .collect();
+    listed.sort();
+    expected.sort();
+    assert_eq!(listed, expected);
 }
 
 /// Load balancers and tools that look around have no credentials.

@@ -132,6 +132,7 @@ const CLUSTER: &[Rpc] = &[
     fails("MemberPromote", Cluster, "id: 7", Code::FailedPrecondition),
     fails("MemberRemove", Cluster, "id: 7", Code::FailedPrecondition),
     fails("TransferLeader", Cluster, "to: 7", Code::FailedPrecondition),
+    rpc("FinishUpgrade", Cluster, ""),
 ];
 
 const ADMIN: &[Rpc] = &[

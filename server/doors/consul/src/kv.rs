@@ -18,7 +18,7 @@ mod reads;
 
 use bytes::Bytes;
 use quorate_member::watch::Scope;
-use quorate_member::{Call, Freshness, StoreView, Weight};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
 use quorate_proto::Key;
 use quorate_state::command::Span;
 
@@ -51,8 +51,8 @@ async fn get_one(request: &ConsulRequest, root: KvRoot) -> Answered {
     let read = |call: Call, fresh| {
         let (key, root) = (key.clone(), root.clone());
         async move {
-            let span = Span::Key(key.clone());
-            Ok(call.read(fresh, span, Weight::Light, move |view| reads::one(view, &root, &key)).await?)
+            let needs = Needs::Keys(Span::Key(key.clone()));
+            Ok(call.read(fresh, needs, Weight::Light, move |view| reads::one(view, &root, &key)).await?)
         }
     };
     let found = request.blocking(Scope::Key(key.clone()), read).await?;
@@ -68,13 +68,13 @@ async fn get_one(request: &ConsulRequest, root: KvRoot) -> Answered {
 async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -> Answered<Indexed<Option<Vec<u8>>>> {
     let prefix = root.prefix(request.rest())?;
     let read = |call: Call, fresh| {
-        let (rights, prefix, separator) = (prefix.reading(), prefix.clone(), separator.clone());
+        let (needs, prefix, separator) = (prefix.reading(), prefix.clone(), separator.clone());
         let listed = move |view: &StoreView<'_>| match &separator {
             Some(separator) => reads::names(view, &prefix, separator),
             None => reads::entries(view, &prefix),
         };
         async move {
-            let Indexed { value, index, revision } = call.read_with(fresh, rights, Weight::Heavy, listed).await?;
+            let Indexed { value, index, revision } = call.read(fresh, needs, Weight::Heavy, listed).await?;
             Ok(Indexed { value: value?, index, revision })
         }
     };

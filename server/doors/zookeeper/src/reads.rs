@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::error::RequestError;
-use quorate_member::{Call, Position, StoreView, Weight};
+use quorate_member::{Call, Needs, Position, StoreView, Weight};
 use quorate_proto::{Key, LeaseId};
 use quorate_state::nodes::{Identity, Node, permission};
 use quorate_state::outcome::Rejection;
@@ -63,9 +63,9 @@ impl NodeReader {
     ) -> Result<(Vec<NodeAnswer>, Position), RequestError> {
         let is_light = queries.len() == 1 && !matches!(queries[0].1, Query::Children { .. } | Query::Descendants);
         let stored = queries.iter().filter_map(|(target, _)| target.as_ref().filter(|it| it.built_in.is_none()));
-        let (keys, reader) = (stored.map(|target| target.key.to_bytes()).collect(), Arc::clone(self));
+        let (needs, reader) = (stored.map(|target| Needs::Node(target.key.to_bytes())).collect(), Arc::clone(self));
         let weight = if is_light { Weight::Light } else { Weight::Heavy };
-        let read = call.read_nodes(keys, weight, move |view, who, verdicts| {
+        let read = call.read_nodes(needs, weight, move |view, who, verdicts| {
             let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
             let (lookup, mut verdicts) =
                 (NodeLookup { reader: &reader, view, passes_acls, bytes_left }, verdicts.iter());
@@ -89,9 +89,9 @@ impl NodeReader {
         prefix: String,
     ) -> Result<(NodeAnswer, Position), RequestError> {
         let root = Arc::clone(&self.root);
-        let read = call.read_nodes(Vec::new(), Weight::Heavy, move |view, who, _| {
-            if let Err(refused) = view.may_see_lease(who, lease)? {
-                return Ok(Err(refused));
+        let read = call.read_nodes(vec![Needs::Lease(lease)], Weight::Heavy, move |view, _, verdicts| {
+            if let [Err(refused)] = verdicts {
+                return Ok(Err(refused.clone()));
             }
             let keys = view.lease_keys(lease, None, usize::MAX)?;
             let paths = keys.iter().filter_map(|key| root.path_of(key.as_bytes()));

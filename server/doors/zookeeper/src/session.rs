@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::runtime::chance;
-use quorate_member::{Call, Freshness, RunResult, Weight, anyone, new_lease_id};
+use quorate_member::{Call, Freshness, Needs, RunResult, Weight, new_lease_id};
 use quorate_proto::LeaseId;
 use quorate_state::command::Command;
 use quorate_state::nodes::{Claim, LeaseClaim, LeaseSecret};
@@ -50,7 +50,7 @@ impl ClientSession {
         let timeout = asked.clamp(*TIMEOUTS.start(), *TIMEOUTS.end());
         let lease = LeaseId::new(request.session_id);
         let call = call.clone().until(Instant::now() + patience(timeout));
-        let read = call.read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, move |view, _| {
+        let read = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, move |view| {
             Ok((view.state_version(), lease.map(|lease| view.lease(lease)).transpose()?.flatten()))
         });
         let (state_version, record) = read.await?;

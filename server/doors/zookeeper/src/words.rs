@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use quorate_base::telemetry::requests::MethodKind;
-use quorate_member::{Call, Connection, Freshness, KnownMethod, Login, Member, MemberStatus, Method, Weight, anyone};
+use quorate_member::{Call, Connection, Freshness, KnownMethod, Login, Member, MemberStatus, Method, Needs, Weight};
 use quorate_proto::MemberId;
 use quorate_state::versions;
 use tokio::sync::Mutex;
@@ -130,7 +130,7 @@ impl WordFacts {
         if let Some((count, _)) = last.filter(|(_, outdated)| began < *outdated) {
             return Some(count);
         }
-        let read = call.read_if(Freshness::LOCAL, anyone, Weight::Heavy, |view, _| {
+        let read = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Heavy, |view| {
             let mut count = 0;
             view.leased_keys(|_, _| {
                 count += 1;
@@ -212,8 +212,8 @@ impl Latency {
 impl Serving {
     /// `None`: the member has no quorum, or its cluster does not know nodes yet.
     async fn of(call: &Call) -> Option<Self> {
-        let read =
-            call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, _| Ok((view.state_version(), view.counts())));
+        let read = call
+            .read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| Ok((view.state_version(), view.counts())));
         let (state_version, counts) = read.await.ok()?;
         let member = call.member();
         let is_serving = state_version >= versions::NODES && member.has_leader();

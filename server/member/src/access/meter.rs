@@ -29,7 +29,7 @@ use tonic::Code;
 use super::audit::{AuditLog, Event, KeyNames, Origin};
 use super::lease_counts::LeaseCounts;
 use super::limits::{RequestSource, Resource, Usage, Users};
-use crate::{KnownMethod, Method};
+use crate::{KnownMethod, Login, Method};
 pub(crate) use step::OpenStep;
 pub(crate) use write::PendingWrite;
 
@@ -53,6 +53,9 @@ pub(crate) struct ClientLink {
     /// These two are read from the certificate when they are first needed.
     subject: OnceLock<Option<String>>,
     user_name: OnceLock<Option<String>>,
+    /// The user of the first right password that arrived while access control was disabled. etcd's API has no place for a
+    /// session then, so its client sends no credentials until it is refused.
+    pub(crate) early_login: OnceLock<Principal>,
     is_broken: AtomicBool,
     usage: Arc<Usage>,
     /// The buffers that its streams keep. They have the same limit of bytes, but do not hold up other requests.
@@ -125,8 +128,18 @@ impl Meters {
     ) -> Arc<ClientLink> {
         let [usage, buffers] = [(); 2].map(|()| Arc::new(Usage::of_connection(self.connection_limits)));
         let address = address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-        let (meters, (subject, user_name, is_broken)) = (Arc::clone(self), Default::default());
-        Arc::new(ClientLink { meters, address, certificate, subject, user_name, is_broken, usage, buffers })
+        let (meters, (subject, user_name, early_login, is_broken)) = (Arc::clone(self), Default::default());
+        Arc::new(ClientLink {
+            meters,
+            address,
+            certificate,
+            subject,
+            user_name,
+            early_login,
+            is_broken,
+            usage,
+            buffers,
+        })
     }
 }
 
@@ -246,6 +259,11 @@ impl Meter {
         self.method.as_ref().map(KnownMethod::method)
     }
 
+    /// The role whose rights the call has, if its door has no credentials.
+    pub(crate) fn role(&self) -> Option<&'static str> {
+        if let Login::Role(role) = self.method()?.login { Some(role) } else { None }
+    }
+
     pub(crate) fn link(&self) -> &Arc<ClientLink> {
         &self.client
     }
@@ -339,7 +357,9 @@ impl Meter {
     /// Notes keys that the call reads.
     pub(crate) fn reads(&self, note: impl FnOnce(&mut KeyNames)) {
         if self.is_audited() {
-            note(&mut self.reads.lock());
+            let mut names = self.reads.lock();
+            note(&mut names);
+            names.drop_repetitions();
         }
     }
 

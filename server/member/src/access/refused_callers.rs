@@ -6,12 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use quorate_proto::v1::RefusedCaller;
 
-use super::recent::Recent;
 use crate::access::Meter;
 use crate::access::meter::ClientLink;
 
@@ -21,28 +20,19 @@ const LISTED_MS: i64 = 10 * 60_000;
 const CALLERS_MAX: usize = 1_024;
 /// The open connections that are kept for each caller. One of them is enough to keep it in the list.
 const CONNECTIONS_MAX: usize = 16;
-/// A member has at most 10 000 connections.
-const LOGINS_MAX: usize = 20_000;
 /// Paths and reasons are cut after this many characters.
 const TEXT_MAX: usize = 500;
 
+#[derive(Default)]
 pub(super) struct RefusedCallers {
     /// By their host, and a hash of the call and of the sender.
     callers: BTreeMap<(IpAddr, u64), Noted>,
-    /// The connections on which a right password has arrived. Their clients log in again when they are refused.
-    pub(super) logins: Recent<SocketAddr, ()>,
 }
 
 struct Noted {
     caller: RefusedCaller,
     /// By the port of the client.
     connections: BTreeMap<u16, Arc<ClientLink>>,
-}
-
-impl Default for RefusedCallers {
-    fn default() -> Self {
-        Self { callers: BTreeMap::new(), logins: Recent::new(LOGINS_MAX) }
-    }
 }
 
 impl RefusedCallers {

@@ -5,9 +5,8 @@ use quorate_proto::Revision;
 use quorate_proto::v1::RefusedCaller;
 use quorate_state::accounts::SecretHash;
 
-use super::rights::administrator;
 use crate::access::LoginError;
-use crate::{Call, Freshness, Weight};
+use crate::{Call, Freshness, Needs, Weight};
 
 impl Call {
     /// Checks a name and a password. Gives the token of a session.
@@ -38,7 +37,7 @@ impl Call {
 
     /// The recent callers that access control would refuse, and the revision of this read. None once it is enabled.
     pub async fn would_refuse(&self) -> Result<(Vec<RefusedCaller>, Revision), RequestError> {
-        let read = self.read_if(Freshness::LINEARIZABLE, administrator, Weight::Light, |view, _| {
+        let read = self.read(Freshness::LINEARIZABLE, Needs::Root, Weight::Light, |view| {
             Ok((view.auth().enabled, view.revision()))
         });
         let (is_enabled, revision) = read.await?;

@@ -3,6 +3,7 @@
 //! | file | what a call does there |
 //! |---|---|
 //! | `method`, `connection` | begins: it is counted, and its sender is recognised |
+//! | `needs` | states what it needs. All guards of a read follow from that |
 //! | `write`, `read`, `watches`, `changes` | uses keys |
 //! | `run`, `nodes`, `position` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
@@ -12,17 +13,19 @@
 //!
 //! Invariants:
 //! - A door gets a call only from a [`Connection`], or from another call. So each call of a door has a meter.
+//! - The timer, the keys for the audit log and the dry run are private to this module. So no caller can forget one.
 
 pub(crate) mod changes;
 pub(crate) mod connection;
 mod login;
 pub(crate) mod method;
+pub(crate) mod needs;
 pub(crate) mod nodes;
 pub(crate) mod operator;
 pub(crate) mod position;
 pub(crate) mod read;
 pub(crate) mod request_ids;
-pub(crate) mod rights;
+mod rights;
 pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod watches;
@@ -39,9 +42,9 @@ use quorate_state::command::Principal;
 use tokio::time::Instant;
 use tonic::Code;
 
+use crate::access::Meter;
 use crate::access::meter::OpenStep;
-use crate::access::{KeyNames, Meter};
-use crate::{KnownMethod, Login, Member};
+use crate::{KnownMethod, Member};
 
 /// Clones belong to the same request. It is measured until the last of them is dropped.
 #[derive(Clone)]
@@ -139,21 +142,8 @@ impl Call {
         self.meter.as_ref().is_some_and(|meter| meter.link().is_broken())
     }
 
-    /// The role whose rights the call has, if its door has no credentials.
-    pub(crate) fn role(&self) -> Option<&'static str> {
-        match self.meter.as_ref()?.method()?.login {
-            Login::Role(role) => Some(role),
-            _ => None,
-        }
-    }
-
-    /// Notes keys that the call reads, for the audit log.
-    pub(crate) fn reads(&self, note: impl FnOnce(&mut KeyNames)) {
-        self.meter().inspect(|meter| meter.reads(note));
-    }
-
     /// Measures the time until the result is dropped. The member's own calls do not count.
-    pub(crate) fn timed(&self, histogram: fn(&Metrics) -> &Histogram) -> Option<HistogramTimer> {
+    fn timed(&self, histogram: fn(&Metrics) -> &Histogram) -> Option<HistogramTimer> {
         self.meter.is_some().then(|| histogram(&self.member.tasks.metrics).start_timer())
     }
 

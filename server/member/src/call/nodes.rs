@@ -1,28 +1,22 @@
 //! Reads and watches of nodes, for a door whose clients keep one ordered session.
 //!
-//! A read of a node tells of its children. So it needs the right to read the path and everything below it, and so does a
-//! watch.
-//!
 //! Invariants:
 //! - A read and the checks of its rights use the same view.
 //! - A view can be ahead of the events. [`NodeWatches::published`] waits until the events have caught up.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_base::error::{LimitReached, RequestError};
 use quorate_base::runtime::due;
-use quorate_proto::{Key, LeaseId};
-use quorate_state::command::{Principal, Span};
-use quorate_state::nodes::read_span;
+use quorate_proto::LeaseId;
+use quorate_state::command::Principal;
 use quorate_state::outcome::Rejection;
 use quorate_state::view::ReadError;
 use tokio::time::Instant;
 
-use super::rights::reading;
 use crate::access::meter::OpenWatches;
 use crate::watch::nodes::{NodeNotice, NodeWatchEnd, NodeWatcher};
-use crate::{Call, Position, StoreView, Weight};
+use crate::{Call, Freshness, Needs, Position, StoreView, Weight};
 
 /// The check of up to this many paths runs on the client runtime.
 const LIGHT_PATHS_MAX: usize = 256;
@@ -38,26 +32,22 @@ pub struct NodeWatches {
 }
 
 impl Call {
-    /// Reads nodes from this member's store, without a read barrier. `read` gets a verdict for each path: whether the
+    /// Reads nodes from this member's store, without a read barrier. `read` gets a verdict for each need: whether the
     /// roles of the sender allow it. It may run twice. The call itself is refused only for void credentials.
     pub async fn read_nodes<T: Send + 'static>(
         &self,
-        paths: Vec<Bytes>,
+        each: Vec<Needs>,
         weight: Weight,
         read: impl Fn(&StoreView<'_>, &Principal, &[Result<(), Rejection>]) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<(T, Position), RequestError> {
-        let _timed = self.timed(|metrics| &metrics.read_seconds);
-        self.reads(|names| paths.iter().for_each(|path| names.add_path(path)));
-        if self.who != Principal::Nobody && !self.member.has_access_control() {
-            let rights: Vec<_> = paths.iter().map(|path| reading(node_span(path))).collect();
-            self.member.authenticator.rehearse(self, &rights, None);
-        }
-        let read = move |view: &StoreView<'_>, who: &Principal| {
-            let may = |path| if view.auth().enabled { view.may_read(who, &node_span(path)) } else { Ok(Ok(())) };
-            let verdicts = paths.iter().map(may).collect::<Result<Vec<_>, _>>()?;
-            Ok((read(view, who, &verdicts)?, Position::of(view)))
-        };
-        self.read_checked(super::rights::any_user, weight, read).await
+        let (needs, sender) = (Needs::All(each), self.sender());
+        let _timed = self.begin_read(Freshness::LOCAL, &needs).await?;
+        let read = self.read_checked(Needs::Login, weight, move |view| {
+            let Needs::All(each) = &needs else { unreachable!("it was made above") };
+            let verdicts = each.iter().map(|needs| sender.verdict(view, needs)).collect::<Result<Vec<_>, _>>()?;
+            Ok((read(view, &sender.who, &verdicts)?, Position::of(view)))
+        });
+        read.await
     }
 
     /// The node watches of the session that this call has opened. They get all changes behind the next read barrier.
@@ -133,24 +123,12 @@ impl NodeWatches {
         if !self.call.member.hub.accounts().borrow().enabled {
             return Ok(());
         }
-        let paths: Vec<_> = self.watcher.paths().cloned().collect();
+        let paths: Vec<_> = self.watcher.paths().cloned().map(Needs::Node).collect();
         let weight = if paths.len() > LIGHT_PATHS_MAX { Weight::Heavy } else { Weight::Light };
-        let may = move |view: &StoreView<'_>, who: &Principal| {
-            let mut verdict = view.may_ask(who)?;
-            for path in &paths {
-                verdict = verdict.and(view.may_read(who, &node_span(path))?);
-            }
-            Ok(verdict)
-        };
-        let checked = self.call.read_checked(may, weight, |_, _| Ok(())).await;
+        let checked = self.call.read_checked(Needs::All(paths), weight, |_| Ok(())).await;
         if let Err(RequestError::Rejected(Rejection::Access(refused))) = &checked {
             self.counted.refused(refused);
         }
         checked
     }
-}
-
-/// The keys that a read of a node tells about. A path that is too long for a key needs the right to read all keys.
-fn node_span(path: &Bytes) -> Span {
-    Key::new(path.clone()).map_or(Span::Range { start: Bytes::new(), end: None }, |key| read_span(&key))
 }

@@ -14,11 +14,12 @@ use bytes::Bytes;
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::tasks::Work;
 use quorate_consensus::archive::ArchiveError;
+use quorate_consensus::cluster::state_version::Upgraded;
 use quorate_proto::{MemberId, v1};
 use quorate_state::accounts::Right;
 use tokio::sync::mpsc;
 
-use crate::{Call, Freshness, Member, MemberRecord, Reloaded};
+use crate::{Call, Freshness, Member, MemberRecord, Needs, Reloaded};
 
 /// Chunks packed ahead of the client.
 const CHUNKS_AHEAD: usize = 4;
@@ -40,7 +41,7 @@ pub enum SnapshotError {
 impl Call {
     pub async fn operator(&self) -> Result<Operator<'_>, RequestError> {
         self.barrier().await?;
-        self.check(vec![Right::Cluster]).await?;
+        self.check(Needs::CLUSTER).await?;
         Ok(Operator(self))
     }
 
@@ -55,7 +56,7 @@ impl Call {
     }
 
     async fn repair<T: Send + 'static>(&self, work: fn(&Member) -> T) -> Result<T, RequestError> {
-        self.check(vec![Right::Cluster]).await?;
+        self.check(Needs::CLUSTER).await?;
         let member = Arc::clone(&self.member);
         let done = self.member.tasks.blocking(Work::Look, move || work(&member)).await;
         Ok(done.map_err(|_| ConsensusError::ShuttingDown { happened: Happened::No })?)
@@ -64,7 +65,7 @@ impl Call {
     /// Takes a checkpoint of the store, and starts to pack it.
     pub async fn snapshot(&self, fresh: Freshness) -> Result<mpsc::Receiver<PackedChunk>, RequestError> {
         self.wait_until_fresh(fresh).await?;
-        self.check(vec![Right::Snapshot]).await?;
+        self.check(Needs::Right(Right::Snapshot)).await?;
         let ((sender, chunks), member) = (mpsc::channel(CHUNKS_AHEAD), Arc::clone(&self.member));
         tokio::task::spawn_blocking(move || {
             let Err(error) = pack(&member, &sender) else { return };
@@ -101,6 +102,10 @@ impl Operator<'_> {
         let known = consensus.status().members.into_iter().find(|known| known.id == id);
         self.0.meter().inspect(|meter| meter.removes_member(id, known.as_ref().map_or("", |known| &known.name)));
         consensus.remove(id, self.0.deadline).await
+    }
+
+    pub async fn finish_upgrade(&self) -> Result<Upgraded, ConsensusError> {
+        self.0.member.consensus.finish_upgrade(self.0.deadline).await
     }
 
     /// Hands leadership to this member, or to the best one. Returns the new leader.

@@ -1,30 +1,31 @@
 //! Reads of this member's store, as fresh as the caller asks.
 //!
 //! Invariants:
+//! - Each read of a client states its [`Needs`]. Only the member's own jobs read without checks.
 //! - A linearizable read takes its view of the store after the read barrier, a serializable one at once. Both wait for
 //!   `min_revision`.
 //! - A read and the check of its right use the same view. So a read never shows what was written after the right ended.
 //! - Reads that may take long run on blocking threads.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::due;
 use quorate_base::runtime::tasks::{Tasks, Work};
+use quorate_base::telemetry::metrics::HistogramTimer;
 use quorate_consensus::store::rocks::RocksStore;
 use quorate_consensus::store::state_dir::CachedStore;
 use quorate_proto::Revision;
 use quorate_proto::v1::ReadOptions;
-use quorate_state::accounts::{Right, Verdict};
-use quorate_state::command::{Command, Principal, Span, Txn};
+use quorate_state::command::{Command, Txn};
 use quorate_state::outcome::TxnDone;
 use quorate_state::store::Pinned;
 use quorate_state::view::{ReadError, View};
 use tokio::time::{Instant, timeout};
 
-use crate::Call;
-use crate::call::rights::{all_of, reading};
+use crate::{Call, Member, Needs};
 
 /// A view of this member's store.
 pub type StoreView<'a> = View<Pinned<'a, RocksStore>>;
@@ -64,48 +65,55 @@ impl From<Option<ReadOptions>> for Freshness {
     }
 }
 
+/// A read of several steps. It is measured until it is dropped, and each step checks the rights in its own view.
+pub(crate) struct Reading<'c> {
+    call: &'c Call,
+    needs: Needs,
+    _timed: Option<HistogramTimer>,
+}
+
+impl Reading<'_> {
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.call.read_checked(self.needs.clone(), weight, read).await
+    }
+
+    /// Checks the rights again. Call it after the answer has got data from outside the store.
+    pub(crate) async fn check(&self) -> Result<(), RequestError> {
+        self.read(Weight::Light, |_| Ok(())).await
+    }
+}
+
+impl Member {
+    /// A read of the member's own jobs, without any check. Its result must not reach a client.
+    pub(crate) async fn read_unchecked<T: Send + 'static>(
+        self: &Arc<Self>,
+        weight: Weight,
+        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.own_call().read_view(weight, read).await
+    }
+}
+
 impl Call {
-    /// Reads keys. The caller needs the right to read the whole span.
+    /// Reads from this member's store, if the sender has what the read needs. `read` may run twice.
     pub async fn read<T: Send + 'static>(
         &self,
         fresh: Freshness,
-        span: Span,
+        needs: Needs,
         weight: Weight,
         read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, RequestError> {
-        let _timed = self.timed(|metrics| &metrics.read_seconds);
-        self.wait_until_fresh(fresh).await?;
-        self.reads(|names| names.add(&span));
-        if self.who != Principal::Nobody {
-            self.member.authenticator.rehearse(self, &[reading(span.clone())], None);
-        }
-        let role = self.role();
-        let may = move |view: &StoreView<'_>, who: &Principal| match role {
-            Some(role) => view.role_may_read(role, &span),
-            None => view.may_read(who, &span),
-        };
-        self.read_checked(may, weight, move |view, _| read(view)).await
+        let _timed = self.begin_read(fresh, &needs).await?;
+        self.read_checked(needs, weight, read).await
     }
 
-    /// Reads the keys of several spans. The caller needs all these rights.
-    pub async fn read_with<T: Send + 'static>(
-        &self,
-        fresh: Freshness,
-        rights: Vec<Right>,
-        weight: Weight,
-        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, RequestError> {
-        let _timed = self.timed(|metrics| &metrics.read_seconds);
-        self.wait_until_fresh(fresh).await?;
-        self.reads(|names| {
-            for right in &rights {
-                if let Right::Keys { span, .. } = right {
-                    names.add(span);
-                }
-            }
-        });
-        self.member.authenticator.rehearse(self, &rights, None);
-        self.read_checked(all_of(rights), weight, move |view, _| read(view)).await
+    /// Begins a read of several steps.
+    pub(crate) async fn reading(&self, fresh: Freshness, needs: Needs) -> Result<Reading<'_>, RequestError> {
+        Ok(Reading { call: self, _timed: self.begin_read(fresh, &needs).await?, needs })
     }
 
     /// Runs a transaction that only reads, without a log entry. Also returns the revision of the store.
@@ -115,29 +123,23 @@ impl Call {
         txn: Txn,
         weight: Weight,
     ) -> Result<(TxnDone, Revision), RequestError> {
-        let _timed = self.timed(|metrics| &metrics.read_seconds);
-        self.wait_until_fresh(fresh).await?;
-        self.reads(|names| names.add_read(&txn));
-        let command = Command::Txn(txn.clone());
-        let read = self.read_checked(
-            move |view, who| view.may_run(who, &command),
-            weight,
-            move |view, _| Ok((view.txn(&txn)?, view.revision())),
-        );
-        let (done, revision) = read.await?;
+        let needs = Needs::Command(Box::new(Command::Txn(txn.clone())));
+        let (done, revision) =
+            self.read(fresh, needs, weight, move |view| Ok((view.txn(&txn)?, view.revision()))).await?;
         Ok((done?, revision))
     }
 
-    /// Reads something else than keys, if `may` allows it to the sender. Both functions get the sender.
-    pub async fn read_if<T: Send + 'static>(
+    /// The guards before each read: the timer, the freshness, the keys for the audit log, and the dry run.
+    pub(super) async fn begin_read(
         &self,
         fresh: Freshness,
-        may: impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static,
-        weight: Weight,
-        read: impl Fn(&StoreView<'_>, &Principal) -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, RequestError> {
+        needs: &Needs,
+    ) -> Result<Option<HistogramTimer>, RequestError> {
+        let timed = if needs.is_of_keys() { self.timed(|metrics| &metrics.read_seconds) } else { None };
         self.wait_until_fresh(fresh).await?;
-        self.read_checked(may, weight, read).await
+        self.meter().inspect(|meter| meter.reads(|names| needs.name_keys(names)));
+        self.rehearse(needs);
+        Ok(timed)
     }
 
     /// Waits until the local store is as fresh as asked.
@@ -193,15 +195,15 @@ impl Call {
         }
     }
 
-    pub(crate) async fn read_checked<T: Send + 'static>(
+    pub(super) async fn read_checked<T: Send + 'static>(
         &self,
-        may: impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static,
+        needs: Needs,
         weight: Weight,
-        read: impl Fn(&StoreView<'_>, &Principal) -> Result<T, ReadError> + Send + 'static,
+        read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, RequestError> {
-        let who = self.who.clone();
-        let checked = self.read_unchecked(weight, move |view| match may(view, &who)? {
-            Ok(()) => Ok(Ok(read(view, &who)?)),
+        let sender = self.sender();
+        let checked = self.read_view(weight, move |view| match sender.verdict(view, &needs)? {
+            Ok(()) => Ok(Ok(read(view)?)),
             Err(refused) => Ok(Err(refused)),
         });
         checked.await?.map_err(RequestError::from).inspect_err(|error| self.met(error))
@@ -209,7 +211,7 @@ impl Call {
 
     /// Reads from a fresh view, from the read cache if it has everything. `read` runs again if the cache misses
     /// something.
-    pub(crate) async fn read_unchecked<T: Send + 'static>(
+    pub(super) async fn read_view<T: Send + 'static>(
         &self,
         weight: Weight,
         read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,

@@ -7,74 +7,56 @@
 
 use std::time::Duration;
 
-use quorate_base::error::{ConsensusError, RequestError};
+use quorate_base::error::RequestError;
 use quorate_proto::LeaseId;
-use quorate_state::accounts::{Access, Right, Verdict};
-use quorate_state::command::{Command, Envelope, Fingerprint, Principal, Span};
+use quorate_state::accounts::Verdict;
+use quorate_state::command::{Command, Envelope, Fingerprint, Principal};
 use quorate_state::outcome::{AccessError, Rejection};
-use quorate_state::store::Store as _;
+use quorate_state::store::{Pinned, Store as _};
 use quorate_state::versions;
 use quorate_state::view::View;
 use tokio::time::Instant;
 
 use super::write::Attempt;
-use crate::{Call, StoreView, Weight, Written};
-
-/// The right to read all keys of a span.
-pub fn reading(span: Span) -> Right {
-    Right::Keys { span, access: Access::Read }
-}
-
-/// The result of a write, if an earlier attempt had this unknown outcome. [`Call::refuse_stranger`] and a failed read of
-/// the rights concern only the last attempt, so they do not say that nothing has happened.
-pub(super) fn last_attempt(
-    done: Result<Written, RequestError>,
-    unknown: Option<ConsensusError>,
-) -> Result<Written, RequestError> {
-    match (done, unknown) {
-        (
-            Err(RequestError::Rejected(Rejection::Access(AccessError::NoUser)) | RequestError::Unreadable(_)),
-            Some(unknown),
-        ) => Err(unknown.into()),
-        (done, _) => done,
-    }
-}
-
-/// The check of a read that needs no right, because its result says nothing about keys or accounts.
-pub fn anyone(_: &StoreView<'_>, _: &Principal) -> Verdict {
-    Ok(Ok(()))
-}
-
-/// The check of a read that needs only valid credentials.
-pub fn any_user(view: &StoreView<'_>, who: &Principal) -> Verdict {
-    view.may_ask(who)
-}
-
-/// The check of a read that needs valid credentials and all these rights.
-pub(super) fn all_of(rights: Vec<Right>) -> impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static {
-    move |view, who| {
-        let mut checked = view.may_ask(who)?;
-        for right in &rights {
-            checked = checked.and(view.may(who, right)?);
-        }
-        Ok(checked)
-    }
-}
-
-pub(super) fn administrator(view: &StoreView<'_>, who: &Principal) -> Verdict {
-    view.may_change_accounts(who)
-}
+use crate::{Call, Freshness, Needs, Sender, StoreView, Weight};
 
 impl Call {
-    /// Whether a client has all these rights now, as far as this member has applied the log. Without any, the client only
-    /// needs credentials.
-    pub async fn check(&self, rights: Vec<Right>) -> Result<(), RequestError> {
+    /// Whether the sender has what it needs, as far as this member has applied the log. Use it for a request that reads
+    /// nothing from the store.
+    pub async fn check(&self, needs: Needs) -> Result<(), RequestError> {
         // No view is needed for this, because the hub learns of a change before a barrier passes it.
         if !self.member.hub.accounts().borrow().enabled {
-            self.member.authenticator.rehearse(self, &rights, None);
+            self.rehearse(&needs);
             return Ok(());
         }
-        self.read_checked(all_of(rights), Weight::Light, |_, _| Ok(())).await
+        self.read_checked(needs, Weight::Light, |_| Ok(())).await
+    }
+
+    /// The dry run: while access control is disabled, notes the call if its sender would be refused.
+    pub(super) fn rehearse(&self, needs: &Needs) {
+        if !matches!(needs, Needs::Nothing) {
+            self.rehearse_check(|view, sender| sender.verdict(view, needs));
+        }
+    }
+
+    /// The same for a write or a watch, whose [`Needs`] would cost each request an allocation.
+    pub(super) fn rehearse_check(&self, check: impl FnOnce(&StoreView<'_>, &Sender) -> Verdict) {
+        let (member, Some(meter)) = (&self.member, self.meter()) else { return };
+        let who = match &self.who {
+            Principal::Cluster => return,
+            Principal::Nobody => meter.link().early_login.get().unwrap_or(&self.who),
+            who => who,
+        };
+        // A call without valid credentials was noted when it began.
+        if *who == Principal::Nobody && meter.role().is_none() || member.has_access_control() {
+            return;
+        }
+        let (sender, opened) = (Sender { who: who.clone(), role: meter.role() }, member.consensus.cached_store());
+        if let Ok(view) = View::new(Pinned::now(&*opened.store, &opened.counts))
+            && let Ok(Err(refused)) = check(&view.as_if_enabled(), &sender)
+        {
+            member.authenticator.note_refusal(meter, who, &refused);
+        }
     }
 
     /// Refuses a client without a user, before its request takes memory or room in the log.
@@ -85,15 +67,24 @@ impl Call {
         let checked = async {
             // Access control may have been disabled, and this member does not know it yet.
             self.barrier().await?;
-            self.check(Vec::new()).await
+            self.check(Needs::Login).await
         };
         // Boxed, so that the futures of all other writes do not grow.
         Box::pin(checked).await
     }
 
     /// Refuses a write of a client without the right before it takes room in the log of all members.
-    pub(super) async fn refuse_without_right(&self, envelope: &Envelope, attempt: Attempt) -> Result<(), RequestError> {
-        if !self.member.has_access_control() || self.may_send(envelope).await?.is_ok() {
+    pub(super) async fn authorise(&self, envelope: &Envelope, attempt: Attempt) -> Result<(), RequestError> {
+        if self.who == Principal::Cluster || !self.member.has_access_control() {
+            return Ok(());
+        }
+        // Boxed, so that the futures of writes without access control do not grow.
+        Box::pin(self.refuse_without_right(envelope, attempt)).await
+    }
+
+    async fn refuse_without_right(&self, envelope: &Envelope, attempt: Attempt) -> Result<(), RequestError> {
+        self.refuse_stranger().await?;
+        if self.who == Principal::Nobody || self.may_send(envelope).await?.is_ok() {
             return Ok(());
         }
         // The right may have been granted, and this member does not know it yet.
@@ -117,14 +108,14 @@ impl Call {
 
     async fn may_send(&self, envelope: &Envelope) -> Result<Result<(), Rejection>, RequestError> {
         let Envelope { principal, command, .. } = envelope.clone();
-        self.read_unchecked(Weight::Light, move |view| Ok(view.may_send(&principal, &command)?)).await
+        self.read_view(Weight::Light, move |view| Ok(view.may_send(&principal, &command)?)).await
     }
 
-    /// Completes when a client has lost one of these rights, with the refusal.
-    pub(crate) async fn until_refused(&self, rights: Vec<Right>) -> RequestError {
+    /// Completes when a client has lost what it needs, with the refusal.
+    pub(crate) async fn until_refused(&self, needs: Needs) -> RequestError {
         let mut accounts = self.member.hub.accounts();
         loop {
-            match self.check(rights.clone()).await {
+            match self.check(needs.clone()).await {
                 Err(refused @ RequestError::Rejected(_)) => return refused,
                 // The store could not be read. The next change of accounts needs another check.
                 Err(error) => tracing::debug!(%error, "the rights of a waiting call were not checked"),
@@ -153,8 +144,15 @@ impl Call {
             return Ok(self);
         }
         let who = self.who.clone();
-        let who = self.read_unchecked(Weight::Light, move |view| Ok(view.current(&who)?)).await??;
+        let who = self.read_view(Weight::Light, move |view| Ok(view.current(&who)?)).await??;
         Ok(Self { who, ..self })
+    }
+
+    /// The call for another attempt, after apply has rejected a write because the roles of its user have changed. It is
+    /// refused if the user has got another password.
+    pub(super) async fn with_changed_user(&self) -> Result<Self, RequestError> {
+        self.barrier().await?;
+        self.clone().with_current_rights().await
     }
 
     /// Renews a lease. The caller needs the right to write all its keys. Returns the time to live in ms, or 0 if there is
@@ -166,11 +164,11 @@ impl Call {
             if !member.has_access_control() {
                 let renewed = member.consensus.keep_alive_unchecked(lease, self.deadline).await;
                 if let Some(ttl_ms) = renewed.map_err(|error| member.explain(error))? {
+                    self.rehearse(&Needs::Renewal(lease));
                     return Ok(ttl_ms);
                 }
             }
-            self.barrier().await?;
-            self.read_checked(move |view, who| view.may_renew(who, lease), Weight::Light, |_, _| Ok(())).await?;
+            self.read(Freshness::LINEARIZABLE, Needs::Renewal(lease), Weight::Light, |_| Ok(())).await?;
         }
         Ok(member.consensus.keep_alive(lease, self.deadline).await.map_err(|error| member.explain(error))?)
     }
@@ -184,7 +182,7 @@ impl Call {
 
     /// The granted and the remaining time of a lease in ms. Both are 0 if there is no such lease.
     pub async fn time_to_live(&self, lease: Option<LeaseId>) -> Result<(u64, u64), RequestError> {
-        self.check(Vec::new()).await?;
+        self.check(Needs::Login).await?;
         let Some(lease) = lease else { return Ok((0, 0)) };
         Ok(self
             .member
@@ -192,25 +190,5 @@ impl Call {
             .time_to_live(lease, self.deadline)
             .await
             .map_err(|error| self.member.explain(error))?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_base::error::Happened;
-    use quorate_state::outcome::Fault;
-
-    use super::*;
-
-    #[test]
-    fn a_failure_before_the_last_attempt_leaves_the_outcome_unknown() {
-        let unknown = ConsensusError::ShuttingDown { happened: Happened::Unknown };
-        for error in [RequestError::Unreadable(Fault::Latched.into()), Rejection::Access(AccessError::NoUser).into()] {
-            let done = last_attempt(Err(error), Some(unknown.clone()));
-            assert!(
-                matches!(&done, Err(RequestError::Consensus(it)) if it.happened() == Happened::Unknown),
-                "{done:?}"
-            );
-        }
     }
 }

@@ -10,21 +10,19 @@
 //!   disk space.
 //! - All commands of an attempt have one sender. So apply refuses the credentials of all of them, or of none.
 //! - A long run is sent in parts. A part is sent only when the outcome of all earlier parts is known.
-//! - Once an attempt may have happened, no failure is answered as "did not happen".
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_base::error::{ConsensusError, Happened, RequestError};
-use quorate_base::runtime::due;
 use quorate_consensus::leader_call::EncodedCommand;
 use quorate_consensus::{CommittedRun, RUN_COMMANDS_MAX};
 use quorate_state::command::{Command, Envelope, Principal};
 use quorate_state::flaw::Flaw;
-use quorate_state::outcome::{AccessError, Outcome, Rejection};
-use tokio::time::{Instant, sleep_until};
+use quorate_state::outcome::{AccessError, Rejection};
+use tokio::time::Instant;
 
-use super::write::{Attempt, RETRY_PAUSE, check_sizes};
+use super::write::{Attempt, Attempts, check_sizes};
 use crate::access::meter::PendingWrite;
 use crate::{Call, Position, Written};
 
@@ -64,7 +62,8 @@ async fn run(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult>
     let Some(member) = writes.first().map(|(call, _)| call.member.clone()) else { return Vec::new() };
     let end = Instant::now() + patience;
     let minted = member.request_ids.mint_run(writes.len(), member.seen_index());
-    let mut run = Run { results: Vec::with_capacity(writes.len()), end, failure: None };
+    let mut run =
+        Run { results: Vec::with_capacity(writes.len()), attempts: Attempts { end, unknown: None }, failure: None };
     let (mut part, mut bytes) = (Vec::<RunWrite>::new(), 0);
     for (offset, (call, command)) in writes.into_iter().enumerate() {
         let has_other_sender = part.last().is_some_and(|last| last.call.who != call.who);
@@ -93,7 +92,8 @@ async fn run(writes: Vec<(Call, Command)>, patience: Duration) -> Vec<RunResult>
 struct Run {
     /// By the offset of the write. `None`: the write is in a part that has no outcome yet.
     results: Vec<Option<RunResult>>,
-    end: Instant,
+    /// Those of the part that is being sent.
+    attempts: Attempts,
     /// Why no more parts are sent. It did not happen.
     failure: Option<ConsensusError>,
 }
@@ -114,17 +114,12 @@ impl Run {
             return Err(failure.clone().into());
         }
         check_sizes(&envelope.command, &call.member.limits)?;
-        let pending = PendingWrite::begin(call.meter(), &call.who, &envelope.command)?;
-        call.member.authenticator.rehearse(&call, &[], Some(&envelope.command));
-        // Boxed, so that the futures of writes without access control do not grow.
-        if call.member.has_access_control()
-            && let Err(error) = Box::pin(authorise(&call, &mut envelope)).await
-        {
+        let pending = call.begin_write(&envelope.command)?;
+        if let Err(error) = authorise(&call, &mut envelope).await {
             if let RequestError::Consensus(failure) = &error {
                 self.failure = Some(failure.clone());
             }
-            pending.end(Err(&error));
-            call.met(&error);
+            call.end_write(pending, Err(&error));
             return Err(error);
         }
         Ok(RunWrite { offset, call, encoded: EncodedCommand::new(&envelope), envelope, pending })
@@ -132,32 +127,29 @@ impl Run {
 
     /// Submits a part until its outcome is known, and notes the results.
     async fn send(&mut self, mut part: Vec<RunWrite>) {
-        let mut unknown: Option<ConsensusError> = None;
+        self.attempts.unknown = None;
         // The writes were checked one by one, so the first one has the oldest principal.
         if let Some(who) = part.first().map(|first| first.envelope.principal.clone()) {
             set_sender(&mut part, &who);
         }
-        while let Some(call) = part.first().map(|first| first.call.clone().until(self.end.min(due::default()))) {
+        while let Some(call) = part.first().map(|first| first.call.clone().until(self.attempts.deadline())) {
             let error = match self.attempt(&call, &mut part).await {
                 Ok(()) => continue,
                 Err(error) => error,
             };
-            if error.happened() != Happened::No {
-                unknown = Some(error.clone());
-            }
-            if unknown.is_none() && matches!(error, ConsensusError::DiskSpace { .. }) {
+            self.attempts.has_failed(&error);
+            if self.attempts.unknown.is_none() && matches!(error, ConsensusError::DiskSpace { .. }) {
                 let growing: Vec<_> = part.extract_if(.., |write| write.encoded.grows).collect();
                 if !growing.is_empty() {
                     self.fail(growing, &error);
                     continue;
                 }
             }
-            if is_lasting(&error) || Instant::now() >= self.end || call.member.is_closing() {
+            if let Err(last) = self.attempts.pause(&call.member, &error).await {
                 let reason = format!("an earlier write of the client has failed ({error})");
                 self.failure = Some(ConsensusError::NoQuorum { reason, happened: Happened::No });
-                return self.fail(part, &unknown.unwrap_or(error));
+                return self.fail(part, &last);
             }
-            sleep_until(self.end.min(Instant::now() + RETRY_PAUSE)).await;
         }
     }
 
@@ -168,22 +160,20 @@ impl Run {
         if is(Rejection::RequestExpired) {
             let reason = "the cluster no longer remembers whether the writes were applied".to_owned();
             // No further attempt can find out.
-            self.end = Instant::now();
+            self.attempts.end = Instant::now();
             return Err(ConsensusError::NoQuorum { reason, happened: Happened::Unknown });
         }
         if is(AccessError::OldRevision.into()) {
-            // The roles of the user have changed. The writes stay rejected if it has got another password.
-            call.member.consensus.wait_index(log_index, call.deadline).await?;
-            if let Ok(renewed) = call.clone().with_current_rights().await
-                && set_sender(part, &renewed.who)
-            {
-                return Ok(());
+            match call.with_changed_user().await {
+                Ok(renewed) if set_sender(part, &renewed.who) => return Ok(()),
+                Err(RequestError::Consensus(error)) => return Err(error),
+                // The writes stay rejected.
+                _ => {}
             }
         }
-        for (write, Outcome { revision, replayed, result }) in part.drain(..).zip(outcomes) {
-            let header = call.member.header_in_term(revision, term);
-            let result = result.map(|done| Written { header, done, replayed, log_index });
-            self.finish(write, result.map_err(RequestError::from), Position { log_index, revision });
+        for (write, outcome) in part.drain(..).zip(outcomes) {
+            let at = Position { log_index, revision: outcome.revision };
+            self.finish(write, call.written(outcome, term, log_index), at);
         }
         Ok(())
     }
@@ -197,19 +187,17 @@ impl Run {
     }
 
     fn finish(&mut self, write: RunWrite, result: Result<Written, RequestError>, at: Position) {
-        let pending = write.pending.replayed(result.as_ref().is_ok_and(|written| written.replayed));
-        pending.end(result.as_ref().map(|written| (written.header.revision, &written.done)));
-        let result = result.inspect_err(|error| write.call.met(error));
+        write.call.end_write(write.pending, result.as_ref());
         self.results[write.offset] = Some(RunResult { result, at });
     }
 }
 
 /// Refuses a write without the right before it takes room in the log. Gives it the present principal of its user.
 async fn authorise(call: &Call, envelope: &mut Envelope) -> Result<(), RequestError> {
-    call.refuse_stranger().await?;
-    if matches!(call.who, Principal::User { .. } | Principal::ApiToken(_)) {
-        call.refuse_without_right(envelope, Attempt::First).await?;
-        envelope.principal = call.clone().with_current_rights().await?.who;
+    if call.member.has_access_control() {
+        call.authorise(envelope, Attempt::First).await?;
+        // Boxed, so that the futures of writes without access control do not grow.
+        envelope.principal = Box::pin(call.clone().with_current_rights()).await?.who;
     }
     Ok(())
 }
@@ -228,20 +216,11 @@ fn set_sender(part: &mut [RunWrite], who: &Principal) -> bool {
 /// Sends a part to the leader, and measures that for each of its calls.
 async fn submit(call: &Call, part: &[RunWrite]) -> Result<CommittedRun, ConsensusError> {
     let member = &call.member;
-    let measure = |call| {
-        let step = Call::step(call, "waiting for the leader");
-        (step, member.tasks.metrics.pending_write(), call.timed(|metrics| &metrics.write_seconds))
-    };
-    let measured: Vec<_> = part.iter().map(|write| measure(&write.call)).collect();
+    let measured: Vec<_> = part.iter().map(|write| write.call.measure_write()).collect();
     let commands = part.iter().map(|write| write.encoded.clone()).collect();
     let run = member.consensus.submit_run(commands, call.deadline).await.map_err(|error| member.explain(error))?;
-    for (step, ..) in measured {
+    for (step, _measured) in measured {
         step.written(run.stages);
     }
     Ok(run)
-}
-
-/// Whether another attempt would fail in the same way.
-fn is_lasting(error: &ConsensusError) -> bool {
-    matches!(error, ConsensusError::TooLarge { .. } | ConsensusError::StateVersion { .. })
 }

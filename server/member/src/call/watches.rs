@@ -7,10 +7,11 @@ use quorate_base::error::LimitReached;
 
 use crate::access::meter::OpenWatches;
 use crate::watch::{ConsensusHistory, OnContactLoss, WatchNotice, WatchOver, WatchSession, WatchSpec};
-use crate::{Call, Member};
+use crate::{Call, Member, Needs};
 
 /// A door names each watch by a tag of its choice.
 pub struct Watches {
+    call: Call,
     session: WatchSession,
     counted: OpenWatches,
 }
@@ -18,7 +19,11 @@ pub struct Watches {
 impl Call {
     /// Call it on the runtime that serves the stream.
     pub fn watches(&self, on_contact_loss: OnContactLoss) -> Watches {
-        Watches { session: self.session(on_contact_loss), counted: OpenWatches::new(self.meter.clone()) }
+        Watches {
+            call: self.clone(),
+            session: self.session(on_contact_loss),
+            counted: OpenWatches::new(self.meter.clone()),
+        }
     }
 
     /// Watches that are not counted.
@@ -34,6 +39,8 @@ impl Watches {
     /// Opens a watch. If its client lacks the right, a notice ends it.
     pub fn create(&mut self, tag: u64, spec: WatchSpec) -> Result<(), LimitReached> {
         self.counted.add(|| spec.interest.scope.spans())?;
+        let needs = || Needs::All(spec.interest.scope.spans().into_iter().map(Needs::Keys).collect());
+        self.call.rehearse_check(|view, sender| sender.verdict(view, &needs()));
         self.session.create(tag, spec);
         Ok(())
     }

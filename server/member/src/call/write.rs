@@ -1,7 +1,9 @@
-//! Writes: commands that go through the log.
+//! Writes: commands that go through the log. The rules here hold for the runs of `run.rs` too.
 //!
 //! Invariants:
 //! - Each write has a request id, so that this member can repeat it at the next leader.
+//! - A single write is no run, because leaders of older releases know no runs.
+//! - Once an attempt may have happened, no failure is answered as "did not happen".
 
 use std::time::Duration;
 
@@ -14,15 +16,14 @@ use quorate_proto::v1::Header;
 use quorate_proto::{Key, LeaseId};
 use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
 use quorate_state::nodes::{STEPS_MAX, Step};
-use quorate_state::outcome::{AccessError, Done, Rejection};
+use quorate_state::outcome::{AccessError, Done, Outcome, Rejection};
 use tokio::time::Instant;
 
-use super::rights::last_attempt;
-use crate::Call;
-use crate::access::meter::PendingWrite;
+use crate::access::meter::{OpenStep, PendingWrite};
+use crate::{Call, Member, Needs, Weight};
 
 /// A write with an unknown outcome is retried after this pause.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// [`Call::write_decided`] looks this long for the outcome. That is enough for several elections.
 const OUTCOME_PATIENCE: Duration = Duration::from_secs(15);
@@ -44,6 +45,48 @@ pub(super) enum Attempt {
     MayBeRepeated,
 }
 
+/// The attempts of a write or of a run, until its outcome is known.
+pub(super) struct Attempts {
+    pub end: Instant,
+    /// The error of the last attempt that may have happened.
+    pub unknown: Option<ConsensusError>,
+}
+
+impl Attempts {
+    /// The deadline of the next attempt.
+    pub fn deadline(&self) -> Instant {
+        self.end.min(due::default())
+    }
+
+    pub fn has_failed(&mut self, error: &ConsensusError) {
+        if error.happened() != Happened::No {
+            self.unknown = Some(error.clone());
+        }
+    }
+
+    /// Waits for the next attempt. If none follows, returns the error for the client.
+    pub async fn pause(&self, member: &Member, error: &ConsensusError) -> Result<(), ConsensusError> {
+        let is_lasting = matches!(error, ConsensusError::TooLarge { .. } | ConsensusError::StateVersion { .. });
+        if is_lasting || Instant::now() >= self.end || member.is_closing() {
+            return Err(self.unknown.as_ref().unwrap_or(error).clone());
+        }
+        tokio::time::sleep_until(self.end.min(Instant::now() + RETRY_PAUSE)).await;
+        Ok(())
+    }
+
+    /// The result after the last attempt. [`Call::refuse_stranger`] and a failed read of the rights concern only this
+    /// attempt, so they do not say that nothing has happened.
+    fn result(self, last: Result<Written, RequestError>) -> Result<Written, RequestError> {
+        match (last, self.unknown) {
+            (
+                Err(RequestError::Rejected(Rejection::Access(AccessError::NoUser)) | RequestError::Unreadable(_)),
+                Some(unknown),
+            ) => Err(unknown.into()),
+            (last, _) => last,
+        }
+    }
+}
+
 impl Call {
     /// Submits a command and waits for its result. A write without an id gets one here.
     pub async fn write(&self, id: Option<RequestId>, command: Command) -> Result<Written, RequestError> {
@@ -59,7 +102,7 @@ impl Call {
     ) -> Result<Written, RequestError> {
         let minted = id.is_none().then(|| self.member.request_ids.mint(self.member.seen_index()));
         let request = id.or_else(|| minted.as_ref().map(|minted| minted.id));
-        let pending = PendingWrite::begin(self.meter(), &self.who, &command)?;
+        let pending = self.begin_write(&command)?;
         let again = matches!(self.who, Principal::User { .. }).then(|| command.clone());
         let attempt = if id.is_some() { Attempt::MayBeRepeated } else { Attempt::First };
         let mut written = self.submit(request, command, attempt).await;
@@ -67,13 +110,39 @@ impl Call {
             // Boxed, so that the futures of all other writes do not grow.
             written = Box::pin(self.write_renewed(request, command, attempt)).await;
         }
-        let pending = pending.replayed(written.as_ref().is_ok_and(|written| written.replayed));
-        pending.end(written.as_ref().map(|written| (written.header.revision, &written.done)));
-        written.inspect_err(|error| self.met(error))
+        self.end_write(pending, written.as_ref());
+        written
     }
 
-    /// Repeats a write that was rejected because the roles of its user have changed since this member recognised it. It
-    /// stays rejected if the user has got another password.
+    /// Submits `sent` with the rights of the member. It is the command `asked` of the client, and changes of keys on
+    /// which clients have no right. All guards apply to `asked`. Call it behind a read barrier.
+    pub(crate) async fn write_extended(&self, asked: Command, sent: Command) -> Result<Written, RequestError> {
+        let pending = self.begin_write(&asked)?;
+        let write = async {
+            self.read_checked(Needs::Command(Box::new(asked)), Weight::Light, |_| Ok(())).await?;
+            let _timed = self.timed(|metrics| &metrics.write_seconds);
+            self.member.own_call().until(self.deadline).write_decided(sent).await
+        };
+        let written = write.await;
+        self.end_write(pending, written.as_ref());
+        written
+    }
+
+    /// The guards before each write: the limit of leases, the line for the audit log, and the dry run.
+    pub(super) fn begin_write(&self, command: &Command) -> Result<PendingWrite, RequestError> {
+        let pending = PendingWrite::begin(self.meter(), &self.who, command)?;
+        self.rehearse_check(|view, sender| view.may_run(&sender.who, command));
+        Ok(pending)
+    }
+
+    /// Records the result of a write.
+    pub(super) fn end_write(&self, pending: PendingWrite, written: Result<&Written, &RequestError>) {
+        let pending = pending.replayed(written.is_ok_and(|written| written.replayed));
+        pending
+            .end(written.inspect_err(|error| self.met(error)).map(|written| (written.header.revision, &written.done)));
+    }
+
+    /// Repeats a write that was rejected because the roles of its user have changed since this member recognised it.
     async fn write_renewed(
         &self,
         request: Option<RequestId>,
@@ -81,8 +150,7 @@ impl Call {
         attempt: Attempt,
     ) -> Result<Written, RequestError> {
         loop {
-            self.barrier().await?;
-            let written = self.clone().with_current_rights().await?.submit(request, command.clone(), attempt).await;
+            let written = self.with_changed_user().await?.submit(request, command.clone(), attempt).await;
             if !is_of_old_user(&written) {
                 return written;
             }
@@ -95,29 +163,32 @@ impl Call {
         command: Command,
         attempt: Attempt,
     ) -> Result<Written, RequestError> {
-        self.refuse_stranger().await?;
-        self.member.authenticator.rehearse(self, &[], Some(&command));
         let envelope = Envelope { request, principal: self.who.clone(), command };
-        if matches!(self.who, Principal::User { .. } | Principal::ApiToken(_)) {
-            // Boxed, so that the futures of all other writes do not grow.
-            Box::pin(self.refuse_without_right(&envelope, attempt)).await?;
-        }
+        self.authorise(&envelope, attempt).await?;
         self.send_to_leader(envelope).await
     }
 
     pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {
         let member = &self.member;
-        let (step, _pending) = (self.step("waiting for the leader"), member.tasks.metrics.pending_write());
-        let _timed = self.timed(|metrics| &metrics.write_seconds);
+        let (step, _measured) = self.measure_write();
         let command = EncodedCommand { may_wait: self.may_wait, ..EncodedCommand::new(&envelope) };
         drop(envelope);
         let submitted =
             member.consensus.submit_encoded(command, self.deadline).await.map_err(|error| member.explain(error));
         let submitted = submitted.inspect_err(|_| member.tasks.metrics.writes_failed.inc())?;
         step.written(submitted.stages);
-        let header = member.header_in_term(submitted.outcome.revision, submitted.term);
-        let done = submitted.outcome.result?;
-        Ok(Written { header, done, replayed: submitted.outcome.replayed, log_index: submitted.log_index })
+        self.written(submitted.outcome, submitted.term, submitted.log_index)
+    }
+
+    /// Measures the wait for the leader, until both results are dropped.
+    pub(super) fn measure_write(&self) -> (OpenStep<'_>, impl Sized) {
+        let (step, pending) = (self.step("waiting for the leader"), self.member.tasks.metrics.pending_write());
+        (step, (pending, self.timed(|metrics| &metrics.write_seconds)))
+    }
+
+    pub(super) fn written(&self, outcome: Outcome, term: u64, log_index: u64) -> Result<Written, RequestError> {
+        let header = self.member.header_in_term(outcome.revision, term);
+        Ok(Written { header, done: outcome.result?, replayed: outcome.replayed, log_index })
     }
 
     /// Submits a transaction. `None` means that its compares did not hold.
@@ -150,22 +221,18 @@ impl Call {
     /// The first attempt lasts until `first_end`, and all of them until `end`.
     async fn repeat_write(&self, command: Command, first_end: Instant, end: Instant) -> Result<Written, RequestError> {
         let minted = self.member.request_ids.mint(self.member.seen_index());
-        let mut unknown = None;
+        let mut attempts = Attempts { end, unknown: None };
         loop {
-            let attempt = self.clone().until(if unknown.is_none() { first_end } else { end.min(due::default()) });
+            let attempt = self.clone().until(if attempts.unknown.is_none() { first_end } else { attempts.deadline() });
             let error = match attempt.write_unbounded(Some(minted.id), command.clone()).await {
                 Err(RequestError::Consensus(error)) => error,
-                done => return last_attempt(done, unknown),
+                done => return attempts.result(done),
             };
-            if error.happened() == Happened::Unknown {
-                unknown = Some(error.clone());
+            attempts.has_failed(&error);
+            if attempts.unknown.is_none() {
+                return Err(error.into());
             }
-            let over = Instant::now() >= end || self.member.is_closing();
-            match &unknown {
-                None => return Err(error.into()),
-                Some(unknown) if over => return Err(unknown.clone().into()),
-                Some(_) => tokio::time::sleep_until(end.min(Instant::now() + RETRY_PAUSE)).await,
-            }
+            attempts.pause(&self.member, &error).await?;
         }
     }
 }
@@ -239,8 +306,21 @@ pub fn new_lease_id() -> LeaseId {
 mod tests {
     use quorate_state::command::Owner;
     use quorate_state::nodes::Nodes;
+    use quorate_state::outcome::Fault;
 
     use super::*;
+
+    #[test]
+    fn a_failure_before_the_last_attempt_leaves_the_outcome_unknown() {
+        let unknown = ConsensusError::ShuttingDown { happened: Happened::Unknown };
+        for error in [RequestError::Unreadable(Fault::Latched.into()), Rejection::Access(AccessError::NoUser).into()] {
+            let done = Attempts { end: Instant::now(), unknown: Some(unknown.clone()) }.result(Err(error));
+            assert!(
+                matches!(&done, Err(RequestError::Consensus(it)) if it.happened() == Happened::Unknown),
+                "{done:?}"
+            );
+        }
+    }
 
     #[test]
     fn values_and_operations_are_bounded_at_each_level() {

@@ -20,8 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Services;
 use super::names::claims_key;
-use crate::access::meter::PendingWrite;
-use crate::{Weight, unexpected};
+use crate::unexpected;
 
 /// The number of keys. Of concurrent registrations that share a key, all but one try again. So there must be more keys
 /// than ids in flight, also when 5 000 instances start at once. All members must agree on this number.
@@ -41,23 +40,14 @@ impl Services {
         if claims.ids.is_empty() {
             return succeeded(&self.call.write_decided(Command::Txn(txn)).await?.done);
         }
-        let (call, asked) = (&self.call, Command::Txn(txn.clone()));
-        let pending = PendingWrite::begin(call.meter(), call.who(), &asked)?;
-        call.member.authenticator.rehearse(call, &[], Some(&asked));
+        let asked = Command::Txn(txn.clone());
         let numbers: BTreeSet<u64> = claims.ids.iter().map(|id| xxh3_64(id.as_bytes()) % KEYS).collect();
         for key in numbers.into_iter().map(claims_key) {
             let newer = Compare::equal(key.clone(), Target::ModRevision(claims.free_at.next()));
             txn.compares.push(Compare { relation: Relation::Less, ..newer });
             txn.then.push(TxnOp::Put(Put::new(key, Bytes::new(), Owner::None)));
         }
-        let write = async {
-            call.read_checked(move |view, who| view.may_send(who, &asked), Weight::Light, |_, _| Ok(())).await?;
-            let _timed = call.timed(|metrics| &metrics.write_seconds);
-            call.member.own_call().until(call.deadline()).write_decided(Command::Txn(txn)).await
-        };
-        let written = write.await;
-        pending.end(written.as_ref().map(|written| (written.header.revision, &written.done)));
-        succeeded(&written?.done)
+        succeeded(&self.call.write_extended(asked, Command::Txn(txn)).await?.done)
     }
 }
 

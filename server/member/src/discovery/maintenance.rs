@@ -179,7 +179,7 @@ impl Services {
 
     /// Renews the records of the instances that are registered.
     async fn renew_records(&self) -> Result<(), DiscoveryError> {
-        let read = self.call.read_unchecked(Weight::Heavy, |view| {
+        let read = self.call.member.read_unchecked(Weight::Heavy, |view| {
             let mut leases: Vec<LeaseId> = Vec::new();
             for (service, records) in services(view)? {
                 for (id, record) in records {

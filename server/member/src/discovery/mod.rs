@@ -44,14 +44,14 @@ use std::time::Duration;
 
 use quorate_base::runtime::tasks::Task;
 use quorate_proto::Key;
-use quorate_state::accounts::{Access, Right, Verdict};
-use quorate_state::command::{Expect, Owner, Principal, Put, Span};
+use quorate_state::accounts::{Access, Right};
+use quorate_state::command::{Expect, Owner, Put, Span};
 use quorate_state::versions;
 use quorate_state::view::ReadError;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::{Call, StoreView};
+use crate::{Call, Needs, StoreView};
 use catalog::Catalog;
 pub use catalog::{ListedInstance, ListedService, ServiceListing, listing_scope};
 pub use check::Check;
@@ -143,10 +143,9 @@ impl Services {
     }
 }
 
-/// The check for a change of an instance. It includes the right to read, because the answers show the instance.
-fn changing(name: &InstanceName) -> impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static + use<> {
-    let right = Right::Keys { span: Span::Key(name.key()), access: Access::ReadWrite };
-    move |view, who| view.may(who, &right)
+/// A change of an instance includes the right to read, because the answers show the instance.
+fn changing(name: &InstanceName) -> Needs {
+    Needs::Right(Right::Keys { span: Span::Key(name.key()), access: Access::ReadWrite })
 }
 
 /// Reads the document of an instance.

@@ -14,9 +14,9 @@ use quorate_state::accounts::AuthStatus;
 use quorate_state::view::{ListQuery, ReadError};
 
 use super::names::{ROOT, ServiceName};
-use super::resolve::{DNS_ROLE, Reader};
+use super::resolve::{DNS_ROLE, may_see};
 use super::{DiscoveryError, Services};
-use crate::{StoreView, Weight};
+use crate::{Freshness, Needs, Sender, StoreView, Weight};
 
 /// Services read at a time.
 const PAGE: usize = 1_000;
@@ -32,10 +32,11 @@ impl Services {
     /// Whether this is a parent name of a service.
     pub async fn is_above_services(&self, name: &str) -> Result<bool, DiscoveryError> {
         let (known_at, known) = self.shared().parents.0.lock().clone();
-        if self.call.read_unchecked(Weight::Light, changed).await? == known_at {
+        let reading = self.call.reading(Freshness::LOCAL, Needs::Nothing).await?;
+        if reading.read(Weight::Light, changed).await? == known_at {
             return Ok(known.contains(name));
         }
-        let (at, names) = self.call.read_unchecked(Weight::Heavy, |view| Ok((changed(view)?, collect(view)?))).await?;
+        let (at, names) = reading.read(Weight::Heavy, |view| Ok((changed(view)?, collect(view)?))).await?;
         let is_above = names.contains(name);
         *self.shared().parents.0.lock() = (at, Arc::new(names));
         Ok(is_above)
@@ -54,7 +55,7 @@ fn collect(view: &StoreView<'_>) -> Result<HashSet<String>, ReadError> {
         let page = view.list(&ListQuery { dir, after, limit: PAGE, with_values: false, revision: None })?;
         for child in page.children.iter().filter_map(|child| std::str::from_utf8(&child.name).ok()) {
             let Ok(service) = ServiceName::new(child) else { continue };
-            if Reader::Role(DNS_ROLE).may_see(view, &service)?.is_ok() {
+            if may_see(view, &Sender::of_role(DNS_ROLE), &service)? {
                 names.extend(child.match_indices('.').map(|(dot, _)| child[dot + 1..].to_owned()));
             }
         }

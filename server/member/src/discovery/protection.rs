@@ -186,7 +186,8 @@ impl Tracker<'_> {
         let services: Vec<ServiceName> = self.losses.keys().cloned().collect();
         for service in services {
             let reader = service.clone();
-            let read = self.discovery.call.read_unchecked(Weight::Light, move |view| counted(view, &reader)).await;
+            let read =
+                self.discovery.call.member.read_unchecked(Weight::Light, move |view| counted(view, &reader)).await;
             let Ok((alive, settings)) = read else { continue };
             let Some(losses) = self.losses.get_mut(&service) else { continue };
             if !losses.update(alive, settings, now) {
@@ -207,7 +208,7 @@ impl Tracker<'_> {
             return;
         }
         let reader = service.clone();
-        let read = self.discovery.call.read_unchecked(Weight::Heavy, move |view| {
+        let read = self.discovery.call.member.read_unchecked(Weight::Heavy, move |view| {
             let read = unread.iter().map(|(id, revision)| Ok((before(view, &reader, id, *revision)?, id.clone())));
             read.collect::<Result<Vec<_>, ReadError>>()
         });

@@ -22,7 +22,7 @@ use super::maintenance::{self, Record};
 use super::names::InstanceName;
 use super::ttl_keys::TtlKeys;
 use super::{ATTEMPTS_MAX, Services, changing, get, put};
-use crate::{Weight, new_lease_id};
+use crate::{Freshness, Weight, new_lease_id};
 
 #[derive(Debug)]
 pub(super) struct Found {
@@ -158,7 +158,7 @@ impl Services {
 
     pub(super) async fn find(&self, name: &InstanceName, lease: Option<LeaseId>) -> Result<Found, DiscoveryError> {
         let (key, reader) = (name.key(), name.clone());
-        let read = self.call.read_checked(changing(name), Weight::Light, move |view, _| {
+        let read = self.call.read(Freshness::LOCAL, changing(name), Weight::Light, move |view| {
             let (stored, maintenance) = (get(view, &key)?, maintenance::record(view, &reader)?);
             let lease = lease.map(|lease| view.lease(lease)).transpose()?.flatten();
             let ttl_keys = TtlKeys::read(view, &reader, stored.as_ref())?;

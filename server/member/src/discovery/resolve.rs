@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::{Revision, v1};
-use quorate_state::accounts::Verdict;
-use quorate_state::command::Principal;
+use quorate_state::command::Span;
+use quorate_state::outcome::Fault;
 use quorate_state::view::{ListQuery, ReadError};
 
 use super::Services;
@@ -24,7 +24,8 @@ use super::maintenance::{self, Records};
 use super::names::{ROOT, ServiceName};
 use super::protection::Protection;
 use super::settings::ServiceSettings;
-use crate::{Call, Freshness, StoreView, Weight, any_user, scan};
+use crate::call::read::Reading;
+use crate::{Freshness, Needs, Sender, StoreView, Weight, scan};
 
 /// DNS has the rights of this role.
 pub const DNS_ROLE: &str = "dns";
@@ -46,14 +47,6 @@ pub struct Filter {
     after: String,
     limit: Option<usize>,
     unhealthy_only: bool,
-}
-
-/// Who reads services.
-#[derive(Debug, Clone)]
-pub enum Reader {
-    Client(Principal),
-    /// The door has no credentials.
-    Role(&'static str),
 }
 
 /// The instances of a service.
@@ -133,33 +126,6 @@ impl Filter {
     }
 }
 
-impl Reader {
-    pub fn of(call: &Call) -> Self {
-        call.role().map_or_else(|| Self::Client(call.who().clone()), Self::Role)
-    }
-
-    /// Whether the reader may see the instances of a service, and their maintenance.
-    pub fn may_see(&self, view: &StoreView<'_>, service: &ServiceName) -> Verdict {
-        // The span of the instances would be made in vain.
-        if !view.auth().enabled {
-            return Ok(Ok(()));
-        }
-        match self {
-            Self::Client(who) => view.may_read(who, &service.instances()),
-            Self::Role(role) => view.role_may_read(role, &service.instances()),
-        }
-    }
-
-    /// The check for a read of this service.
-    pub(super) fn seeing(
-        &self,
-        service: &ServiceName,
-    ) -> impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static + use<> {
-        let (reader, service) = (self.clone(), service.clone());
-        move |view, _| reader.may_see(view, &service)
-    }
-}
-
 impl Resolved {
     /// Adds the expired instances of a protected service.
     pub(super) fn add_expired(&mut self, protection: &Protection, filter: &Filter) {
@@ -184,17 +150,30 @@ pub fn is_healthy(instance: &v1::Instance) -> bool {
     instance.malformed.is_empty() && matches!(instance.health(), v1::Health::Passing | v1::Health::Warning)
 }
 
+/// Whether a list may show a service.
+pub(super) fn may_see(view: &StoreView<'_>, sender: &Sender, service: &ServiceName) -> Result<bool, Fault> {
+    // Without access control, the span of the instances would be made in vain.
+    Ok(!view.auth().enabled || sender.has(view, &Needs::Keys(service.instances()))?)
+}
+
+/// What a list of all services needs.
+pub(super) fn listing() -> Needs {
+    Needs::Listing(Span::below(ROOT.as_bytes()))
+}
+
 impl Services {
+    /// Begins a read of the instances of a service, and of their maintenance.
+    pub(super) async fn reading(&self, service: &ServiceName, fresh: Freshness) -> Result<Reading<'_>, DiscoveryError> {
+        Ok(self.call.reading(fresh, Needs::Keys(service.instances())).await?)
+    }
+
     /// The instances that match the filter.
     pub async fn resolve(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
-        let reader = Reader::of(&self.call);
-        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
-        self.call.reads(|names| names.add(&filter.service.instances()));
-        self.call.wait_until_fresh(fresh).await?;
-        let (mut resolved, changed) = self.stored_instances(&reader, filter, None).await?;
+        let reading = self.reading(&filter.service, fresh).await?;
+        let (mut resolved, changed) = self.stored_instances(&reading, filter, None).await?;
         if let Some(protection) = self.protection(&filter.service, changed).await {
             resolved.add_expired(&protection, filter);
-            self.check_reader(&reader, &filter.service).await?;
+            reading.check().await?;
         }
         if let Some(limit) = filter.limit {
             resolved.more = resolved.instances.len() > limit;
@@ -206,13 +185,12 @@ impl Services {
     /// The matching instances in the store, and the revision at which an instance was last added or removed.
     pub(super) async fn stored_instances(
         &self,
-        reader: &Reader,
+        reading: &Reading<'_>,
         filter: &Filter,
         at: Option<Revision>,
     ) -> Result<(Resolved, Revision), DiscoveryError> {
-        let (may_see, wanted) = (reader.seeing(&filter.service), filter.clone());
-        let cache = Arc::clone(&self.shared().instances);
-        let read = self.call.read_checked(may_see, Weight::Heavy, move |view, _| {
+        let (wanted, cache) = (filter.clone(), Arc::clone(&self.shared().instances));
+        let read = reading.read(Weight::Heavy, move |view| {
             let changed = children_revision(view, &wanted.service)?;
             let records = maintenance::records(view, &wanted.service, at)?;
             let mut absent: BTreeSet<&str> = records.keys().map(String::as_str).collect();
@@ -246,11 +224,6 @@ impl Services {
         Ok((resolved, changed))
     }
 
-    /// Refuses a reader that may not see a service now.
-    pub(super) async fn check_reader(&self, reader: &Reader, service: &ServiceName) -> Result<(), DiscoveryError> {
-        Ok(self.call.read_checked(reader.seeing(service), Weight::Light, |_, _| Ok(())).await?)
-    }
-
     /// The protection of a service, with all expiries up to a revision taken into account.
     pub(super) async fn protection(&self, service: &ServiceName, upto: Revision) -> Option<Protection> {
         self.shared().protections.reached(upto, EXPIRY_PATIENCE).await;
@@ -261,15 +234,14 @@ impl Services {
     /// the caller may not read it.
     pub async fn find_service(&self, service: &ServiceName) -> Result<Option<FoundService>, DiscoveryError> {
         let filter = Filter::all(service.clone());
-        self.call.reads(|names| names.add(&service.instances()));
-        let sender = Reader::of(&self.call);
-        let (mut resolved, _) = self.stored_instances(&sender, &filter, None).await?;
+        let reading = self.reading(service, Freshness::LOCAL).await?;
+        let (mut resolved, _) = self.stored_instances(&reading, &filter, None).await?;
         if let Some(protection) = self.shared().protections.of(service) {
             resolved.add_expired(&protection, &filter);
         }
         resolved.instances.retain(|instance| !instance.absent);
         let (reader, is_empty) = (service.clone(), resolved.instances.is_empty());
-        let read = self.call.read_checked(sender.seeing(service), Weight::Light, move |view, _| {
+        let read = reading.read(Weight::Light, move |view| {
             let is_known = !is_empty || view.get(&reader.key(), None)?.is_some();
             is_known.then(|| settings(view, &reader)).transpose()
         });
@@ -283,11 +255,10 @@ impl Services {
         limit: usize,
         fresh: Freshness,
     ) -> Result<ServicePage, DiscoveryError> {
-        self.call.wait_until_fresh(fresh).await?;
-        let (reader, cache) = (Reader::of(&self.call), Arc::clone(&self.shared().instances));
-        let read = self.call.read_checked(any_user, Weight::Heavy, move |view, _| {
-            services(view, &reader, &cache, after.clone(), limit)
-        });
+        let (reader, cache) = (self.call.sender(), Arc::clone(&self.shared().instances));
+        let read = self
+            .call
+            .read(fresh, listing(), Weight::Heavy, move |view| services(view, &reader, &cache, after.clone(), limit));
         Ok(read.await?)
     }
 }
@@ -295,7 +266,7 @@ impl Services {
 /// The next services that the reader may see. The page is empty only if there are none.
 fn services(
     view: &StoreView<'_>,
-    reader: &Reader,
+    reader: &Sender,
     cache: &InstanceCache,
     mut after: Option<Bytes>,
     limit: usize,
@@ -317,7 +288,7 @@ fn services(
 /// Those of the next `limit` services that the reader may see.
 fn some_services(
     view: &StoreView<'_>,
-    reader: &Reader,
+    reader: &Sender,
     cache: &InstanceCache,
     after: Option<&Bytes>,
     limit: usize,
@@ -335,7 +306,7 @@ fn some_services(
     for listed in names {
         let name = std::str::from_utf8(&listed).ok().and_then(|name| ServiceName::new(name).ok());
         let Some(name) = name else { continue };
-        if reader.may_see(view, &name)?.is_err() {
+        if !may_see(view, reader, &name)? {
             continue;
         }
         let records = maintained.get(&name);

@@ -23,10 +23,10 @@ use super::error::DiscoveryError;
 use super::maintenance::{Record, Records};
 use super::names::{ServiceKey, ServiceName, maintenance_of, parse_key};
 use super::protection::Protection;
-use super::resolve::{Filter, Reader, Resolved};
-use crate::Weight;
+use super::resolve::{Filter, Resolved};
 use crate::access::meter::OpenWatches;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchOver, WatchSession, WatchSpec};
+use crate::{Freshness, Weight};
 
 const TAG: u64 = 1;
 
@@ -53,7 +53,6 @@ struct Sent {
 /// A watch of a service.
 pub struct Watching {
     discovery: Services,
-    reader: Reader,
     filter: Filter,
     session: WatchSession,
     /// Counts this watch for its client.
@@ -77,7 +76,6 @@ impl Services {
         let session = self.call.session(OnContactLoss::End);
         let mut watching = Watching {
             discovery: self.clone(),
-            reader: Reader::of(&self.call),
             filter,
             session,
             _counted: counted,
@@ -88,13 +86,12 @@ impl Services {
             revision: Revision::ZERO,
             first: None,
         };
-        match after {
-            Some(after) => match self.stored_instances(&watching.reader, &watching.filter, Some(after)).await {
-                Ok((resolved, _)) => watching.resume(resolved).await?,
-                Err(error) if is_compacted(&error) => watching.start().await?,
-                Err(error) => return Err(error),
-            },
-            None => watching.start().await?,
+        let Some(after) = after else { return watching.start().await.map(|()| watching) };
+        let reading = self.reading(&watching.filter.service, Freshness::LOCAL).await?;
+        match self.stored_instances(&reading, &watching.filter, Some(after)).await {
+            Ok((resolved, _)) => watching.resume(resolved).await?,
+            Err(error) if is_compacted(&error) => watching.start().await?,
+            Err(error) => return Err(error),
         }
         Ok(watching)
     }
@@ -144,11 +141,12 @@ impl Watching {
 
     /// Starts with all instances.
     async fn start(&mut self) -> Result<(), DiscoveryError> {
-        let (mut resolved, changed) = self.discovery.stored_instances(&self.reader, &self.filter, None).await?;
+        let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
+        let (mut resolved, changed) = self.discovery.stored_instances(&reading, &self.filter, None).await?;
         self.protection = self.discovery.protection(&self.filter.service, changed).await;
         if let Some(protection) = &self.protection {
             resolved.add_expired(protection, &self.filter);
-            self.check_reader().await?;
+            reading.check().await?;
         }
         self.sent = sent(&resolved);
         self.records = std::mem::take(&mut resolved.records);
@@ -269,8 +267,8 @@ impl Watching {
             return Ok(Vec::new());
         }
         let directory = self.filter.service.directory();
-        let may_see = self.reader.seeing(&self.filter.service);
-        let read = self.discovery.call.read_checked(may_see, Weight::Heavy, move |view, _| {
+        let reading = self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?;
+        let read = reading.read(Weight::Heavy, move |view| {
             let mut found = Vec::new();
             for id in &ids {
                 let key = Key::new(format!("{directory}/{id}"));
@@ -279,11 +277,6 @@ impl Watching {
             Ok(found)
         });
         Ok(read.await?)
-    }
-
-    /// The session does not check what a protection shows.
-    async fn check_reader(&self) -> Result<(), DiscoveryError> {
-        self.discovery.check_reader(&self.reader, &self.filter.service).await
     }
 
     fn expired(&self, id: &str) -> Option<v1::Instance> {
@@ -313,7 +306,8 @@ impl Watching {
 
     /// Adds the instances that are newly listed as expired, and removes those that are not listed any more.
     async fn add_protection(&mut self, update: &mut ServiceUpdate) -> Result<(), DiscoveryError> {
-        self.check_reader().await?;
+        // The session does not check what a protection shows.
+        self.discovery.reading(&self.filter.service, Freshness::LOCAL).await?.check().await?;
         let expired: Vec<String> = self.protection.iter().flat_map(|each| each.expired.keys().cloned()).collect();
         for (id, instance) in expired.into_iter().filter_map(|id| self.expired(&id).map(|instance| (id, instance))) {
             // The client may know the expiry already, or a newer registration of the same id.

@@ -73,8 +73,7 @@ async fn plan(
     keys: Vec<Key>,
     revision: Revision,
 ) -> Result<(Vec<Ending>, Vec<Key>), RequestError> {
-    let call = member.own_call();
-    call.wait_until_fresh(Freshness { min_revision: revision.get(), ..Freshness::LOCAL }).await?;
+    member.own_call().wait_until_fresh(Freshness { min_revision: revision.get(), ..Freshness::LOCAL }).await?;
     // A release wakes the job for one key, which needs no other thread.
     let weight = if keys.len() > 1 { Weight::Heavy } else { Weight::Light };
     let read = move |view: &StoreView<'_>| {
@@ -89,7 +88,7 @@ async fn plan(
         }
         Ok((endings, rest.cloned().collect()))
     };
-    call.read_unchecked(weight, read).await
+    member.read_unchecked(weight, read).await
 }
 
 /// Returns the revision after the command, and the keys that have changed since they were read. `None`: there was nothing

@@ -123,7 +123,7 @@ async fn scan(member: &Arc<Member>, wanted: fn(FlagsRecord) -> bool) -> Result<b
     loop {
         let span = Span::Range { start, end: Some(end.clone()) };
         let query = RangeQuery { limit: Some(limit), bytes_max: Some(PAGE_BYTES), ..RangeQuery::all(span) };
-        let page = member.own_call().read_unchecked(weight, move |view| view.range(&query)).await?;
+        let page = member.read_unchecked(weight, move |view| view.range(&query)).await?;
         let is_wanted = |kv: &&KeyValue| FlagsRecord::decode(&kv.value).is_some_and(wanted);
         let keys: Vec<_> = page.kvs.iter().filter(is_wanted).filter_map(|kv| key_of(&kv.key)).collect();
         is_complete &= finish(member, &keys, revision).await?;

@@ -12,7 +12,7 @@ use quorate_base::error::{ConsensusError, Happened, RequestError};
 use quorate_base::runtime::due;
 use quorate_base::runtime::tasks::Task;
 use quorate_proto::{Key, LeaseId, Revision};
-use quorate_state::command::{Command, LeaseEnd, Owner, Principal, Put};
+use quorate_state::command::{Command, LeaseEnd, Owner, Put};
 use quorate_state::holds::{HELD_PREFIX, SESSIONS_PREFIX, key_of};
 use quorate_state::outcome::{KeyValue, Meta, Rejection};
 use quorate_state::view::ReadError;
@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use super::finish::finish;
 use super::records::{KeyHolder, SessionId, SessionRecord};
 use crate::watch::Scope;
-use crate::{Call, Freshness, StoreView, Weight, any_user, scan};
+use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
 
 /// The lease of a session without a TTL: ten years, the longest lease.
 const WITHOUT_TTL_MS: u64 = 10 * 365 * 24 * 3_600_000;
@@ -104,18 +104,15 @@ impl HoldingSessions {
     /// Starts the lifetime of a session again. The caller needs the right to write all keys that it holds. `None`: it has
     /// ended.
     pub async fn renew(&self, id: SessionId) -> Result<Option<StoredSession>, RequestError> {
-        let read =
-            self.call.read_if(Freshness::LINEARIZABLE, any_user, Weight::Light, move |view, _| session(view, id));
+        let read = self.call.read(Freshness::LINEARIZABLE, Needs::Login, Weight::Light, move |view| session(view, id));
         let Some(found) = read.await? else { return Ok(None) };
         Ok((self.call.renew(id.lease()).await? > 0).then_some(found))
     }
 
     /// Ends a session, if it exists, and finishes its keys. The caller needs the right to write them all.
     pub async fn destroy(&self, id: SessionId) -> Result<(), RequestError> {
-        let read = move |view: &StoreView<'_>, _: &Principal| {
-            session(view, id)?.map(|_| held_keys(view, id.lease())).transpose()
-        };
-        let Some(keys) = self.call.read_if(Freshness::LINEARIZABLE, any_user, Weight::Heavy, read).await? else {
+        let read = move |view: &StoreView<'_>| session(view, id)?.map(|_| held_keys(view, id.lease())).transpose();
+        let Some(keys) = self.call.read(Freshness::LINEARIZABLE, Needs::Login, Weight::Heavy, read).await? else {
             return Ok(());
         };
         let Some(revision) = revoke(&self.call, id.lease()).await? else { return Ok(()) };
@@ -128,18 +125,22 @@ impl HoldingSessions {
 
     /// The session with this id, if there is one. The caller needs the right to read all keys that it holds.
     pub async fn get(&self, id: Option<SessionId>, fresh: Freshness) -> Result<SessionListing, RequestError> {
-        let read = move |view: &StoreView<'_>, who: &Principal| {
+        let read = self.call.read(fresh, Needs::Login, Weight::Light, move |view| {
             let found = id.map_or(Ok(None), |id| session(view, id))?;
-            // A session that is left out would look as if it had ended.
-            let allowed = found.as_ref().map_or(Ok(Ok(())), |found| view.may_see_lease(who, found.id.lease()))?;
-            Ok(allowed.map(|()| SessionListing { sessions: Vec::from_iter(found), revision: view.revision() }))
-        };
-        Ok(self.call.read_if(fresh, any_user, Weight::Light, read).await??)
+            Ok(SessionListing { sessions: Vec::from_iter(found), revision: view.revision() })
+        });
+        let listing = read.await?;
+        // A session that is left out would look as if it had ended.
+        if let Some(found) = listing.sessions.first() {
+            self.call.read(Freshness::LOCAL, Needs::Lease(found.id.lease()), Weight::Light, |_| Ok(())).await?;
+        }
+        Ok(listing)
     }
 
     /// The sessions whose leases the caller may list, of one node or of all.
     pub async fn list(&self, node: Option<String>, fresh: Freshness) -> Result<SessionListing, RequestError> {
-        let read = move |view: &StoreView<'_>, who: &Principal| {
+        let who = self.call.who().clone();
+        let read = move |view: &StoreView<'_>| {
             let is_wanted =
                 |found: &StoredSession| node.as_ref().is_none_or(|node| node.eq_ignore_ascii_case(&found.record.node));
             let mut all = Vec::new();
@@ -149,13 +150,13 @@ impl HoldingSessions {
             })?;
             let mut sessions = Vec::new();
             for found in all {
-                if view.lists_lease(who, found.id.lease())? {
+                if view.lists_lease(&who, found.id.lease())? {
                     sessions.push(found);
                 }
             }
             Ok(SessionListing { sessions, revision: view.revision() })
         };
-        self.call.read_if(fresh, any_user, Weight::Heavy, read).await
+        self.call.read(fresh, Needs::Login, Weight::Heavy, read).await
     }
 }
 

@@ -102,7 +102,7 @@ impl Acquiring<'_> {
         let waited = tokio::select! {
             biased;
             waited = self.wait_in_queue(&contender) => waited,
-            refused = call.until_refused(self.handle.rights(&contender.key)) => Err(refused.into()),
+            refused = call.until_refused(self.handle.needs(&contender.key)) => Err(refused.into()),
             why = self.wait.interrupted(&call.member) => {
                 return Err(self.interrupted(why, Some(contender)).await);
             }
@@ -211,7 +211,7 @@ impl Acquiring<'_> {
             }
         }
         let (handle, key) = (self.handle.clone(), contender.key.clone());
-        let leases = self.handle.call.read_unchecked(Weight::Light, move |view| {
+        let leases = self.handle.call.member.read_unchecked(Weight::Light, move |view| {
             let Some(kv) = view.get(&key, None)? else { return Ok(Vec::new()) };
             let companion = handle.name.companion_of(handle.kind, &kv).map(|key| view.get(&key, None)).transpose()?;
             // Its name comes from a value that a client may have written itself: see `release::deletion`.

@@ -201,7 +201,7 @@ impl Follower {
                 let (key, at) = (first.key.clone(), self.seen);
                 // If this revision is compacted, later values may be, too. The error then makes the follower start
                 // again.
-                self.handle.call.read_unchecked(Weight::Light, move |view| view.get(&key, Some(at))).await?
+                self.handle.call.member.read_unchecked(Weight::Light, move |view| view.get(&key, Some(at))).await?
             }
         };
         self.leaders.note(self.seen, leader);

@@ -19,8 +19,7 @@ use super::contender::{LockDocument, LockMode, Name, QueueKind};
 use super::error::LockError;
 use super::queue::ContenderQueue;
 use super::queues::FollowedQueues;
-use crate::call::rights::reading;
-use crate::{Call, Freshness, StoreView, Weight, scan};
+use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
 
 impl Call {
     pub fn lock(&self, name: &[u8]) -> LockHandle {
@@ -61,23 +60,25 @@ impl LockHandle {
     }
 
     /// What the client needs as long as it waits with this contender.
-    pub(super) fn rights(&self, contender: &Key) -> Vec<Right> {
+    pub(super) fn needs(&self, contender: &Key) -> Needs {
         let writing = Right::Keys { span: Span::Key(contender.clone()), access: Access::Write };
-        vec![reading(self.name.span()), writing]
+        Needs::All(vec![Needs::Keys(self.name.span()), Needs::Right(writing)])
     }
 
     /// Reads the queue from this member's store. Take a read barrier first if the result must be fresh.
     pub async fn read_queue(&self) -> Result<QueueView, RequestError> {
         self.queues.cost.lock().reads += 1;
         let handle = self.clone();
-        self.call.read(Freshness::LOCAL, self.name.span(), Weight::Heavy, move |view| handle.queue_at(view)).await
+        self.call
+            .read(Freshness::LOCAL, Needs::Keys(self.name.span()), Weight::Heavy, move |view| handle.queue_at(view))
+            .await
     }
 
     /// The leader of the election with its value, and the revision of this read.
     pub async fn leader(&self) -> Result<(Option<KeyValue>, Revision), RequestError> {
         self.queues.cost.lock().reads += 1;
         let handle = self.clone();
-        let read = self.call.read(Freshness::LOCAL, self.name.span(), Weight::Heavy, move |view| {
+        let read = self.call.read(Freshness::LOCAL, Needs::Keys(self.name.span()), Weight::Heavy, move |view| {
             let queue = handle.queue_at(view)?.queue;
             let leader = queue.first().map(|first| view.get(&first.key, None)).transpose()?.flatten();
             Ok((leader, view.revision()))
@@ -103,9 +104,9 @@ impl LockHandle {
     pub(super) async fn get(&self, key: &Key) -> Result<(Option<KeyValue>, Revision), RequestError> {
         self.queues.cost.lock().reads += 1;
         let (key, span) = (key.clone(), Span::Key(key.clone()));
-        let read = self
-            .call
-            .read(Freshness::LOCAL, span, Weight::Light, move |view| Ok((view.get(&key, None)?, view.revision())));
+        let read = self.call.read(Freshness::LOCAL, Needs::Keys(span), Weight::Light, move |view| {
+            Ok((view.get(&key, None)?, view.revision()))
+        });
         read.await
     }
 

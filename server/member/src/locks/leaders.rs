@@ -23,8 +23,7 @@ use super::error::LockError;
 use super::handle::LockHandle;
 use super::queues::FollowedQueue;
 use super::release::new_value;
-use crate::Written;
-use crate::call::rights::reading;
+use crate::{Needs, Written};
 
 /// The terms that are kept for slow observers, and the bytes of their leaders' values.
 const TERMS_MAX: usize = 1_024;
@@ -126,18 +125,18 @@ impl Observer {
     pub async fn next(&mut self) -> Option<Result<Observed, LockError>> {
         let call = self.handle.call.clone();
         let member = call.member();
-        let rights = vec![reading(self.handle.name.span())];
+        let needs = Needs::Keys(self.handle.name.span());
         loop {
             self.changed.borrow_and_update();
             if let Some(next) = self.newer() {
-                let checked = call.check(rights).await;
+                let checked = call.check(needs).await;
                 return Some(checked.map_err(LockError::from).and(next));
             }
             let mut contact = member.hub.contact_lost();
             tokio::select! {
                 biased;
                 () = member.closing() => return None,
-                refused = call.until_refused(rights.clone()) => return Some(Err(refused.into())),
+                refused = call.until_refused(needs.clone()) => return Some(Err(refused.into())),
                 changed = self.changed.changed() => changed.ok()?,
                 _ = contact.wait_for(|lost| *lost), if self.needs_leader => return Some(Err(LockError::no_leader())),
             }

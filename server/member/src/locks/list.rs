@@ -11,17 +11,18 @@ use quorate_base::error::RequestError;
 use quorate_proto::LeaseId;
 
 use super::contender::{Name, is_contender, lease_of};
-use crate::{Call, Weight, any_user};
+use crate::{Call, Freshness, Needs, Weight};
 
 impl Call {
     /// The first `limit` names after `after` that have this prefix, in order.
     pub async fn lock_names(&self, prefix: Bytes, after: Bytes, limit: usize) -> Result<Vec<Bytes>, RequestError> {
-        let read = self.read_checked(any_user, Weight::Heavy, move |view, who| {
+        let sender = self.sender();
+        let read = self.read(Freshness::LOCAL, Needs::Login, Weight::Heavy, move |view| {
             let mut names = BTreeSet::<Bytes>::new();
             view.leased_keys(|lease, key| {
                 let is_wanted = |name: &&[u8]| name.starts_with(&prefix) && **name > *after && !names.contains(*name);
                 if let Some(name) = name_of(lease, key).filter(is_wanted)
-                    && view.may_read(who, &Name::new(name).span())?.is_ok()
+                    && sender.has(view, &Needs::Keys(Name::new(name).span()))?
                 {
                     names.insert(Bytes::copy_from_slice(name));
                     if names.len() > limit {

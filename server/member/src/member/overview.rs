@@ -12,7 +12,7 @@ use quorate_base::error::RequestError;
 use quorate_base::telemetry::metrics::latencies;
 use quorate_proto::{MemberId, v1};
 
-use crate::{Call, Member, MemberRecord};
+use crate::{Call, Member, MemberRecord, Needs};
 
 /// The console asks about twice a second. A round trip between continents fits.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 impl Call {
     /// Each member with its report, or with the reason why it has none.
     pub async fn overview(&self) -> Result<Vec<(MemberRecord, Result<v1::MemberReport, String>)>, RequestError> {
-        self.check(Vec::new()).await?;
+        self.check(Needs::Login).await?;
         let with_report = async |record: MemberRecord| {
             let report = self.member.report_of(&record).await;
             (record, report)

@@ -35,6 +35,13 @@ impl<R: Read> View<R> {
         self
     }
 
+    /// The same state with access control enabled. Its checks say what `auth enable` would refuse.
+    #[must_use]
+    pub fn as_if_enabled(mut self) -> Self {
+        self.head.auth.enabled = true;
+        self
+    }
+
     /// Whether a principal may read all keys of a span, or watch them. The current rights count, also for past
     /// revisions.
     pub fn may_read(&self, who: &Principal, span: &Span) -> Verdict {
@@ -83,6 +90,23 @@ impl<R: Read> View<R> {
         self.check(who, |check| check.lease(lease, Access::Read))
     }
 
+    /// Whether a principal may see each lease.
+    pub fn may_see_all_leases(&self, who: &Principal) -> Verdict {
+        self.check(who, |check| {
+            let leases = if check.rights.everything { Vec::new() } else { self.leases(None, usize::MAX)? };
+            leases.iter().try_for_each(|(lease, _)| check.lease(*lease, Access::Read))
+        })
+    }
+
+    /// Whether a principal has the role with this name.
+    pub fn has_role(&self, who: &Principal, name: &str) -> Result<bool, Fault> {
+        Ok(match who {
+            Principal::User { name: user, .. } => self.user(user)?.is_some_and(|user| user.roles.contains(name)),
+            Principal::ApiToken(id) => self.api_token(*id)?.is_some_and(|token| token.role == name),
+            Principal::Nobody | Principal::Cluster => false,
+        })
+    }
+
     /// Whether a list of leases shows this one to a principal. No right on keys protects a lease without keys, so only
     /// its random id does. The record of a session is no such key.
     pub fn lists_lease(&self, who: &Principal, lease: LeaseId) -> Result<bool, Fault> {
@@ -100,15 +124,6 @@ impl<R: Read> View<R> {
     /// Like [`Self::may_run`], but without the keys of leases. So it is quick enough for each write, before the log.
     pub fn may_send(&self, who: &Principal, command: &Command) -> Verdict {
         self.check(who, |check| Check::<R> { store: None, who, rights: check.rights }.command(command))
-    }
-
-    /// Whether a principal would have all these rights, and could send the command, if access control were enabled.
-    pub fn would_allow(&self, who: &Principal, wanted: &[Right], command: Option<&Command>) -> Verdict {
-        Stop::split(self.rights(who).and_then(|rights| {
-            let check = Check::<R> { store: None, who, rights: &rights };
-            wanted.iter().try_for_each(|right| check.right(right))?;
-            command.map_or(Ok(()), |command| check.command(command))
-        }))
     }
 
     /// Whether apply would allow a command now. Use this for transactions that only read, because they bypass the log.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::error::RequestError;
 use quorate_base::runtime::chance;
-use quorate_member::{Call, Freshness, StoreView, Weight, unexpected};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight, unexpected};
 use quorate_proto::{Key, Revision};
 use quorate_state::command::{Command, Span, Txn};
 use quorate_state::outcome::{Done, Rejection, TxnDone, TxnResult};
@@ -127,10 +127,10 @@ async fn attempt(
 ) -> Answered<Option<KeyDecision>> {
     let reads_tree = operations.iter().any(|operation| matches!(operation, KeyOperation::GetTree(_)));
     let weight = if reads_tree || operations.len() > LIGHT_OPERATIONS_MAX { Weight::Heavy } else { Weight::Light };
-    let rights = operations.iter().flat_map(KeyOperation::rights).collect();
+    let needs = Needs::All(operations.iter().flat_map(KeyOperation::rights).map(Needs::Right).collect());
     let (root, operations) = (root.clone(), Arc::clone(operations));
     let planner = move |view: &StoreView<'_>| KeyPlan::of(view, &root, &operations);
-    let plan = call.read_with(fresh, rights, weight, planner).await?;
+    let plan = call.read(fresh, needs, weight, planner).await?;
     plan.size.check()?;
     let effect = if plan.refusals.is_empty() { plan.effect()? } else { None };
     let revision = match effect {

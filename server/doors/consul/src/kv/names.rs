@@ -5,9 +5,9 @@
 //! - A prefix shorter than `/services/` leaves out the instances. Otherwise a recursive delete would remove them all.
 
 use bytes::Bytes;
+use quorate_member::Needs;
 use quorate_member::watch::Scope;
 use quorate_proto::{Key, Path};
-use quorate_state::accounts::{Access, Right};
 use quorate_state::command::Span;
 
 use crate::{Answered, ConsulError, ConsulSettings};
@@ -97,8 +97,8 @@ impl KeyPrefix {
         self.ranges.iter().cloned().map(span_of)
     }
 
-    pub(super) fn reading(&self) -> Vec<Right> {
-        self.spans().map(|span| Right::Keys { span, access: Access::Read }).collect()
+    pub(super) fn reading(&self) -> Needs {
+        Needs::All(self.spans().map(Needs::Keys).collect())
     }
 
     pub(super) fn scope(&self) -> Scope {

@@ -7,10 +7,10 @@
 pub(super) mod permissions;
 
 use quorate_member::access::LoginError;
-use quorate_member::{Call, Freshness, StoreView, Weight, anyone};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_state::accounts::{AccountChange, AuthStatus, SecretHash};
-use quorate_state::command::{Command, Principal};
+use quorate_state::command::Command;
 use quorate_state::outcome::{Done, Fault};
 use tonic::{Request, Response, Status};
 
@@ -23,13 +23,6 @@ pub struct EtcdAuth;
 
 /// A call about users and roles.
 struct AccountCall(Call);
-
-/// What a call reads. Administrators may read everything, and others what is their own.
-enum Subject {
-    All,
-    User(String),
-    Role(String),
-}
 
 impl AccountCall {
     /// Sends a change through the log. Apply checks the rights of the caller.
@@ -44,7 +37,7 @@ impl AccountCall {
     async fn status(&self) -> Result<(AuthStatus, Option<pb::ResponseHeader>)> {
         let read = self
             .0
-            .read_if(Freshness::LINEARIZABLE, anyone, Weight::Light, |view, _| Ok((view.auth(), view.revision())));
+            .read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, |view| Ok((view.auth(), view.revision())));
         let (status, revision) = read.await?;
         Ok((status, Some(header(self.0.member(), revision))))
     }
@@ -52,23 +45,19 @@ impl AccountCall {
     /// A linearizable read of users or roles.
     async fn read<T: Send + 'static>(
         &self,
-        subject: Subject,
+        needs: Needs,
         read: impl Fn(&StoreView<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> Result<(T, Option<pb::ResponseHeader>)> {
-        let weight = if matches!(subject, Subject::All) { Weight::Heavy } else { Weight::Light };
-        let reading = self.0.read_if(
-            Freshness::LINEARIZABLE,
-            move |view, who| if subject.belongs_to(who, view)? { Ok(Ok(())) } else { view.may_change_accounts(who) },
-            weight,
-            move |view, _| Ok((read(view)?, view.revision())),
-        );
+        let weight = if matches!(needs, Needs::Root) { Weight::Heavy } else { Weight::Light };
+        let reading =
+            self.0.read(Freshness::LINEARIZABLE, needs, weight, move |view| Ok((read(view)?, view.revision())));
         let (found, revision) = reading.await?;
         Ok((found, Some(header(self.0.member(), revision))))
     }
 
     /// Refuses a caller who may not change users and roles.
     async fn require_administrator(&self) -> Result<()> {
-        self.read(Subject::All, |_| Ok(())).await.map(drop)
+        self.read(Needs::Root, |_| Ok(())).await.map(drop)
     }
 
     /// etcd fills in `hashed` itself, but accepts it from clients too. Its hashes are useless here.
@@ -79,21 +68,6 @@ impl AccountCall {
             return Err(EtcdError::invalid("hashedPassword is not supported, send the password instead"));
         }
         Ok(self.0.hash_password(password).await?)
-    }
-}
-
-impl Subject {
-    fn belongs_to(&self, who: &Principal, view: &StoreView<'_>) -> Result<bool, Fault> {
-        Ok(match (self, who) {
-            (Self::User(asked), Principal::User { name, .. }) => asked == name,
-            (Self::Role(role), Principal::User { name, .. }) => {
-                view.user(name)?.is_some_and(|user| user.roles.contains(role))
-            }
-            (Self::Role(role), Principal::ApiToken(id)) => {
-                view.api_token(*id)?.is_some_and(|token| token.role == *role)
-            }
-            _ => false,
-        })
     }
 }
 
@@ -125,8 +99,9 @@ async fn authenticate(call: AccountCall, request: pb::AuthenticateRequest) -> Re
     }
     if matches!(logged_in, Err(LoginError::Refused)) {
         // `log_in` has waited until this member has all users.
-        let user =
-            call.read_if(Freshness::LOCAL, anyone, Weight::Light, move |view, _| Ok(view.user(&request.name)?)).await?;
+        let user = call
+            .read(Freshness::LOCAL, Needs::Nothing, Weight::Light, move |view| Ok(view.user(&request.name)?))
+            .await?;
         let is_without = user.is_some_and(|user| user.password.is_none());
         return Err(if is_without { errors::NO_PASSWORD_USER } else { errors::AUTH_FAILED });
     }
@@ -149,14 +124,14 @@ async fn user_add(call: AccountCall, request: pb::AuthUserAddRequest) -> Result<
 }
 
 async fn user_get(call: AccountCall, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse> {
-    let subject = Subject::User(request.name.clone());
-    let (user, header) = call.read(subject, move |view| view.user(&request.name)).await?;
+    let needs = Needs::User(request.name.clone());
+    let (user, header) = call.read(needs, move |view| view.user(&request.name)).await?;
     let roles = user.ok_or(errors::USER_NOT_FOUND)?.roles;
     Ok(pb::AuthUserGetResponse { header, roles: roles.into_iter().collect() })
 }
 
 async fn user_list(call: AccountCall, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse> {
-    let (users, header) = call.read(Subject::All, |view| Ok(names(view.users()?))).await?;
+    let (users, header) = call.read(Needs::Root, |view| Ok(names(view.users()?))).await?;
     Ok(pb::AuthUserListResponse { header, users })
 }
 
@@ -171,7 +146,7 @@ async fn user_change_password(
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse> {
     let name = request.name.clone();
-    let (user, _) = call.read(Subject::All, move |view| view.user(&name)).await?;
+    let (user, _) = call.read(Needs::Root, move |view| view.user(&name)).await?;
     let password = if user.ok_or(errors::USER_NOT_FOUND)?.password.is_some() {
         Some(call.hash(request.password, &request.hashed_password).await?)
     } else {
@@ -206,14 +181,14 @@ async fn role_add(call: AccountCall, request: pb::AuthRoleAddRequest) -> Result<
 }
 
 async fn role_get(call: AccountCall, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse> {
-    let (subject, name) = (Subject::Role(request.role.clone()), request.role.clone());
-    let (role, header) = call.read(subject, move |view| view.role(&name)).await?;
+    let (needs, name) = (Needs::Role(request.role.clone()), request.role.clone());
+    let (role, header) = call.read(needs, move |view| view.role(&name)).await?;
     let role = role.ok_or(errors::ROLE_NOT_FOUND)?;
     Ok(pb::AuthRoleGetResponse { header, perm: permissions::of_role(&request.role, &role) })
 }
 
 async fn role_list(call: AccountCall, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse> {
-    let (roles, header) = call.read(Subject::All, |view| Ok(names(view.roles()?))).await?;
+    let (roles, header) = call.read(Needs::Root, |view| Ok(names(view.roles()?))).await?;
     Ok(pb::AuthRoleListResponse { header, roles })
 }
 

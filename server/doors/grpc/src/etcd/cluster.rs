@@ -7,7 +7,7 @@
 
 use quorate_base::net::addresses::is_same;
 use quorate_base::tls::Tls;
-use quorate_member::{Call, Member, MemberRecord, was_announced_for};
+use quorate_member::{Call, Member, MemberRecord, Needs, was_announced_for};
 use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::cluster_server::Cluster;
@@ -24,7 +24,7 @@ async fn member_list(call: Call, request: pb::MemberListRequest) -> Result<pb::M
     if request.linearizable {
         call.barrier().await?;
     }
-    call.check(Vec::new()).await?;
+    call.check(Needs::Login).await?;
     let members = listed(call.member(), call.member().status().members);
     Ok(pb::MemberListResponse { header: Some(header(call.member(), Revision::ZERO)), members })
 }

@@ -5,7 +5,7 @@
 //! - If a retry has lost the values that the client asked for, the response is an error.
 
 use quorate_base::error::RequestError;
-use quorate_member::{Call, Freshness, Weight, Written};
+use quorate_member::{Call, Freshness, Needs, Weight, Written};
 use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::kv_server::Kv;
@@ -35,13 +35,13 @@ async fn range(call: Call, request: pb::RangeRequest) -> Result<pb::RangeRespons
 
 /// Reads, and returns the revision of the store. A small read stays on the client runtime.
 pub async fn read(call: &Call, query: RangeQuery) -> Result<(RangeDone, Revision), RequestError> {
-    let span = query.span.clone();
+    let needs = Needs::Keys(query.span.clone());
     let one_key = matches!(query.span, Span::Key(_));
     let limit = query.limit.unwrap_or(LIGHT_KEYS_MAX);
     if !one_key && !query.count_only && limit <= LIGHT_KEYS_MAX && query.refine == Refine::default() {
         let small =
             RangeQuery { limit: Some(limit), bytes_max: Some(LIGHT_BYTES_MAX), count_all: false, ..query.clone() };
-        let read = call.read(Freshness::LOCAL, span.clone(), Weight::Light, move |view| {
+        let read = call.read(Freshness::LOCAL, needs.clone(), Weight::Light, move |view| {
             Ok((view.range(&small)?, view.revision()))
         });
         let (done, revision) = read.await?;
@@ -50,7 +50,7 @@ pub async fn read(call: &Call, query: RangeQuery) -> Result<(RangeDone, Revision
         }
     }
     let weight = if one_key { Weight::Light } else { Weight::Heavy };
-    call.read(Freshness::LOCAL, span, weight, move |view| Ok((view.range(&query)?, view.revision()))).await
+    call.read(Freshness::LOCAL, needs, weight, move |view| Ok((view.range(&query)?, view.revision()))).await
 }
 
 async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {

@@ -10,12 +10,11 @@
 //!   leases without keys.
 
 use futures::TryFutureExt as _;
-use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
+use quorate_member::{Call, Freshness, Needs, Weight, new_lease_id};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::lease_server::Lease;
 use quorate_proto::{Key, LeaseId};
-use quorate_state::accounts::Verdict;
-use quorate_state::command::{Command, LeaseEnd, Principal};
+use quorate_state::command::{Command, LeaseEnd};
 use quorate_state::outcome::Done;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -78,8 +77,7 @@ async fn time_to_live(call: Call, request: pb::LeaseTimeToLiveRequest) -> Result
     }
     (answer.ttl, answer.granted_ttl) = (seconds(remaining_ms), granted_s(granted_ms));
     if let Some(lease) = LeaseId::new(request.id).filter(|_| request.keys) {
-        let may = move |view: &StoreView<'_>, who: &Principal| view.may_see_lease(who, lease);
-        let read = call.read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, move |view, _| {
+        let read = call.read(Freshness::LINEARIZABLE, Needs::Lease(lease), Weight::Heavy, move |view| {
             Ok((view.lease_keys(lease, None, usize::MAX)?, view.revision()))
         });
         let (keys, revision) = read.await?;
@@ -90,22 +88,11 @@ async fn time_to_live(call: Call, request: pb::LeaseTimeToLiveRequest) -> Result
 }
 
 async fn leases(call: Call, _request: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
-    let may = |view: &StoreView<'_>, who: &Principal| -> Verdict {
-        let mut checked = view.may_ask(who)?;
-        if checked.is_ok() && view.auth().enabled {
-            for (lease, _) in view.leases(None, usize::MAX)? {
-                checked = view.may_see_lease(who, lease)?;
-                if checked.is_err() {
-                    break;
-                }
-            }
-        }
-        Ok(checked)
-    };
-    let read = call.read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, |view, who| {
+    let who = call.who().clone();
+    let read = call.read(Freshness::LINEARIZABLE, Needs::AllLeases, Weight::Heavy, move |view| {
         let mut listed = Vec::new();
         for (lease, _) in view.leases(None, usize::MAX)? {
-            if view.lists_lease(who, lease)? {
+            if view.lists_lease(&who, lease)? {
                 listed.push(pb::LeaseStatus { id: lease.get() });
             }
         }

@@ -7,13 +7,12 @@
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use quorate_base::error::RequestError;
-use quorate_member::{Call, EtcdEnding, Freshness, MemberStatus, SnapshotError, Weight, anyone};
+use quorate_member::{Call, EtcdEnding, Freshness, MemberStatus, Needs, SnapshotError, Weight};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::{MemberId, Revision, v1};
-use quorate_state::accounts::Right;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
@@ -29,7 +28,7 @@ const NEVER_COMPACTED: i64 = -1;
 pub struct EtcdMaintenance;
 
 async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
-    let read = call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, _| {
+    let read = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| {
         Ok((view.revision(), view.applied().map_or(0, |applied| applied.index)))
     });
     let (revision, applied) = read.await?;
@@ -70,7 +69,7 @@ fn alarms_of(status: &MemberStatus) -> Vec<pb::AlarmMember> {
 
 async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let only_reads = request.action == AlarmAction::Get as i32;
-    call.check(if only_reads { Vec::new() } else { vec![Right::Cluster] }).await?;
+    call.check(if only_reads { Needs::Login } else { Needs::CLUSTER }).await?;
     if request.action() == AlarmAction::Activate {
         return Err(EtcdError::unimplemented("raising an alarm", "alarms come and go with their cause"));
     }
@@ -84,16 +83,11 @@ async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmRespons
 
 /// The hash of the readable content up to `at`, with that revision, the compaction revision and the store's revision.
 async fn content(call: &Call, at: Option<Revision>) -> Result<(u32, Revision, Revision, Revision), RequestError> {
-    let read = call.read_if(
-        Freshness::LOCAL,
-        |view, who| view.may(who, &Right::Cluster),
-        Weight::Heavy,
-        move |view, _| {
-            let hash = view.content_hash(at)?;
-            let [high, low] = [hash >> 32, hash & u64::from(u32::MAX)].map(|half| u32::try_from(half).unwrap_or(0));
-            Ok((high ^ low, at.unwrap_or(view.revision()), view.compact_revision(), view.revision()))
-        },
-    );
+    let read = call.read(Freshness::LOCAL, Needs::CLUSTER, Weight::Heavy, move |view| {
+        let hash = view.content_hash(at)?;
+        let [high, low] = [hash >> 32, hash & u64::from(u32::MAX)].map(|half| u32::try_from(half).unwrap_or(0));
+        Ok((high ^ low, at.unwrap_or(view.revision()), view.compact_revision(), view.revision()))
+    });
     read.await
 }
 
@@ -146,7 +140,7 @@ fn with_ending(
 
 /// There is nothing to do, because the store frees space by itself.
 async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
-    call.check(vec![Right::Cluster]).await?;
+    call.check(Needs::CLUSTER).await?;
     Ok(pb::DefragmentResponse { header: Some(header(call.member(), call.member().revision())) })
 }
 
@@ -160,7 +154,7 @@ async fn move_leader(call: Call, request: pb::MoveLeaderRequest) -> Result<pb::M
 
 /// No version of etcd can open this store, so no target is valid.
 async fn downgrade(call: Call, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse> {
-    call.check(vec![Right::Cluster]).await?;
+    call.check(Needs::CLUSTER).await?;
     let parts: Vec<_> = request.version.split('.').map(str::parse::<u32>).collect();
     Err(match &parts[..] {
         _ if request.action() == DowngradeAction::Cancel => errors::NO_DOWNGRADE,

@@ -9,7 +9,7 @@
 
 use futures::stream::{self, StreamExt as _};
 use quorate_base::error::RequestError;
-use quorate_member::{Call, Freshness, Weight};
+use quorate_member::{Call, Freshness, Needs, Weight};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::{Key, Revision};
@@ -93,7 +93,7 @@ impl ChunkReader {
         let (mut done, revision) = if self.query.count_only {
             kv::read(&self.call, self.query.clone()).await?
         } else {
-            let read = self.call.read(Freshness::LOCAL, self.asked.clone(), Weight::Heavy, move |view| {
+            let read = self.call.read(Freshness::LOCAL, Needs::Keys(self.asked.clone()), Weight::Heavy, move |view| {
                 Ok((view.range(&chunk)?, view.revision()))
             });
             read.await?

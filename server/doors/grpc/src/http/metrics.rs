@@ -12,7 +12,7 @@ use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntGauge, Opts, TEXT_FORMAT, TextEncoder};
 use quorate_base::runtime::tasks::Work;
-use quorate_member::{Call, Freshness, Member, MemberStatus, Weight, anyone};
+use quorate_member::{Call, Freshness, Member, MemberStatus, Needs, Weight};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
@@ -135,7 +135,7 @@ fn consensus(status: &MemberStatus) -> Vec<Reading> {
 
 /// Empty if the store cannot be read. The other metrics matter most then.
 async fn content(call: &Call) -> Vec<Reading> {
-    let read = call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, _| {
+    let read = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |view| {
         Ok(vec![
             ("quorate_revision", "The newest revision.", view.revision().get()),
             ("quorate_compact_revision", "The oldest readable revision.", view.compact_revision().get()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use http::request::Parts;
 use http::{Response, StatusCode};
-use quorate_member::{Call, Freshness, Weight, anyone};
+use quorate_member::{Call, Freshness, Needs, Weight};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -44,7 +44,7 @@ impl ProbeCheck {
             Self::DataCorruption => fails_if(member.status().is_diverged(), "alarm activated: CORRUPT"),
             Self::SerializableRead => {
                 let read =
-                    timeout(PATIENCE, call.read_if(Freshness::LOCAL, anyone, Weight::Light, |_, _| Ok(()))).await;
+                    timeout(PATIENCE, call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, |_| Ok(()))).await;
                 read.map_err(|_| "the store does not answer")?.map_err(|error| error.to_string())?;
                 member.tasks().failed().borrow().clone().map_or(Ok(()), Err)
             }

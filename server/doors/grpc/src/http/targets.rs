@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use quorate_base::telemetry::requests::MethodKind;
 use quorate_member::discovery::{DiscoveryError, Filter, Services};
-use quorate_member::{Call, Freshness, Method};
+use quorate_member::{Call, Freshness, Method, Needs};
 use quorate_proto::v1;
 use serde_json::{Map, Value as Json, json};
 use tonic::body::Body;
@@ -71,7 +71,7 @@ async fn groups(call: &Call, head: &Parts) -> Result<String> {
     for name in names {
         match append(&services, name, &choice, &mut text).await {
             // The right has ended since the services were listed. Credentials that have ended fail below.
-            Err(error) if error.is_refusal() && !is_named => call.check(Vec::new()).await?,
+            Err(error) if error.is_refusal() && !is_named => call.check(Needs::Login).await?,
             appended => appended?,
         }
     }

@@ -7,11 +7,11 @@
 //!   `cluster`: two digests in a row would let a stranger test guesses of the value that was written between them.
 
 use futures::TryStreamExt as _;
-use quorate_member::{Call, Freshness, Reloaded, Weight, anyone};
+use quorate_member::{Call, Freshness, Needs, Reloaded, Weight};
 use quorate_proto::v1::admin_server::Admin;
 use quorate_proto::{MemberId, v1};
-use quorate_state::accounts::Right;
 use quorate_state::digest::DigestMark;
+use quorate_state::versions::STATE_VERSION;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 
@@ -26,8 +26,9 @@ const API_LEVEL: u32 = 2;
 pub struct AdminService;
 
 async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> {
-    let read = call.read_if(Freshness::LOCAL, anyone, Weight::Light, |view, who| {
-        let digest = view.may(who, &Right::Cluster)?.is_ok().then(|| view.digest());
+    let sender = call.sender();
+    let read = call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, move |view| {
+        let digest = sender.has(view, &Needs::CLUSTER)?.then(|| view.digest());
         let applied = view.applied().map_or(0, |applied| applied.index);
         Ok((view.revision(), view.compact_revision(), digest, applied, view.state_version(), view.counts()))
     });
@@ -61,6 +62,7 @@ async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> 
         voters: status.voters(),
         recent_leader_changes: tasks.metrics.leader_changes.recent(),
         api_level: API_LEVEL,
+        newest_state_version: STATE_VERSION,
     })
 }
 
@@ -76,12 +78,9 @@ async fn overview(call: Call, _: v1::OverviewRequest) -> Result<v1::OverviewResp
 }
 
 async fn digest(call: Call, v1::DigestRequest { log_index }: v1::DigestRequest) -> Result<v1::DigestResponse> {
-    let read = call.read_if(
-        Freshness::LOCAL,
-        |view, who| view.may(who, &Right::Cluster),
-        Weight::Light,
-        |view, _| Ok((view.revision(), view.digest(), view.digests()?)),
-    );
+    let read = call.read(Freshness::LOCAL, Needs::CLUSTER, Weight::Light, |view| {
+        Ok((view.revision(), view.digest(), view.digests()?))
+    });
     let (revision, newest, stored) = read.await?;
     let mark: DigestMark = if log_index == 0 {
         newest

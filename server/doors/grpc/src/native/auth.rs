@@ -7,12 +7,12 @@
 //! - No answer has a password or a hash. Only the answer to the creation of an API token has its text.
 
 use quorate_member::access::{LoginError, api_tokens, sessions};
-use quorate_member::{Call, Freshness, StoreView, Weight, anyone};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
 use quorate_proto::v1::auth_server::Auth;
 use quorate_proto::{ApiTokenId, v1};
-use quorate_state::accounts::{AccountChange, ApiToken, ROOT, Role, SecretHash, User, Verdict};
+use quorate_state::accounts::{AccountChange, ApiToken, ROOT, Role, SecretHash, User};
 use quorate_state::command::{Command, Principal};
-use quorate_state::outcome::{AccessError, Done, Fault, Rejection};
+use quorate_state::outcome::{Done, Fault, Rejection};
 use quorate_state::view::ReadError;
 use tonic::Request;
 
@@ -48,7 +48,7 @@ fn refused(error: LoginError) -> Refusal {
 }
 
 async fn status(call: Call, _: v1::AuthStatusRequest) -> Result<v1::AuthStatusResponse> {
-    let (auth, header) = read(&call, anyone, |view, _| Ok(view.auth())).await?;
+    let (auth, header) = read(&call, Needs::Nothing, |view| Ok(view.auth())).await?;
     let (user, token) = match call.who().clone() {
         Principal::User { name, .. } if auth.enabled => (name, 0),
         Principal::ApiToken(id) if auth.enabled => (String::new(), id.get()),
@@ -61,11 +61,10 @@ async fn status(call: Call, _: v1::AuthStatusRequest) -> Result<v1::AuthStatusRe
 /// Reads from a view that has everything acknowledged before the call. Returns the header of the answer, too.
 async fn read<T: Send + 'static>(
     call: &Call,
-    may: impl Fn(&StoreView<'_>, &Principal) -> Verdict + Send + 'static,
-    read: impl Fn(&StoreView<'_>, &Principal) -> Result<T, ReadError> + Send + 'static,
+    needs: Needs,
+    read: impl Fn(&StoreView<'_>) -> Result<T, ReadError> + Send + 'static,
 ) -> Result<(T, Option<v1::Header>)> {
-    let read = call
-        .read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, move |view, who| Ok((read(view, who)?, view.revision())));
+    let read = call.read(Freshness::LINEARIZABLE, needs, Weight::Heavy, move |view| Ok((read(view)?, view.revision())));
     let (found, revision) = read.await?;
     Ok((found, Some(call.header(revision))))
 }
@@ -112,7 +111,7 @@ fn api_token_id(id: u64) -> Result<ApiTokenId> {
 async fn enable(call: Call, request: v1::AuthEnableRequest) -> Result<v1::AuthEnableResponse> {
     let has_tls = call.member().tls().clients.is_on();
     // If it is enabled already, apply says whether the caller may ask for that.
-    let checked = read(&call, anyone, move |view, _| Ok((view.auth().enabled, has_tls || can_root_log_in(view)?)));
+    let checked = read(&call, Needs::Nothing, move |view| Ok((view.auth().enabled, has_tls || can_root_log_in(view)?)));
     let ((is_enabled, can_log_in), _) = checked.await?;
     if !is_enabled && !can_log_in {
         let text = "no user with the role root has a password, and this member has no TLS for certificates, so nobody \
@@ -187,7 +186,7 @@ impl NewPassword {
     ) -> Result<(Option<v1::Header>, u64)> {
         let Some(password) = self.0 else { return change(call, id, with(None)).await };
         let command = Command::Accounts(with(Some(SecretHash::UNUSABLE)));
-        read(call, move |view, who| view.may_run(who, &command), |_, _| Ok(())).await?;
+        read(call, Needs::Command(Box::new(command)), |_| Ok(())).await?;
         let hash = call.hash_password(password.clone()).await.map_err(refused)?;
         let (id, command) = (validate::request_id(id.as_ref())?, Command::Accounts(with(Some(hash))));
         let written = call.write(id, command).await?;
@@ -201,29 +200,13 @@ impl NewPassword {
     }
 }
 
-/// Whether a caller sees all accounts. A rejection says that it must log in.
-fn sees_all(view: &StoreView<'_>, who: &Principal) -> Result<Result<bool, Rejection>, Fault> {
-    // Who may change accounts may see them, too.
-    Ok(match view.may_change_accounts(who)? {
-        Ok(()) => Ok(true),
-        Err(Rejection::Access(AccessError::Denied(_))) => Ok(false),
-        Err(refused) => Err(refused),
-    })
-}
-
 /// Reads accounts. `found` gets the caller if it sees only its own ones.
 async fn list<T: Send + 'static>(
     call: &Call,
     found: fn(&StoreView<'_>, Option<&Principal>) -> Result<Vec<T>, Fault>,
 ) -> Result<(Vec<T>, Option<v1::Header>)> {
-    let listed = read(call, anyone, move |view, who| {
-        Ok(match sees_all(view, who)? {
-            Ok(all) => Ok(found(view, Some(who).filter(|_| !all))?),
-            Err(refused) => Err(refused),
-        })
-    });
-    let (listed, header) = listed.await?;
-    Ok((listed?, header))
+    let (sender, who) = (call.sender(), call.who().clone());
+    read(call, Needs::Login, move |view| Ok(found(view, (!sender.has(view, &Needs::Root)?).then_some(&who))?)).await
 }
 
 fn users(view: &StoreView<'_>, of: Option<&Principal>) -> Result<Vec<(String, User)>, Fault> {
@@ -300,20 +283,13 @@ async fn token_create(call: Call, request: v1::TokenCreateRequest) -> Result<v1:
 
 async fn can(call: Call, request: v1::CanRequest) -> Result<v1::CanResponse> {
     let right = grants::right(request.grant)?;
-    let asked = request.user;
-    let decided = read(&call, anyone, move |view, who| {
-        let is_own = asked.is_empty() || matches!(who, Principal::User { name, .. } if *name == asked);
-        if is_own {
-            return Ok(Ok(view.explain(who, &right)?));
+    let (needs, asked) = match (call.who(), request.user) {
+        (who, name) if name.is_empty() || matches!(who, Principal::User { name: own, .. } if *own == name) => {
+            (Needs::Nothing, who.clone())
         }
-        if let Err(refused) = view.may_change_accounts(who)? {
-            return Ok(Err(refused));
-        }
-        let asked = Principal::User { name: asked.clone(), auth_revision: u64::MAX };
-        Ok(Ok(view.explain(&asked, &right)?))
-    });
-    let (decision, header) = decided.await?;
-    let decision = decision?;
+        (_, name) => (Needs::Root, Principal::User { name, auth_revision: u64::MAX }),
+    };
+    let (decision, header) = read(&call, needs, move |view| Ok(view.explain(&asked, &right)?)).await?;
     Ok(v1::CanResponse { header, allowed: decision.allowed, reason: decision.reason })
 }
 

@@ -5,8 +5,9 @@
 //!   checked here.
 
 use quorate_base::runtime::due;
-use quorate_member::{Call, MemberRecord};
+use quorate_member::{Call, MemberRecord, Needs};
 use quorate_proto::v1::cluster_server::Cluster;
+use quorate_proto::v1::finish_upgrade_response::Obstacle;
 use quorate_proto::{MemberId, v1};
 use tonic::{Request, Response, Status};
 
@@ -68,7 +69,7 @@ impl Cluster for ClusterService {
     async fn member_list(&self, mut request: Request<v1::MemberListRequest>) -> Reply<v1::MemberListResponse> {
         let call = timed_call(&mut request)?;
         call.wait_until_fresh(request.into_inner().read.into()).await.map_err(Refusal::from)?;
-        call.check(Vec::new()).await.map_err(Refusal::from)?;
+        call.check(Needs::Login).await.map_err(Refusal::from)?;
         let status = call.member().status();
         Ok(Response::new(v1::MemberListResponse {
             header: Some(header(&call)),
@@ -116,5 +117,18 @@ impl Cluster for ClusterService {
         let operator = call.operator().await.map_err(Refusal::from)?;
         let leader = operator.transfer_leader(to).await.map_err(Refusal::from)?;
         Ok(Response::new(v1::TransferLeaderResponse { header: Some(header(&call)), leader_id: leader.get() }))
+    }
+
+    async fn finish_upgrade(&self, mut request: Request<v1::FinishUpgradeRequest>) -> Reply<v1::FinishUpgradeResponse> {
+        let call = changing(&mut request)?;
+        let operator = call.operator().await.map_err(Refusal::from)?;
+        let upgraded = operator.finish_upgrade().await.map_err(Refusal::from)?;
+        let obstacle = |(member, reason)| Obstacle { member: Some(convert::member(member)), reason };
+        Ok(Response::new(v1::FinishUpgradeResponse {
+            header: Some(header(&call)),
+            previous_state_version: upgraded.before,
+            state_version: upgraded.in_force,
+            held_back_by: upgraded.held_back_by.into_iter().map(obstacle).collect(),
+        }))
     }
 }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _};
 use quorate_base::runtime::due;
-use quorate_member::{Call, Freshness, StoreView, Weight, any_user, new_lease_id};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight, new_lease_id};
 use quorate_proto::v1::lease_server::Lease;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Command, LeaseEnd, Principal};
@@ -66,8 +66,7 @@ async fn time_to_live(call: Call, request: v1::TimeToLiveRequest) -> Result<v1::
     let mut revision = call.member().revision();
     let (mut keys, mut next_cursor) = (Vec::new(), Bytes::new());
     if request.with_keys {
-        let may = move |view: &StoreView<'_>, who: &Principal| view.may_see_lease(who, lease);
-        let read = call.read_if(Freshness::LINEARIZABLE, may, Weight::Heavy, move |view, _| {
+        let read = call.read(Freshness::LINEARIZABLE, Needs::Lease(lease), Weight::Heavy, move |view| {
             Ok((view.lease_keys(lease, after.as_ref(), limit + 1)?, view.revision()))
         });
         let (mut found, at) = read.await?;
@@ -133,8 +132,9 @@ async fn list_leases(call: Call, request: v1::ListLeasesRequest) -> Result<v1::L
             Some(validate::lease(id.map_err(|_| Refusal::invalid("the page cursor names no lease"))?)?)
         }
     };
-    let read = call.read_if(Freshness::LINEARIZABLE, any_user, Weight::Heavy, move |view, who| {
-        Ok((visible(view, who, after, limit + 1)?, view.revision()))
+    let who = call.who().clone();
+    let read = call.read(Freshness::LINEARIZABLE, Needs::Login, Weight::Heavy, move |view| {
+        Ok((visible(view, &who, after, limit + 1)?, view.revision()))
     });
     let (mut leases, revision) = read.await?;
     let mut next_cursor = Bytes::new();

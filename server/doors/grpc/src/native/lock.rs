@@ -7,10 +7,10 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_base::runtime::due;
 use quorate_member::locks::{self, AcquireSpec, LockDocument, LockHandle, LockMode, LockWait, Name, ReleaseTarget};
-use quorate_member::{Call, Freshness, StoreView, Weight, new_lease_id};
+use quorate_member::{Call, Freshness, Needs, Weight, new_lease_id};
 use quorate_proto::v1::lock_server::Lock;
 use quorate_proto::{Key, LeaseId, Revision, v1};
-use quorate_state::command::{Owner, Principal, Put};
+use quorate_state::command::{Owner, Put};
 use quorate_state::outcome::KeyValue;
 use tonic::{Request, Response};
 
@@ -127,12 +127,11 @@ async fn delay_ttl(call: Call, owner: Owner, delay_ms: u64) -> Result<u64> {
     let session_ms = match owner {
         Owner::Ttl { ttl_ms, .. } => ttl_ms,
         Owner::Lease(lease) => {
-            let may = move |view: &StoreView<'_>, who: &Principal| view.may_renew(who, lease);
-            let record = call
-                .read_if(Freshness::LINEARIZABLE, may, Weight::Light, move |view, _| Ok(view.lease(lease)?))
-                .await?;
+            let read = call.read(Freshness::LINEARIZABLE, Needs::Renewal(lease), Weight::Light, move |view| {
+                Ok(view.lease(lease)?)
+            });
             let missing = quorate_state::outcome::Rejection::LeaseNotFound { lease };
-            record.ok_or_else(|| Refusal::from(missing))?.ttl_ms
+            read.await?.ok_or_else(|| Refusal::from(missing))?.ttl_ms
         }
         Owner::None | Owner::Keep => 0,
     };

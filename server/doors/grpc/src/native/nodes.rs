@@ -6,10 +6,9 @@
 
 use bytes::Bytes;
 use quorate_base::error::ConsensusError;
-use quorate_member::{Call, Freshness, StoreView, Weight};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
 use quorate_proto::{Key, LeaseId, Path, v1};
-use quorate_state::accounts::Verdict;
-use quorate_state::command::{Command, Principal, RangeQuery, Span};
+use quorate_state::command::{Command, RangeQuery, Span};
 use quorate_state::nodes::{AccessEntry, AccessList, Import, Node, Nodes, STEPS_MAX, Step};
 use quorate_state::outcome::Done;
 use quorate_state::versions::NODES;
@@ -64,7 +63,7 @@ fn step(root: &Key, node: v1::Node) -> Result<Step> {
 
 pub async fn list(call: Call, request: v1::ListNodesRequest) -> Result<v1::ListNodesResponse> {
     let (root, cursor) = (Key::new(validate::directory(request.root)?)?, request.cursor);
-    let read = call.read_if(Freshness::LINEARIZABLE, is_root, Weight::Heavy, move |view, _| {
+    let read = call.read(Freshness::LINEARIZABLE, Needs::Root, Weight::Heavy, move |view| {
         Ok((page(view, &root, &cursor)?, view.revision(), view.state_version()))
     });
     let (page, revision, in_force) = read.await?;
@@ -79,10 +78,6 @@ pub async fn list(call: Call, request: v1::ListNodesRequest) -> Result<v1::ListN
         request_bytes_max: convert::count(limits.request_bytes_max as u64),
         ..page
     })
-}
-
-fn is_root(view: &StoreView<'_>, who: &Principal) -> Verdict {
-    view.may_change_accounts(who)
 }
 
 /// The cursor is the last key that the previous page has looked at.

@@ -6,7 +6,7 @@
 //!   is refused as compacted.
 
 use bytes::Bytes;
-use quorate_member::{Call, StoreView, Weight};
+use quorate_member::{Call, Needs, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::command::Span;
 use quorate_state::view::{Child, ListQuery, ReadError};
@@ -25,7 +25,7 @@ const CHILDREN_STEP: usize = 256;
 pub async fn get(call: Call, request: v1::GetRequest) -> Result<v1::GetResponse> {
     let key = Key::new(request.key)?;
     let at = validate::at_revision(request.revision)?;
-    let read = call.read(request.read.into(), Span::Key(key.clone()), Weight::Light, move |view| {
+    let read = call.read(request.read.into(), Needs::Keys(Span::Key(key.clone())), Weight::Light, move |view| {
         Ok((view.get(&key, at)?, view.revision()))
     });
     let (kv, revision) = read.await?;
@@ -36,7 +36,7 @@ pub async fn range(call: Call, request: v1::RangeRequest) -> Result<v1::RangeRes
     let fresh = request.read.into();
     let query = validate::range(request)?;
     let weight = if query.limit.is_some_and(|limit| limit <= LIGHT_MAX) { Weight::Light } else { Weight::Heavy };
-    let read = call.read(fresh, query.span.clone(), weight, move |view| {
+    let read = call.read(fresh, Needs::Keys(query.span.clone()), weight, move |view| {
         Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())))
     });
     let (done, revision) = read.await?;
@@ -71,7 +71,9 @@ pub async fn list(call: Call, request: v1::ListRequest) -> Result<v1::ListRespon
     };
     let with_values = request.with_values;
     let span = Span::below(&directory);
-    let page = call.read(request.read.into(), span, weight, move |view| page(view, query.clone(), with_values)).await?;
+    let page = call
+        .read(request.read.into(), Needs::Keys(span), weight, move |view| page(view, query.clone(), with_values))
+        .await?;
     let next_cursor = match page.children.last() {
         Some(last) if page.more => {
             Cursor { revision: page.revision, after: last.name.clone().into_bytes().into() }.encode(&directory)
@@ -137,8 +139,9 @@ pub async fn stat(call: Call, request: v1::StatRequest) -> Result<v1::StatRespon
         Ok(path) => (Span::Subtree(path.clone()), Some(path.into_key())),
         Err(_) => (Span::below(&path), None),
     };
-    let read =
-        call.read(request.read.into(), span, Weight::Light, move |view| Ok((view.stat(&path)?, view.revision())));
+    let read = call.read(request.read.into(), Needs::Keys(span), Weight::Light, move |view| {
+        Ok((view.stat(&path)?, view.revision()))
+    });
     let (stat, revision) = read.await?;
     let (kv, value_bytes) = match (stat.meta, key) {
         (Some((meta, value_bytes)), Some(key)) => (Some(convert::meta(key, &meta)), value_bytes),
@@ -160,7 +163,7 @@ pub async fn stat(call: Call, request: v1::StatRequest) -> Result<v1::StatRespon
 pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::HistoryResponse> {
     let key = Key::new(request.key)?;
     let (before, limit) = (validate::at_revision(request.before_revision)?, validate::page(request.limit)?);
-    let read = call.read(request.read.into(), Span::Key(key.clone()), Weight::Heavy, move |view| {
+    let read = call.read(request.read.into(), Needs::Keys(Span::Key(key.clone())), Weight::Heavy, move |view| {
         let mut page = v1::HistoryResponse { compact_revision: view.compact_revision().get(), ..Default::default() };
         let mut bytes = 0;
         view.versions(&key, before, |revision, kv| {

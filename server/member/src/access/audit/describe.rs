@@ -66,6 +66,11 @@ impl KeyNames {
         }
     }
 
+    /// A stream or a retry may read the same keys again and again.
+    pub fn drop_repetitions(&mut self) {
+        self.shown.dedup();
+    }
+
     fn add_name(&mut self, name: impl FnOnce() -> String) {
         if self.shown.len() < KEYS_MAX {
             self.shown.push(shortened(name(), NAME_BYTES_MAX));

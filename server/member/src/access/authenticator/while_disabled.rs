@@ -2,8 +2,8 @@
 //! enabled: open calls have their principal, and an operator can ask which callers would be refused.
 
 use quorate_proto::v1::RefusedCaller;
-use quorate_state::accounts::Right;
-use quorate_state::command::{Command, Principal};
+use quorate_state::command::Principal;
+use quorate_state::outcome::Rejection;
 
 use super::{Authenticator, Credentials};
 use crate::access::Meter;
@@ -14,7 +14,9 @@ impl Authenticator {
     /// The sender of a request, if its credentials will be valid. Otherwise a request that needs a login is noted.
     pub fn sender_while_disabled(&self, call: &Meter, credentials: Option<Credentials<'_>>) -> Option<Principal> {
         let who = credentials.and_then(|credentials| self.look_up(credentials).ok()?.1);
-        if who.is_some() || call.method().is_none_or(|method| method.login != Login::Needed) {
+        // A client that has shown its password logs in again when it is refused.
+        let has_login = who.is_some() || call.link().early_login.get().is_some();
+        if has_login || call.method().is_none_or(|method| method.login != Login::Needed) {
             return who;
         }
         let of_certificate;
@@ -30,11 +32,7 @@ impl Authenticator {
                 &of_certificate
             }
         };
-        let now_ms = self.tasks.wall_ms();
-        let mut refused = self.would_refuse.lock();
-        if call.address().is_none_or(|from| refused.logins.get(&from).is_none()) {
-            refused.note(call, reason, now_ms, reason, Some(call.link()));
-        }
+        self.would_refuse.lock().note(call, reason, self.tasks.wall_ms(), reason, Some(call.link()));
         None
     }
 
@@ -42,25 +40,19 @@ impl Authenticator {
     pub async fn log_in_while_disabled(&self, call: &Call, name: &str, password: &str) -> Option<String> {
         let deadline = call.deadline();
         let auth_revision = self.has_password(call, name, password).await.ok()??;
-        if let Some(from) = call.meter().and_then(|meter| meter.address()) {
-            self.would_refuse.lock().logins.insert(from, ());
+        if let Some(meter) = call.meter() {
+            // The next login will be newer than each change of the user.
+            meter.link().early_login.get_or_init(|| Principal::User { name: name.to_owned(), auth_revision: u64::MAX });
         }
         self.announced.get_or_try_init(|| self.announce(deadline)).await.ok()?;
         let ends_ms = self.tasks.wall_ms().saturating_add(self.session_ttl_ms());
         Some(self.key().sign(&Session { user: name.to_owned(), auth_revision, ends_ms }))
     }
 
-    /// While access control is disabled, notes a call if its sender would lack a right.
-    pub fn rehearse(&self, call: &Call, rights: &[Right], command: Option<&Command>) {
-        let who = call.who();
-        if matches!(who, Principal::Nobody | Principal::Cluster) || self.is_enabled() {
-            return;
-        }
-        if let Ok(Err(refused)) = self.read(|view| view.would_allow(who, rights, command))
-            && let Some(call) = call.meter()
-        {
-            self.would_refuse.lock().note(call, &who.to_string(), self.tasks.wall_ms(), &refused.to_string(), None);
-        }
+    /// Notes a call whose sender would lack a right.
+    pub fn note_refusal(&self, call: &Meter, who: &Principal, refused: &Rejection) {
+        let (sender, reason) = (who.to_string(), refused.to_string());
+        self.would_refuse.lock().note(call, &sender, self.tasks.wall_ms(), &reason, None);
     }
 
     /// The recent callers that access control would refuse, in order of their hosts.

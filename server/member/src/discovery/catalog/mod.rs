@@ -23,10 +23,11 @@ use tokio::time::{sleep, timeout_at};
 
 use super::error::DiscoveryError;
 use super::names::{MAINTENANCE_PREFIX, ROOT, ServiceName, span_of_prefix};
-use super::resolve::Reader;
+use super::resolve::{listing, may_see};
 use super::{Services, changing};
+use crate::call::read::Reading;
 use crate::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
-use crate::{Freshness, Weight, any_user};
+use crate::{Freshness, Needs, Weight};
 use contents::CatalogContents;
 pub(super) use contents::ConsulId;
 pub use contents::{ListedInstance, ListedService};
@@ -93,17 +94,16 @@ fn service_name(name: &str) -> Option<ServiceName> {
 impl Services {
     /// All services that the caller may read.
     pub async fn list_all(&self, fresh: Freshness) -> Result<ServiceListing, DiscoveryError> {
-        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
-        self.call.reads(|names| names.add(&Span::below(ROOT.as_bytes())));
-        let mut listing = self.read_catalog(fresh, ServiceListing::of_all).await?;
+        let reading = self.call.reading(fresh, listing()).await?;
+        let mut listing = self.read_catalog(ServiceListing::of_all).await?;
         if listing.services.is_empty() {
-            listing = self.list_from_store(None).await?;
+            listing = list_from_store(&reading, None).await?;
         }
-        let (reader, services) = (Reader::of(&self.call), std::mem::take(&mut listing.services));
-        let readable = self.call.read_checked(any_user, Weight::Light, move |view, _| {
+        let (sender, services) = (self.call.sender(), std::mem::take(&mut listing.services));
+        let readable = reading.read(Weight::Light, move |view| {
             let mut readable = Vec::with_capacity(services.len());
             for service in &services {
-                if reader.may_see(view, service.name())?.is_ok() {
+                if may_see(view, &sender, service.name())? {
                     readable.push(Arc::clone(service));
                 }
             }
@@ -114,27 +114,26 @@ impl Services {
 
     /// One service, whatever the case of its name. Refused if the caller may not read it.
     pub async fn list_service(&self, name: &str, fresh: Freshness) -> Result<ServiceListing, DiscoveryError> {
-        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
         let Some(name) = service_name(name) else {
-            let revision = self.call.read_if(fresh, any_user, Weight::Light, |view, _| Ok(view.revision())).await?;
+            let revision = self.call.read(fresh, Needs::Login, Weight::Light, |view| Ok(view.revision())).await?;
             return Ok(ServiceListing { services: Vec::new(), index: Revision(1), revision });
         };
-        self.call.reads(|names| names.add(&name.instances()));
-        let listing = match self.read_catalog(fresh, |contents| ServiceListing::of_one(contents, &name)).await? {
+        let reading = self.reading(&name, fresh).await?;
+        let listing = match self.read_catalog(|contents| ServiceListing::of_one(contents, &name)).await? {
             Some(listing) => listing,
-            None => self.list_from_store(Some(name.clone())).await?,
+            None => list_from_store(&reading, Some(name.clone())).await?,
         };
-        self.check_reader(&Reader::of(&self.call), &name).await?;
+        reading.check().await?;
         Ok(listing)
     }
 
     /// The instance with an id of Consul's API, if the caller may read it.
     pub async fn find_consul(&self, id: &str, fresh: Freshness) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
-        let _timed = self.call.timed(|metrics| &metrics.read_seconds);
         let (holders, _) = self.holders(ConsulId::Instance(id), fresh).await?;
         let instance = self.visible_among(holders).await?;
         if let Some(instance) = &instance {
-            self.call.reads(|names| names.add(&Span::Key(instance.name.key())));
+            // The audit log names the instance, and the dry run lists a caller from whom it would be hidden.
+            self.call.reading(Freshness::LOCAL, Needs::Keys(Span::Key(instance.name.key()))).await?;
         }
         Ok(instance)
     }
@@ -145,7 +144,8 @@ impl Services {
         id: ConsulId<'_>,
         fresh: Freshness,
     ) -> Result<(Vec<Arc<ListedInstance>>, Revision), DiscoveryError> {
-        self.read_catalog(fresh, |contents| (contents.holders(id), contents.revision)).await
+        self.call.wait_until_fresh(fresh).await?;
+        self.read_catalog(|contents| (contents.holders(id), contents.revision)).await
     }
 
     /// The first holder of an id that the caller may change, or else the first that it may read. Another user may write
@@ -154,13 +154,14 @@ impl Services {
         &self,
         holders: Vec<Arc<ListedInstance>>,
     ) -> Result<Option<Arc<ListedInstance>>, DiscoveryError> {
-        let read = self.call.read_checked(any_user, Weight::Light, move |view, who| {
+        let sender = self.call.sender();
+        let read = self.call.read(Freshness::LOCAL, Needs::Login, Weight::Light, move |view| {
             let mut readable = None;
             for holder in &holders {
-                if changing(&holder.name)(view, who)?.is_ok() {
+                if sender.has(view, &changing(&holder.name))? {
                     return Ok(Some(Arc::clone(holder)));
                 }
-                if readable.is_none() && view.may_read(who, &Span::Key(holder.name.key()))?.is_ok() {
+                if readable.is_none() && sender.has(view, &Needs::Keys(Span::Key(holder.name.key())))? {
                     readable = Some(Arc::clone(holder));
                 }
             }
@@ -169,17 +170,7 @@ impl Services {
         Ok(read.await?)
     }
 
-    async fn list_from_store(&self, only: Option<ServiceName>) -> Result<ServiceListing, DiscoveryError> {
-        let load = self.call.read_unchecked(Weight::Heavy, move |view| CatalogContents::load(view, only.as_ref()));
-        Ok(ServiceListing::of_all(&load.await?))
-    }
-
-    async fn read_catalog<T>(
-        &self,
-        fresh: Freshness,
-        read: impl FnOnce(&CatalogContents) -> T,
-    ) -> Result<T, DiscoveryError> {
-        self.call.wait_until_fresh(fresh).await?;
+    async fn read_catalog<T>(&self, read: impl FnOnce(&CatalogContents) -> T) -> Result<T, DiscoveryError> {
         let (catalog, revision) = (&self.shared().catalog, Some(self.call.member.revision()));
         if *catalog.reached.borrow() < revision {
             let mut reached = catalog.reached.subscribe();
@@ -192,6 +183,12 @@ impl Services {
         }
         Ok(read(&catalog.contents.read()))
     }
+}
+
+async fn list_from_store(reading: &Reading<'_>, only: Option<ServiceName>) -> Result<ServiceListing, DiscoveryError> {
+    Ok(ServiceListing::of_all(
+        &reading.read(Weight::Heavy, move |view| CatalogContents::load(view, only.as_ref())).await?,
+    ))
 }
 
 /// Returns whether the revision has risen.
@@ -208,7 +205,7 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
     // The sender lives in the catalog, so the channel stays open.
     let _ = wanted.wait_for(Option::is_some).await.is_ok();
     loop {
-        match discovery.call.read_unchecked(Weight::Heavy, |view| CatalogContents::load(view, None)).await {
+        match discovery.call.member.read_unchecked(Weight::Heavy, |view| CatalogContents::load(view, None)).await {
             Ok(loaded) => {
                 let over = follow(&discovery, loaded, &mut wanted).await;
                 tracing::debug!(?over, "the watch of the catalog ended, and the catalog is loaded again");

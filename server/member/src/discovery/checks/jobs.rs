@@ -76,6 +76,7 @@ impl Job {
                 let key = name.ttl_key(*at);
                 let exists = discovery
                     .call
+                    .member
                     .read_unchecked(Weight::Light, move |view| Ok(view.get(&key, None)?.is_some()))
                     .await?;
                 Ok(if exists { JobResult::Nothing } else { JobResult::MissingReport })
@@ -92,7 +93,7 @@ impl Job {
             Self::RemoveInstance => {
                 discovery.call.barrier().await?;
                 let key = name.key();
-                let stored = discovery.call.read_unchecked(Weight::Light, move |view| get(view, &key)).await?;
+                let stored = discovery.call.member.read_unchecked(Weight::Light, move |view| get(view, &key)).await?;
                 let Some(stored) = stored else { return Ok(JobResult::Nothing) };
                 let checks = stored.document.as_ref().map(|document| document.checks.as_slice()).unwrap_or_default();
                 let is_critical = |stored: &Check| stored.is_same(check) && stored.status == Health::Critical;

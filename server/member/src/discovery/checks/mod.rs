@@ -90,7 +90,7 @@ async fn follow(discovery: &Services, wanted: &latest::Sender<bool>) {
             jobs: FuturesUnordered::new(),
             faults: LoggedFaults::default(),
         };
-        match discovery.call.read_unchecked(Weight::Heavy, load).await {
+        match discovery.call.member.read_unchecked(Weight::Heavy, load).await {
             Ok(loaded) => checker.run(loaded, wanted).await,
             Err(error) => tracing::warn!(%error, "the instances with health checks cannot be read"),
         }
