@@ -281,7 +281,14 @@ fn rule_of(bug: Bug) -> &'static str {
 
 /// The planted bugs that stop a member before a checker sees them, each with a part of the panic's message.
 #[cfg(debug_assertions)]
-const PANICS: [(Bug, &str); 1] = [(Bug::Inside(Flaw::VoteNotSaved), "does not follow")];
+const PANICS: [(Bug, &str); 6] = [
+    (Bug::Inside(Flaw::VoteNotSaved), "does not follow"),
+    (Bug::Inside(Flaw::PurgesBeforeFlush), "the snapshot has None"),
+    (Bug::Inside(Flaw::KeyOutlivesLease), "which does not exist"),
+    (Bug::Inside(Flaw::ReusesRevision), "the apply thread has ended"),
+    (Bug::Inside(Flaw::CompactsTooMuch), "has no version at its revision"),
+    (Bug::Inside(Flaw::AcksBeforeWrite), "Failed to get log entries"),
+];
 
 /// The first violation in a run with this bug. If there is none, it prints how often the run reached the bug.
 #[cfg(debug_assertions)]
