@@ -16,10 +16,13 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::*;
 
-/// A leader gives up at once if no follower has answered lately, which happens on a busy machine.
-async fn hand_over(leader: &TestServer) {
-    until("another member takes over", async || leader.consensus.hand_over(PATIENCE).await.then_some(()).ok_or("none"))
-        .await;
+/// On a busy machine, a leader may give up because no follower has answered lately, or may win the next election itself.
+async fn hand_over(cluster: &TestCluster, leader: u64) {
+    until("another member takes over", async || {
+        let has_left = cluster[leader].consensus.hand_over(PATIENCE).await;
+        if has_left && cluster.leader().await != leader { Ok(()) } else { Err(has_left) }
+    })
+    .await;
 }
 
 /// Two while a change of the voters is in progress, otherwise one.
@@ -30,6 +33,7 @@ fn voter_sets(member: &TestServer) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_accepts_writes_and_reads_what_another_acknowledged() {
     let cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
     let members: Vec<_> = cluster.members.values().collect();
     for n in 0..30 {
         let (writer, reader) = (&members[n % 3], &members[(n + 1) % 3]);
@@ -92,11 +96,9 @@ async fn a_partitioned_leader_acknowledges_no_write_and_serves_no_stale_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_follower_causes_no_election_when_it_returns() {
     let cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
     let [leader, lone, other] = cluster.roles().await;
-    // A stall of the machine must not cause an election either.
-    for id in [leader, other] {
-        cluster[id].consensus.raft().runtime_config().elect(false);
-    }
+    cluster[lone].consensus.raft().runtime_config().elect(true);
     cluster.net.partition(&[lone], &[leader, other]);
     let (leader, lone) = (&cluster[leader], &cluster[lone]);
     let term = leader.consensus.status().term;
@@ -122,9 +124,8 @@ async fn a_leadership_transfer_loses_no_write() {
         let before = cluster[leader].revision();
         tokio::join!(writes, async {
             until_true("the writes begin", || cluster[leader].revision() > before).await;
-            hand_over(&cluster[leader]).await;
+            hand_over(&cluster, leader).await;
         });
-        assert_ne!(cluster.leader().await, leader);
     }
     // A leader that stops in an orderly way transfers its leadership first.
     let [leader, follower, _] = cluster.roles().await;
@@ -152,6 +153,7 @@ async fn a_write_retried_across_a_leader_change_is_applied_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_joins_by_snapshot_becomes_a_voter_and_another_is_removed() {
     let mut cluster = TestCluster::with(Options { snapshots: snapshots_every(50), ..Options::default() }).await;
+    cluster.keep_leader().await;
     let [id, gone, _] = cluster.roles().await;
     let leader = &cluster[id];
     let remembered = leader.consensus.submit(put("/once", "v", Some(request(5, 1))), soon()).await.unwrap();
@@ -204,6 +206,7 @@ async fn a_member_joins_by_snapshot_becomes_a_voter_and_another_is_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn puts_are_refused_while_no_majority_has_free_disk_space() {
     let cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
     let [leader, others @ ..] = cluster.roles().await;
     let leader = &cluster[leader];
     cluster.net.free_bytes.lock().extend([(others[0], 10), (others[1], u64::MAX)]);
@@ -237,6 +240,7 @@ async fn a_member_that_cannot_write_its_log_stops_and_the_others_continue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn installing_a_snapshot_keeps_the_old_store_for_its_open_readers() {
     let mut cluster = TestCluster::with(Options { snapshots: snapshots_every(50), ..Options::default() }).await;
+    cluster.keep_leader().await;
     let [lead, id, _] = cluster.roles().await;
     let (leader, behind) = (&cluster[lead], &cluster[id]);
     leader.put("/a", "old", soon()).await.unwrap();
@@ -352,7 +356,7 @@ async fn leadership_is_transferred_to_a_reachable_member() {
         cluster.kill(down).await;
         // The killed member counts as reachable until it has missed some heartbeats.
         tokio::time::sleep(Duration::from_millis(400)).await;
-        hand_over(&cluster[leader]).await;
+        hand_over(&cluster, leader).await;
         cluster.start_member(down).await;
         cluster.agree().await;
     }

@@ -21,7 +21,9 @@ use tokio::time::Instant;
 use crate::harness::*;
 
 async fn three_eager() -> TestCluster {
-    TestCluster::with(Options { snapshots: frequent_snapshots(), ..Options::sockets(3) }).await
+    let cluster = TestCluster::with(Options { snapshots: frequent_snapshots(), ..Options::sockets(3) }).await;
+    cluster.keep_leader().await;
+    cluster
 }
 
 /// The last completed step of a snapshot installation.

@@ -17,7 +17,7 @@ use quorate_tests::wait::PATIENCE;
 async fn member() -> (Ephemeral, Client) {
     quorate_tests::turn::for_members(1);
     let member = quorate_server::ephemeral().await.unwrap();
-    let client = Client::connect([member.endpoint()]).await.unwrap();
+    let client = Client::builder().endpoints([member.endpoint()]).deadline(PATIENCE).connect().await.unwrap();
     (member, client)
 }
 
@@ -264,18 +264,19 @@ async fn a_reflector_follows_and_reads_its_own_writes() {
 #[tokio::test]
 async fn a_held_lease_outlives_its_time_and_takes_its_keys_along() {
     let (_member, client) = member().await;
-    let ttl = Duration::from_millis(600);
+    let mut watch = client.watch("/l").subtree().start().await.unwrap();
+    let ttl = Duration::from_secs(2);
     let guard = client.lease(ttl).grant().await.unwrap();
     client.put("/l/held", "1").lease(&guard).await.unwrap();
     let alone = client.lease(ttl).grant_unattended().await.unwrap();
     client.put("/l/alone", "1").lease(alone.id).await.unwrap();
     client.put("/l/own", "1").ttl(ttl).await.unwrap();
-    let mut watch = client.watch("/l").subtree().start().await.unwrap();
 
     let mut expired = vec![];
     // Leases that end at the same time may share one revision.
     while expired.len() < 2 {
-        let changes = next(&mut watch).await;
+        let mut changes = next(&mut watch).await;
+        changes.events.retain(|event| event.kind == EventKind::Delete);
         assert!(changes.events.iter().all(|event| event.lease_ended));
         expired.extend(changes.events.iter().map(|event| event.kv.key_text().into_owned()));
     }

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 async fn member() -> (Ephemeral, Client) {
     quorate_tests::turn::for_members(1);
     let member = quorate_server::ephemeral().await.unwrap();
-    let client = Client::connect([member.endpoint()]).await.unwrap();
+    let client = Client::builder().endpoints([member.endpoint()]).deadline(PATIENCE).connect().await.unwrap();
     (member, client)
 }
 
@@ -191,7 +191,7 @@ async fn many_increment_under_a_lock_and_none_is_lost() {
     let tasks = (0..8).map(|_| {
         let (endpoint, inside) = (member.endpoint().clone(), inside.clone());
         tokio::spawn(async move {
-            let client = Client::connect([endpoint]).await.unwrap();
+            let client = Client::builder().endpoints([endpoint]).deadline(PATIENCE).connect().await.unwrap();
             for _ in 0..10 {
                 let work = async |guard: &LockGuard| {
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "alone");

@@ -23,6 +23,7 @@ use crate::harness::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_and_reads_go_through_any_member() {
     let cluster = TestCluster::with(Options::sockets(3)).await;
+    cluster.keep_leader().await;
     for n in 0..30 {
         cluster[n % 3 + 1].put("/a", &n.to_string(), soon()).await.unwrap();
         assert_eq!(cluster[(n + 1) % 3 + 1].get("/a").await, Some(n.to_string()));
@@ -116,6 +117,7 @@ async fn leadership_is_transferred_on_request_and_when_the_leader_stops() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_member_joins_by_snapshot_and_is_removed() {
     let mut cluster = TestCluster::with(Options { snapshots: frequent_snapshots(), ..Options::sockets(3) }).await;
+    cluster.keep_leader().await;
     let [lead, follower, _] = cluster.roles().await;
     for n in 0..300 {
         cluster[n % 3 + 1].put(&format!("/k/{}", n % 100), &"x".repeat(1000), soon()).await.unwrap();
@@ -146,6 +148,7 @@ async fn a_fourth_member_joins_by_snapshot_and_is_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_removed_while_it_was_stopped_learns_it_at_its_next_start() {
     let mut cluster = TestCluster::with(Options::sockets(3)).await;
+    cluster.keep_leader().await;
     cluster[1].put("/a", "1", soon()).await.unwrap();
     let [lead, away, other] = cluster.roles().await;
     let id = cluster[away].id();
@@ -154,10 +157,6 @@ async fn a_member_that_was_removed_while_it_was_stopped_learns_it_at_its_next_st
     cluster.stop_member(away).await;
     cluster[other].consensus.remove(id, soon()).await.unwrap();
     cluster[other].put("/a", "2", soon()).await.unwrap();
-    // A stall of the machine must not cause an election either.
-    for stays in cluster.members.values() {
-        stays.consensus.raft().runtime_config().elect(false);
-    }
     let term = cluster[lead].consensus.status().term;
 
     cluster.start_member(away).await;

@@ -175,6 +175,14 @@ impl TestCluster {
         until("a member leads", || ready(numbers.iter().filter_map(claim).max().ok_or("none"))).await.1
     }
 
+    /// Turns the election timeouts of the running members off, so that no stall of the machine costs them their leader.
+    pub async fn keep_leader(&self) {
+        self.leader().await;
+        for member in self.members.values() {
+            member.consensus.raft().runtime_config().elect(false);
+        }
+    }
+
     /// The other running members.
     pub fn others(&self, number: u64) -> Vec<u64> {
         self.members.keys().copied().filter(|other| *other != number).collect()

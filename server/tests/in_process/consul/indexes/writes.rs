@@ -74,6 +74,7 @@ impl fmt::Display for History {
 impl History {
     pub async fn begin(seed: u64) -> Self {
         let (cluster, mut agents) = (TestCluster::start().await, BTreeMap::new());
+        cluster.keep_leader().await;
         for (id, server) in &cluster.members {
             agents.insert(*id, TestAgent::at(server));
         }

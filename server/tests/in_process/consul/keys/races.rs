@@ -12,7 +12,7 @@ const WRITERS: usize = 48;
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_all_finish_and_see_each_other() {
     let cluster = TestCluster::start().await;
-    cluster.leader().await;
+    cluster.keep_leader().await;
     let mut agents = Vec::new();
     for server in cluster.members.values() {
         agents.push(TestAgent::at(server));
