@@ -27,7 +27,7 @@ mod tls_server;
 
 pub(crate) use certificates::{Authority, Issued};
 pub(crate) use locks::{Locks, OWN_LEASE, Turn};
-pub(crate) use server::{Server, until};
+pub(crate) use server::{PATIENCE, Server, until, with_growing_limit};
 pub(crate) use tls_server::TlsServer;
 
 /// Writes a method in the form of `async_trait`, which does not expand macros inside an impl.
@@ -459,5 +459,6 @@ impl v1::cluster_server::Cluster for Script {
         member_promote, MemberPromoteRequest => MemberPromoteResponse;
         member_remove, MemberRemoveRequest => MemberRemoveResponse;
         transfer_leader, TransferLeaderRequest => TransferLeaderResponse;
+        finish_upgrade, FinishUpgradeRequest => FinishUpgradeResponse;
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 
 use crate::Client;
-use crate::fake::{Reply, Script, usual};
+use crate::fake::{Reply, Script, usual, with_growing_limit};
 
 async fn put_many(client: &Client, count: usize) {
     let puts = (0..count).map(|at| async move {
@@ -63,15 +63,22 @@ async fn large_requests_go_alone() {
 
 #[tokio::test]
 async fn a_dropped_call_leaves_nothing_behind() {
-    let fake =
-        Script::default().on_item(|nth, item| if nth < 10 { Reply::Hang } else { Reply::Answer(usual(item)) }).start();
-    let client = fake.client();
-    let brief = std::time::Duration::from_millis(300);
-    for put in join_all((0..10).map(|_| client.put("/a", "1").deadline(brief).into_future())).await {
-        put.unwrap_err();
-    }
-    put_many(&client, 10).await;
-    let ids = fake.put_ids();
-    assert_eq!(ids.len(), 20);
-    assert_eq!(ids.last().map(|id| id.lowest_unacknowledged > 10), Some(true), "what was given up is not owed");
+    with_growing_limit(std::time::Duration::from_millis(300), async |limit| {
+        let fake = Script::default()
+            .on_item(|nth, item| if nth < 10 { Reply::Hang } else { Reply::Answer(usual(item)) })
+            .start();
+        let client = fake.client();
+        for put in join_all((0..10).map(|_| client.put("/a", "1").deadline(limit).into_future())).await {
+            put.unwrap_err();
+        }
+        if fake.put_ids().len() < 10 {
+            return false;
+        }
+        put_many(&client, 10).await;
+        let ids = fake.put_ids();
+        assert_eq!(ids.len(), 20);
+        assert_eq!(ids.last().map(|id| id.lowest_unacknowledged > 10), Some(true), "what was given up is not owed");
+        true
+    })
+    .await;
 }

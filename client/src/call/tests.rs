@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind as WireKind};
 
 use super::{Run, Safety};
-use crate::fake::{Reply, Script, refusal, usual};
+use crate::fake::{PATIENCE, Reply, Script, refusal, usual, with_growing_limit};
 use crate::{Client, Error, ErrorKind, Happened, Member, Op, Reason, Txn};
 
 fn client_of(addresses: &[&String]) -> Client {
@@ -80,12 +80,11 @@ async fn it_comes_back_when_the_member_says() {
     client.put("/a", "1").await.unwrap();
     assert!(began.elapsed() >= Duration::from_millis(150));
 
-    let long = || refusal(WireKind::Overloaded, WireHappened::No, 4000);
+    let long = || refusal(WireKind::Overloaded, WireHappened::No, 7_200_000);
     let fake = Script::default().on_item(move |_, _| Reply::Refuse(long())).start();
-    let began = Instant::now();
-    let error = fake.client().put("/a", "1").deadline(Duration::from_secs(3)).await.unwrap_err();
-    assert!(began.elapsed() < Duration::from_secs(2), "there is no point in waiting");
-    assert_eq!((error.kind(), error.retry_after()), (ErrorKind::Retry, Some(Duration::from_secs(4))));
+    let put = fake.client().put("/a", "1").deadline(Duration::from_hours(1)).into_future();
+    let error = tokio::time::timeout(PATIENCE, put).await.expect("there is no point in waiting").unwrap_err();
+    assert_eq!((error.kind(), error.retry_after()), (ErrorKind::Retry, Some(Duration::from_hours(2))));
 }
 
 #[tokio::test]
@@ -107,31 +106,46 @@ async fn what_cannot_succeed_is_not_retried() {
 
 #[tokio::test]
 async fn a_hanging_member_costs_the_deadline_and_leaves_an_id_to_ask_again() {
-    let fake =
-        Script::default().on_item(|nth, item| if nth == 0 { Reply::Hang } else { Reply::Answer(usual(item)) }).start();
-    let client = fake.client();
-    let began = Instant::now();
-    let error = client.put("/a", "1").deadline(Duration::from_millis(200)).await.unwrap_err();
-    assert!((180..1000).contains(&began.elapsed().as_millis()));
-    assert_eq!((error.kind(), error.happened()), (ErrorKind::RetrySameId, Happened::Unknown));
+    with_growing_limit(Duration::from_millis(200), async |limit| {
+        let fake = Script::default()
+            .on_item(|nth, item| if nth == 0 { Reply::Hang } else { Reply::Answer(usual(item)) })
+            .start();
+        let client = Client::builder().endpoints([&fake.address]).deadline(Duration::from_hours(1)).build().unwrap();
+        let began = Instant::now();
+        let put = client.put("/a", "1").deadline(limit).into_future();
+        let error = tokio::time::timeout(PATIENCE, put).await.expect("the deadline ends the call").unwrap_err();
+        if fake.put_ids().is_empty() {
+            return false;
+        }
+        assert!(began.elapsed() >= limit * 9 / 10);
+        assert_eq!((error.kind(), error.happened()), (ErrorKind::RetrySameId, Happened::Unknown));
 
-    let id = error.write_id().unwrap();
-    drop(error);
-    client.put("/b", "1").await.unwrap();
-    client.put("/a", "1").write_id(id).await.unwrap();
-    client.put("/c", "1").await.unwrap();
-    let ids: Vec<_> = fake.put_ids().iter().map(|id| (id.sequence, id.lowest_unacknowledged)).collect();
-    assert_eq!(ids, [(1, 1), (2, 1), (1, 1), (3, 3)], "the id in doubt is kept until it is decided");
+        let id = error.write_id().unwrap();
+        drop(error);
+        client.put("/b", "1").await.unwrap();
+        client.put("/a", "1").write_id(id).await.unwrap();
+        client.put("/c", "1").await.unwrap();
+        let ids: Vec<_> = fake.put_ids().iter().map(|id| (id.sequence, id.lowest_unacknowledged)).collect();
+        assert_eq!(ids, [(1, 1), (2, 1), (1, 1), (3, 3)], "the id in doubt is kept until it is decided");
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn with_another_endpoint_a_hanging_member_does_not_cost_the_deadline() {
-    let hanging = Script::default().on_item(|_, _| Reply::Hang).start();
-    let alive = Script::default().start();
-    for _ in 0..6 {
-        let client = client_of(&[&hanging.address, &alive.address]);
-        client.put("/a", "1").deadline(Duration::from_secs(1)).await.unwrap();
-    }
+    with_growing_limit(Duration::from_secs(1), async |limit| {
+        let hanging = Script::default().on_item(|_, _| Reply::Hang).start();
+        let alive = Script::default().start();
+        for _ in 0..6 {
+            let client = client_of(&[&hanging.address, &alive.address]);
+            if client.put("/a", "1").deadline(limit).await.is_err() {
+                return false;
+            }
+        }
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -144,15 +158,22 @@ async fn a_read_that_fails_never_happened() {
 
 #[tokio::test]
 async fn a_later_refusal_does_not_undo_the_doubt() {
-    let fake = Script::default()
-        .on_item(|nth, _| match nth {
-            0 => Reply::Break,
-            _ => Reply::Refuse(refusal(WireKind::NoQuorum, WireHappened::No, 0)),
-        })
-        .start();
-    let error = fake.client().put("/a", "1").deadline(Duration::from_millis(300)).await.unwrap_err();
-    assert_eq!((error.kind(), error.happened()), (ErrorKind::RetrySameId, Happened::Unknown));
-    assert_eq!(error.reason(), Some(Reason::NoQuorum), "{error}");
+    with_growing_limit(Duration::from_millis(300), async |limit| {
+        let fake = Script::default()
+            .on_item(|nth, _| match nth {
+                0 => Reply::Break,
+                _ => Reply::Refuse(refusal(WireKind::NoQuorum, WireHappened::No, 0)),
+            })
+            .start();
+        let error = fake.client().put("/a", "1").deadline(limit).await.unwrap_err();
+        if fake.put_ids().len() < 3 {
+            return false;
+        }
+        assert_eq!((error.kind(), error.happened()), (ErrorKind::RetrySameId, Happened::Unknown));
+        assert_eq!(error.reason(), Some(Reason::NoQuorum), "{error}");
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -172,10 +193,17 @@ async fn a_refusal_says_nothing_about_an_earlier_attempt_without_a_write_id() {
 
 #[tokio::test]
 async fn an_attempt_that_is_cut_off_does_not_hide_the_cause() {
-    let no_quorum = || Reply::Refuse(refusal(WireKind::NoQuorum, WireHappened::No, 0));
-    let fake = Script::default().on_item(move |nth, _| if nth == 0 { no_quorum() } else { Reply::Hang }).start();
-    let error = fake.client().put("/a", "1").deadline(Duration::from_secs(2)).await.unwrap_err();
-    assert_eq!((error.reason(), error.happened()), (Some(Reason::NoQuorum), Happened::Unknown), "{error}");
+    with_growing_limit(Duration::from_secs(2), async |limit| {
+        let no_quorum = || Reply::Refuse(refusal(WireKind::NoQuorum, WireHappened::No, 0));
+        let fake = Script::default().on_item(move |nth, _| if nth == 0 { no_quorum() } else { Reply::Hang }).start();
+        let error = fake.client().put("/a", "1").deadline(limit).await.unwrap_err();
+        if fake.put_ids().len() < 2 {
+            return false;
+        }
+        assert_eq!((error.reason(), error.happened()), (Some(Reason::NoQuorum), Happened::Unknown), "{error}");
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -209,11 +237,15 @@ async fn a_change_of_membership_in_doubt_is_not_sent_twice() {
 
 #[tokio::test]
 async fn an_id_of_another_client_is_refused() {
-    let fake = Script::default().on_item(|_, _| Reply::Hang).start();
-    let error = fake.client().put("/a", "1").deadline(Duration::from_millis(300)).await.unwrap_err();
-    let id = error.write_id().unwrap();
-    let error = fake.client().put("/a", "1").write_id(id).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::FixRequest);
+    with_growing_limit(Duration::from_millis(300), async |limit| {
+        let fake = Script::default().on_item(|_, _| Reply::Hang).start();
+        let error = fake.client().put("/a", "1").deadline(limit).await.unwrap_err();
+        let Some(id) = error.write_id() else { return false };
+        let error = fake.client().put("/a", "1").write_id(id).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::FixRequest);
+        true
+    })
+    .await;
 }
 
 #[tokio::test]

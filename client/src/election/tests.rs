@@ -11,11 +11,11 @@ use quorate_proto::v1;
 use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_item::Request as Item;
 
-use crate::fake::{Locks, OWN_LEASE, Reply, Script, Turn, usual};
+use crate::fake::{Locks, OWN_LEASE, PATIENCE, Reply, Script, Turn, usual};
 use crate::{ErrorKind, Leaders, Lost};
 
 async fn next(leaders: &mut Leaders) -> Option<(i64, String)> {
-    let item = tokio::time::timeout(Duration::from_secs(10), leaders.next()).await.unwrap().unwrap().unwrap();
+    let item = tokio::time::timeout(PATIENCE, leaders.next()).await.unwrap().unwrap().unwrap();
     item.map(|leader| (leader.term.0, leader.value_text().into_owned()))
 }
 

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::server::Router;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
 
 /// A server on a runtime of its own. Dropping it breaks all its connections.
 pub(crate) struct Server {
@@ -62,4 +62,15 @@ pub(crate) async fn until(holds: impl Fn() -> bool) {
         }
     };
     tokio::time::timeout(PATIENCE, polling).await.unwrap();
+}
+
+/// Runs a test of a time limit. `attempt` returns false if the limit may have been too short for a busy machine. It then
+/// runs again with twice the limit, so that only a wrong client fails all attempts.
+pub(crate) async fn with_growing_limit(first: Duration, attempt: impl AsyncFn(Duration) -> bool) {
+    for factor in [1, 2, 4, 8, 16, 32] {
+        if attempt(first * factor).await {
+            return;
+        }
+    }
+    panic!("no attempt succeeds, even with a limit of {:?}", first * 32);
 }

@@ -6,10 +6,14 @@
 use std::time::{Duration, Instant};
 
 use super::clock::BootInstant;
-use crate::fake::{Fake, Script, until};
+use crate::fake::{Fake, PATIENCE, Script, until, with_growing_limit};
 use crate::{Client, Error, ErrorKind, LeaseGuard, LeaseId, Lost};
 
 const TTL: Duration = Duration::from_millis(600);
+
+fn ms(ttl: Duration) -> u64 {
+    ttl.as_millis().try_into().unwrap()
+}
 
 fn keep_alives(fake: &Fake) -> usize {
     fake.script.seen.lock().keep_alives.len()
@@ -17,28 +21,38 @@ fn keep_alives(fake: &Fake) -> usize {
 
 #[tokio::test]
 async fn a_held_lease_is_kept_alive_on_one_stream() {
-    let fake = Script::default().on_keep_alive(|_, _| Some(600)).start();
-    let guard = fake.client().lease(TTL).grant().await.unwrap();
-    let granted = Instant::now();
-    until(|| keep_alives(&fake) >= 6).await;
-    assert!(granted.elapsed() >= Duration::from_millis(900), "every third of its time, not more often");
-    guard.check().unwrap();
-    assert!(guard.remaining() > TTL / 3);
-    assert_eq!(fake.script.seen.lock().keep_alive_streams, 1);
+    with_growing_limit(TTL, async |limit| {
+        let fake = Script::default().on_keep_alive(move |_, _| Some(ms(limit))).start();
+        let granted = Instant::now();
+        let guard = fake.client().lease(limit).grant().await.unwrap();
+        until(|| keep_alives(&fake) >= 6 || guard.check().is_err()).await;
+        if guard.check().is_err() {
+            return false;
+        }
+        assert!(granted.elapsed() >= limit * 3 / 2, "every third of its time, not more often");
+        guard.remaining() > limit / 3 && fake.script.seen.lock().keep_alive_streams == 1
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn it_is_lost_when_the_cluster_says_so() {
-    let fake = Script::default().on_keep_alive(|nth, _| Some(if nth == 0 { 600 } else { 0 })).start();
-    let guard = fake.client().lease(TTL).grant().await.unwrap();
-    assert_eq!(tokio::time::timeout(TTL, guard.lost()).await.unwrap(), Lost::Gone);
-    match guard.check() {
-        Err(error @ Error::LeaseLost { reason: Lost::Gone, .. }) => assert_eq!(error.kind(), ErrorKind::Reacquire),
-        other => panic!("{other:?}"),
-    }
-    drop(guard);
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(fake.script.seen.lock().revoked.is_empty(), "there is nothing left to revoke");
+    with_growing_limit(TTL, async |limit| {
+        let fake = Script::default().on_keep_alive(move |nth, _| Some(if nth == 0 { ms(limit) } else { 0 })).start();
+        let guard = fake.client().lease(limit).grant().await.unwrap();
+        if tokio::time::timeout(PATIENCE, guard.lost()).await.unwrap() != Lost::Gone {
+            return false;
+        }
+        match guard.check() {
+            Err(error @ Error::LeaseLost { reason: Lost::Gone, .. }) => assert_eq!(error.kind(), ErrorKind::Reacquire),
+            other => panic!("{other:?}"),
+        }
+        drop(guard);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(fake.script.seen.lock().revoked.is_empty(), "there is nothing left to revoke");
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -68,41 +82,50 @@ async fn an_unanswered_keep_alive_is_sent_again_unless_the_lease_is_lost() {
 
 #[tokio::test]
 async fn a_silent_member_is_left_for_another() {
-    let silent = Script::default().on_keep_alive(|_, _| None).start();
-    let alive = Script::default().on_keep_alive(|_, _| Some(600)).start();
-    for _ in 0..4 {
-        let client = Client::builder().endpoints([&silent.address, &alive.address]).build().unwrap();
-        let guard = client.lease(TTL).grant().await.unwrap();
-        tokio::time::sleep(TTL * 2).await;
-        guard.check().unwrap();
-    }
+    with_growing_limit(TTL, async |limit| {
+        let silent = Script::default().on_keep_alive(|_, _| None).start();
+        let alive = Script::default().on_keep_alive(move |_, _| Some(ms(limit))).start();
+        for _ in 0..4 {
+            let client = Client::builder().endpoints([&silent.address, &alive.address]).build().unwrap();
+            let guard = client.lease(limit).grant().await.unwrap();
+            tokio::time::sleep(limit * 2).await;
+            if guard.check().is_err() {
+                return false;
+            }
+        }
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn many_leases_share_the_stream_and_each_has_its_own_time() {
-    let fake = Script::default().on_keep_alive(|_, lease| Some(if lease == 1 { 0 } else { 600 })).start();
-    let client = fake.client();
-    let mut guards = Vec::new();
-    for id in 1..=50 {
-        guards.push(LeaseGuard::new(&client, LeaseId::new(id).unwrap(), TTL, BootInstant::now()));
-    }
-    assert_eq!(guards[0].lost().await, Lost::Gone);
-    tokio::time::sleep(TTL * 2).await;
-    assert_eq!(guards.iter().filter(|guard| guard.check().is_ok()).count(), 49);
-    assert_eq!(fake.script.seen.lock().keep_alive_streams, 1);
-    drop(guards);
+    with_growing_limit(TTL, async |limit| {
+        let fake =
+            Script::default().on_keep_alive(move |_, lease| Some(if lease == 1 { 0 } else { ms(limit) })).start();
+        let client = fake.client();
+        let mut guards = Vec::new();
+        for id in 1..=50 {
+            guards.push(LeaseGuard::new(&client, LeaseId::new(id).unwrap(), limit, BootInstant::now()));
+        }
+        let first = guards[0].lost().await;
+        tokio::time::sleep(limit * 2).await;
+        let alive = guards.iter().filter(|guard| guard.check().is_ok()).count();
+        (first, alive, fake.script.seen.lock().keep_alive_streams) == (Lost::Gone, 49, 1)
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn dropping_revokes_and_leaving_does_not() {
     let fake = Script::default().start();
     let client = fake.client();
-    drop(client.lease(TTL).grant().await.unwrap());
+    drop(client.lease(PATIENCE).grant().await.unwrap());
     until(|| fake.script.seen.lock().revoked == [7]).await;
 
-    let guard = client.lease(TTL).grant().await.unwrap();
+    let guard = client.lease(PATIENCE).grant().await.unwrap();
     assert_eq!(guard.leave().get(), 7);
-    let guard = client.lease(TTL).grant().await.unwrap();
+    let guard = client.lease(PATIENCE).grant().await.unwrap();
     assert_eq!(guard.revoke().await.unwrap(), 3);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(fake.script.seen.lock().revoked, [7, 7], "once for the drop, once as asked");

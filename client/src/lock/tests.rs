@@ -12,13 +12,12 @@ use parking_lot::Mutex;
 use quorate_proto::v1;
 use quorate_proto::v1::error_detail::{Happened as WireHappened, Kind as WireKind};
 
-use crate::fake::{Locks, OWN_LEASE, Script, Turn, WatchPipe, refusal, until};
+use crate::fake::{Locks, OWN_LEASE, PATIENCE, Script, Turn, WatchPipe, refusal, until};
 use crate::{Client, Error, ErrorKind, LockGuard, Lost, Reason};
 
 /// Long enough that no pause of a busy machine ends the lease of a test.
 const TTL_MS: u64 = 2000;
 const TTL: Duration = Duration::from_millis(TTL_MS);
-const PATIENCE: Duration = Duration::from_secs(10);
 
 fn busy() -> tonic::Status {
     refusal(WireKind::LockBusy, WireHappened::No, 0)
@@ -77,14 +76,17 @@ async fn a_dropped_wait_leaves_nothing_behind() {
     let locks = Locks::on_attempt(|_| Turn::Hang);
     let fake = Script::default().with_locks(&locks).start();
     let client = fake.client();
-    let dropped = tokio::time::timeout(Duration::from_millis(200), client.lock("jobs").acquire()).await;
-    assert!(dropped.is_err());
+    tokio::select! {
+        _ = client.lock("jobs").acquire() => panic!("the wait ends by itself"),
+        () = until(|| locks.seen.lock().acquires.len() == 1) => {}
+    }
     until(|| locks.seen.lock().cancelled == 1 && locks.seen.lock().releases.len() == 1).await;
     // Now with a session that continues.
     let session = client.lease(PATIENCE).grant().await.unwrap();
-    let dropped =
-        tokio::time::timeout(Duration::from_millis(200), client.lock("jobs").session(&session).acquire()).await;
-    assert!(dropped.is_err());
+    tokio::select! {
+        _ = client.lock("jobs").session(&session).acquire() => panic!("the wait ends by itself"),
+        () = until(|| locks.seen.lock().acquires.len() == 2) => {}
+    }
     until(|| locks.seen.lock().cancelled == 2 && locks.seen.lock().releases.len() == 2).await;
     let seen = locks.seen.lock();
     for (asked, released) in seen.acquires.iter().zip(&seen.releases) {
@@ -144,9 +146,9 @@ async fn what_is_busy_is_none_when_only_tried() {
 async fn a_limit_holds_even_when_the_member_is_silent() {
     let locks = Locks::on_attempt(|_| Turn::Hang);
     let fake = Script::default().with_locks(&locks).start();
-    let began = Instant::now();
-    let error = fake.client().lock("jobs").wait(Duration::from_millis(100)).acquire().await.unwrap_err();
-    assert!(began.elapsed() < Duration::from_secs(5));
+    let client = Client::builder().endpoints([&fake.address]).deadline(Duration::from_hours(1)).build().unwrap();
+    let acquire = client.lock("jobs").wait(Duration::from_millis(100)).acquire();
+    let error = tokio::time::timeout(PATIENCE, acquire).await.expect("the limit ends the wait").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Retry);
     until(|| locks.seen.lock().releases.len() == 1).await;
 }

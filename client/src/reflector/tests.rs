@@ -4,7 +4,6 @@
 //! - The first tree plus all changes gives the current tree.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -13,7 +12,7 @@ use quorate_proto::v1::batch_answer::Answer;
 use quorate_proto::v1::batch_item::Request as Item;
 use quorate_proto::v1::watch_end::Reason as End;
 
-use crate::fake::{Reply, Script, kv, put_event};
+use crate::fake::{PATIENCE, Reply, Script, kv, put_event};
 use crate::{Change, EventKind, KeyValue, Revision, Tree, WatchEvents};
 
 /// Answers reads like a store that has these keys below `/c` at this revision.
@@ -76,8 +75,7 @@ async fn it_reads_follows_and_starts_over_after_a_compaction() {
     let reflector = fake.client().reflector("/c").await.unwrap();
     let mut changes = reflector.changes();
     let first = changes.begins_with().clone();
-    let within = Duration::from_secs(5);
-    tokio::time::timeout(within, reflector.wait_until(Revision(95))).await.unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, reflector.wait_until(Revision(95))).await.unwrap().unwrap();
     let expected = [("/c/b".to_owned(), 80), ("/c/d".to_owned(), 85), ("/c/e".to_owned(), 95)];
     assert_eq!(keys(&reflector.snapshot()), expected);
     assert_eq!(reflector.get("/c/b").unwrap().value_text(), "9");
@@ -86,7 +84,7 @@ async fn it_reads_follows_and_starts_over_after_a_compaction() {
     let mut kvs: BTreeMap<Bytes, KeyValue> = first.iter().map(|kv| (kv.key.clone(), kv.clone())).collect();
     let mut reached = first.revision();
     while reached < Revision(95) {
-        match tokio::time::timeout(within, changes.next()).await.unwrap().unwrap().unwrap() {
+        match tokio::time::timeout(PATIENCE, changes.next()).await.unwrap().unwrap().unwrap() {
             Change::Events(events) => {
                 assert!(events.revision > reached);
                 reached = events.revision;
@@ -113,7 +111,7 @@ async fn waiting_for_a_revision_that_changes_nothing_asks_for_progress() {
         })
         .start();
     let reflector = fake.client().reflector("/c").await.unwrap();
-    tokio::time::timeout(Duration::from_secs(5), reflector.wait_until(Revision(20))).await.unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, reflector.wait_until(Revision(20))).await.unwrap().unwrap();
     assert_eq!(reflector.revision(), Revision(20));
 }
 
@@ -149,7 +147,7 @@ async fn one_that_cannot_go_on_says_so() {
         })
         .start();
     let reflector = fake.client().reflector("/c").await.unwrap();
-    let error = tokio::time::timeout(Duration::from_secs(5), reflector.wait_until(Revision(99))).await.unwrap();
+    let error = tokio::time::timeout(PATIENCE, reflector.wait_until(Revision(99))).await.unwrap();
     assert!(error.is_err());
     assert!(matches!(reflector.changes().next().await, Some(Err(_))));
     assert!(reflector.get("/c/a").is_some(), "what was known stays readable");

@@ -9,11 +9,11 @@ use futures::StreamExt as _;
 use parking_lot::Mutex;
 use quorate_proto::v1::watch_end::Reason as End;
 
-use crate::fake::Script;
+use crate::fake::{PATIENCE, Script};
 use crate::{Client, Error, ErrorKind, Revision, WatchEvents, WatchStream};
 
 async fn next(watch: &mut WatchStream) -> WatchEvents {
-    tokio::time::timeout(Duration::from_secs(5), watch.next()).await.unwrap().unwrap().unwrap()
+    tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap()
 }
 
 fn shape(changes: &WatchEvents) -> (i64, usize) {
@@ -176,7 +176,7 @@ async fn a_watch_that_cannot_be_served_gives_up_when_told_to() {
     let patience = Duration::from_millis(300);
     let mut watch = fake.client().watch("/a").give_up_after(patience).start().await.unwrap();
     drop(fake);
-    let ended = tokio::time::timeout(Duration::from_secs(5), watch.next()).await.unwrap();
+    let ended = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap();
     assert!(matches!(ended, Some(Err(Error::Unreachable { .. } | Error::Refused(_)))), "{ended:?}");
 }
 

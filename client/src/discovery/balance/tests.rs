@@ -14,7 +14,7 @@ use tower::Layer as _;
 use super::{BalancePolicy, BreakerState, ResilientLayer, ServiceChannel};
 use crate::Instance;
 use crate::discovery::fake::{Member, Registry, client};
-use crate::fake::{Fake, Reply, Script, until, usual};
+use crate::fake::{Fake, PATIENCE, Reply, Script, until, usual, with_growing_limit};
 
 /// Starts and registers an instance that answers by script.
 fn register(registry: &Registry, id: &str, zone: &str, script: Script) -> Fake {
@@ -259,7 +259,7 @@ async fn the_layer_fails_at_once_while_its_breaker_is_open_and_heals() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), healed).await.unwrap();
+    tokio::time::timeout(PATIENCE, healed).await.unwrap();
 }
 
 #[tokio::test]
@@ -335,15 +335,19 @@ async fn an_answer_that_is_no_grpc_counts_as_the_failure_that_its_status_says() 
 
 #[tokio::test]
 async fn a_first_call_waits_for_instances_no_longer_than_its_deadline() {
-    let registry = Registry::new();
-    let member = registry.member();
-    let client = client([&member]);
-    drop(member);
-    let lazy = client.service("orders").channel_lazy();
-    let mut request = tonic::Request::new(v1::GetRequest::default());
-    request.set_timeout(Duration::from_millis(100));
-    let began = std::time::Instant::now();
-    let error = KvClient::new(lazy).get(request).await.unwrap_err();
-    assert_eq!(error.code(), tonic::Code::DeadlineExceeded);
-    assert!(began.elapsed() < Duration::from_secs(3));
+    // All limits stay far below the client's own deadline of 5 s.
+    with_growing_limit(Duration::from_millis(50), async |limit| {
+        let registry = Registry::new();
+        let member = registry.member();
+        let client = client([&member]);
+        drop(member);
+        let lazy = client.service("orders").channel_lazy();
+        let mut request = tonic::Request::new(v1::GetRequest::default());
+        request.set_timeout(limit);
+        let began = std::time::Instant::now();
+        let error = KvClient::new(lazy).get(request).await.unwrap_err();
+        assert_eq!(error.code(), tonic::Code::DeadlineExceeded);
+        began.elapsed() < limit * 2
+    })
+    .await;
 }

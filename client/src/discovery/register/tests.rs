@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::discovery::fake::{Entry, Registry, client};
+use crate::fake::{PATIENCE, with_growing_limit};
 use crate::{Health, Instance, Reason, RegistrationState};
 
 fn instance() -> Instance {
@@ -45,7 +46,7 @@ async fn what_was_lost_is_registered_anew() {
     registry.remove("a");
     registry.until(|registry| registry.instance("a").is_some()).await;
     let mut status = registration.subscribe();
-    let renewed = tokio::time::timeout(Duration::from_secs(10), status.wait_for(|status| status.renewals == 1)).await;
+    let renewed = tokio::time::timeout(PATIENCE, status.wait_for(|status| status.renewals == 1)).await;
     assert_eq!(renewed.unwrap().unwrap().state, RegistrationState::Registered);
 }
 
@@ -108,8 +109,10 @@ async fn a_program_that_was_killed_and_started_again_waits_for_its_earlier_self(
     let member = registry.member();
     let client = client([&member]);
     registry.put(quorate_proto::v1::Instance { lease_id: 7, ..instance().wire() });
-    let taken = client.register(instance()).deadline(Duration::from_millis(300)).await.unwrap_err();
-    assert_eq!(taken.reason(), Some(Reason::InstanceExists));
+    with_growing_limit(Duration::from_millis(300), async |limit| {
+        client.register(instance()).deadline(limit).await.unwrap_err().reason() == Some(Reason::InstanceExists)
+    })
+    .await;
 
     let register = client.register(instance());
     let mut status = register.subscribe();
@@ -168,10 +171,10 @@ async fn a_member_that_falls_silent_is_left_and_the_loss_is_told() {
     let client = client([&member]);
     let registration = client.register(instance()).ttl(Duration::from_secs(1)).await.unwrap();
     registry.silence(true);
-    tokio::time::timeout(Duration::from_secs(20), registration.lost()).await.unwrap();
+    tokio::time::timeout(PATIENCE, registration.lost()).await.unwrap();
     assert_eq!(registration.status().state, RegistrationState::Lost);
     registry.silence(false);
     let mut status = registration.subscribe();
     let back = status.wait_for(|status| status.state == RegistrationState::Registered);
-    tokio::time::timeout(Duration::from_secs(20), back).await.unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, back).await.unwrap().unwrap();
 }

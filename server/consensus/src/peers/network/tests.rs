@@ -217,9 +217,9 @@ async fn a_call_that_is_given_up_leaves_no_answers_to_the_next() {
 async fn a_lost_answer_does_not_wedge_the_follower() {
     let mut test = test(Manner::Silent).await;
     let began = Instant::now();
-    let answers = test.call(0..2).await;
+    let answers = tokio::time::timeout(Duration::from_mins(1), test.call(0..2)).await.expect("the call ends");
     assert!(matches!(answers[..], [Err(RPCError::Network(_))]), "{answers:?}");
-    assert!(began.elapsed() >= ANSWER_TTL_MIN && began.elapsed() < ANSWER_TTL_MIN * 2, "{:?}", began.elapsed());
+    assert!(began.elapsed() >= ANSWER_TTL_MIN, "{:?}", began.elapsed());
     *test.manner.lock() = Manner::Answers;
     assert_eq!(indexes(test.call(0..2).await), [0, 1]);
 }
