@@ -90,6 +90,8 @@ pub struct Status {
     pub voters: u64,
     /// The new leaders that the member has seen in the last ten minutes.
     pub recent_leader_changes: u64,
+    /// The highest state version that the member's program knows. Older members report 0.
+    pub newest_state_version: u32,
 }
 
 /// The names of the settings whose values have changed; made by [`Client::reload`].
@@ -131,6 +133,7 @@ impl From<v1::StatusResponse> for Status {
             quota_bytes: Some(status.quota_bytes).filter(|bytes| *bytes != 0),
             voters: status.voters,
             recent_leader_changes: status.recent_leader_changes,
+            newest_state_version: status.newest_state_version,
         }
     }
 }

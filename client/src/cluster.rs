@@ -72,6 +72,18 @@ pub struct Members {
     pub leader: Option<MemberId>,
 }
 
+/// The result of [`Client::finish_upgrade`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Upgraded {
+    /// The state version before the call.
+    pub previous_state_version: u32,
+    /// The state version in force.
+    pub state_version: u32,
+    /// The members that prevent a higher state version, each with the reason. Empty if the upgrade is finished.
+    pub held_back_by: Vec<(Member, String)>,
+}
+
 impl Members {
     fn of(header: Option<v1::Header>, members: Vec<v1::Member>, leader_id: u64) -> Self {
         let members = members.into_iter().map(Into::into).collect();
@@ -162,5 +174,25 @@ impl Client {
         let request = v1::TransferLeaderRequest { to: to.into().map_or(0, MemberId::get) };
         let answer = self.run(request, patient()).await?;
         Ok(MemberId::new(answer.leader_id))
+    }
+
+    /// Raises the state version to the highest one that all members allow. Programs that do not know that version
+    /// cannot come back afterwards.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// for (member, reason) in client.finish_upgrade().await?.held_back_by {
+    ///     println!("{} {reason}", member.name);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn finish_upgrade(&self) -> Result<Upgraded> {
+        let answer = self.run(v1::FinishUpgradeRequest {}, patient()).await?;
+        let obstacles = answer.held_back_by.into_iter();
+        Ok(Upgraded {
+            previous_state_version: answer.previous_state_version,
+            state_version: answer.state_version,
+            held_back_by: obstacles.map(|by| (by.member.unwrap_or_default().into(), by.reason)).collect(),
+        })
     }
 }

@@ -98,7 +98,7 @@ pub use auth::{
 };
 pub use bytes::Bytes;
 pub use client::Client;
-pub use cluster::{Member, Members};
+pub use cluster::{Member, Members, Upgraded};
 pub use config::ClientBuilder;
 pub use discovery::{
     BalancePolicy, Balanced, BreakerState, ChannelSnapshot, CheckKind, Health, HealthCheck, Idempotent, Instance,

@@ -19,7 +19,7 @@ use quorate_base::config::Config;
 use quorate_base::tls::pem::Unusable;
 use quorate_consensus::apply::thread::state_entry;
 use quorate_consensus::archive::{self, ArchiveError};
-use quorate_consensus::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, entries, is_system_entry};
+use quorate_consensus::data_dir::{DataDir, DataDirError, FORMAT_FILE, Mark, VersionNote, entries, is_system_entry};
 use quorate_consensus::log::codec;
 use quorate_consensus::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
 use quorate_consensus::store::rocks::RocksStore;
@@ -247,7 +247,9 @@ fn begin_cluster(
     let rebased = rebase(store, &RebaseOptions { revision_step, now_ms, membership })?;
     store.flush(true)?;
     continue_log(log, &rebased)?;
-    let has_access_control = View::new(store.snapshot())?.auth().enabled;
+    let view = View::new(store.snapshot())?;
+    dir.note_version(&VersionNote::of(view.state_version()))?;
+    let has_access_control = view.auth().enabled;
     let Rebased { revision, leases, .. } = rebased;
     Ok(Restored { member, revision, leases, rewound: None, clock_behind_ms, has_access_control })
 }

@@ -35,7 +35,6 @@ use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
 use quorate_member::watch::Hub;
 use quorate_member::{Identity, MemberOwner, MemberParts, Port, Reloaded};
 use quorate_proto::{ClusterId, MemberId, Revision};
-use quorate_state::versions::STATE_VERSION;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -90,8 +89,7 @@ impl Server {
         let sasl_users = sasl_users(&config)?;
         let tasks = Tasks::default();
         let meters = Meters::open(&config, Arc::clone(&tasks.metrics))?;
-        check_new_member(&config)?;
-        let data_dir = Arc::new(DataDir::open(&config.data_dir, &config.name)?);
+        let data_dir = open_data_dir(&config)?;
         let ports = Ports::bind(&config, sasl_users)?;
         let peer_address = ports.peers.local_addr()?;
         tls.check_ports(ports.doors.clients.local_addr()?, peer_address);
@@ -115,6 +113,8 @@ impl Server {
             tasks.ended().await;
             return Ok(None);
         }
+        // The data of an older release has no note of its version.
+        check_version(&config, consensus.applied_now().state_version)?;
 
         let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: config.auto_compaction };
         jobs.start(&tasks, runtime.handle());
@@ -262,6 +262,13 @@ impl Reloadable {
     }
 }
 
+fn open_data_dir(config: &Config) -> Result<Arc<DataDir>, StartError> {
+    check_new_member(config)?;
+    let data_dir = DataDir::open(&config.data_dir, &config.name)?;
+    check_version(config, data_dir.state_version())?;
+    Ok(Arc::new(data_dir))
+}
+
 /// Refuses a new member that may not begin its cluster, or whose address the others could not use. Its data directory is
 /// not created yet.
 fn check_new_member(config: &Config) -> Result<(), StartError> {
@@ -273,6 +280,18 @@ fn check_new_member(config: &Config) -> Result<(), StartError> {
         Addresses::new(config, clients[0], peers[0]).check(config)?;
     }
     Ok(())
+}
+
+/// An operator who sets `state-version-max` too late must learn that there is no way back.
+fn check_version(config: &Config, in_force: u32) -> Result<(), StartError> {
+    let (max, data_dir) = (config.state_version_max, config.data_dir.display());
+    if in_force <= max {
+        return Ok(());
+    }
+    Err(StartError::Failed(format!(
+        "state-version-max is {max}, but {data_dir} has state version {in_force} already, which never falls; remove the \
+         setting, or restore a backup from before the upgrade"
+    )))
 }
 
 /// The ports of a member: bound, but not served yet.
@@ -335,7 +354,8 @@ fn assembly(
         caches: Caches::new(config.cache_bytes),
         disk_reserve_bytes: config.disk_reserve_bytes,
         snapshot_rules: SnapshotRules { every_bytes: config.snapshot_log_bytes, ..SnapshotRules::default() },
-        state_version_max: STATE_VERSION,
+        state_version_max: config.state_version_max,
+        state_version_unasked_max: config.state_version_unasked_max,
     })
 }
 

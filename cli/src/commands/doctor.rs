@@ -58,6 +58,10 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
     } else {
         findings.iter().try_for_each(|finding| output.line(&finding.to_string()))?;
     }
+    if !output.is_json() && !args.quiet {
+        // This is no finding, because an operator may try a release for weeks.
+        super::upgrade::reminder(&rows).inspect(|text| note(text));
+    }
     status::verdict(&rows)?;
     match findings.len() {
         0 => Ok(()),

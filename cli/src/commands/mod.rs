@@ -41,6 +41,7 @@ pub mod status;
 pub mod token;
 pub mod tree;
 pub mod txn;
+pub mod upgrade;
 pub mod user;
 pub mod wait;
 pub mod watch;
@@ -92,7 +93,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Stat(args) => request(global, output, async |client| tree::stat(args, client, output).await),
         Command::Cp(args) => request(global, output, async |client| tree::copy(args, client, output).await),
         Command::Mv(args) => request(global, output, async |client| tree::rename(args, client, output).await),
-        Command::Watch(args) if !args.command.is_empty() => run_watch_command(args, global, output),
+        Command::Watch(args) if args.has_command() => run_watch_command(args, global, output),
         Command::Watch(args) => request(global, output, async |client| watch::run(args, client, output).await),
         Command::Export(args) => export::run(args, global, output),
         Command::Edit(args) => edit::run(args, global, output),
@@ -106,6 +107,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Lease(verb) => request(global, output, async |client| lease::run(verb, client, output).await),
         Command::Service(verb) => request(global, output, async |client| service::run(verb, client, output).await),
         Command::Member(verb) => request(global, output, async |client| member::run(verb, client, output).await),
+        Command::Upgrade(verb) => request(global, output, async |client| upgrade::run(verb, client, output).await),
         Command::Snapshot(SnapshotCommand::Save(args)) => {
             request(global, output, async |client| snapshot::save(args, client, output).await)
         }

@@ -178,9 +178,19 @@ pub fn verify(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     let bytes: u64 = contents.files.iter().map(|(_, bytes)| bytes).sum();
     let cluster_id = contents.noted("cluster");
     let revision = contents.noted("revision").and_then(|revision| revision.parse::<i64>().ok());
+    let noted = quorate_consensus::data_dir::VersionNote::find(&contents.note);
+    let (origin, needs) = noted.as_ref().map_or((contents.note.clone(), String::new()), |noted| {
+        let needs = format!(", state version {} (release {} or later)", noted.version, noted.release);
+        (contents.note.replace(&format!(" {noted}"), ""), needs)
+    });
     output.either(
-        || format!("{name} is intact: {}, {}", contents.note, byte_count(bytes)),
-        || json!({"file": name.to_string(), "bytes": bytes, "cluster_id": cluster_id, "revision": revision}),
+        || format!("{name} is intact: {origin}, {}{needs}", byte_count(bytes)),
+        || {
+            json!({
+                "file": name.to_string(), "bytes": bytes, "cluster_id": cluster_id, "revision": revision,
+                "state_version": noted.as_ref().map(|noted| noted.version),
+            })
+        },
     )
 }
 

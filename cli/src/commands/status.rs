@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 
 use crate::connection::Connection;
 use crate::failure::Failure;
-use crate::output::{Output, byte_count};
+use crate::output::{Output, byte_count, note};
 
 pub const EXAMPLES: &str = "\
 Finds all members through --endpoints, and asks each of them. Needs no quorum. Exit code 5 if no member answers, or no \
@@ -46,6 +46,9 @@ pub async fn run(args: StatusArgs, connection: &Connection, output: Output) -> R
     join_all(rows.iter_mut().map(|row| row.ask_for_digest(&client))).await;
     let printed = if output.is_json() { print_json(&rows, output) } else { print_table(&rows, output) };
     printed?;
+    if !output.is_json() {
+        super::upgrade::reminder(&rows).inspect(|text| note(text));
+    }
     verdict(&rows)?;
     let labels: Vec<String> = rows.iter().map(Row::label).collect();
     let ids = rows.iter().zip(&labels).filter_map(|(row, name)| Some((name.as_str(), row.cluster_id()?)));
@@ -221,6 +224,7 @@ impl Row {
             "state_version": status.state_version, "keys": status.keys, "leases": status.leases,
             "watches": status.watches, "alarms": status.alarms, "learner": status.learner,
             "cluster_id": format!("{:016x}", status.header.cluster_id),
+            "newest_state_version": status.newest_state_version,
         })
     }
 }

@@ -148,6 +148,7 @@ calls! {
     cluster.member_promote, MemberPromoteRequest => MemberPromoteResponse, Once;
     cluster.member_remove, MemberRemoveRequest => MemberRemoveResponse, Once;
     cluster.transfer_leader, TransferLeaderRequest => TransferLeaderResponse, Once;
+    cluster.finish_upgrade, FinishUpgradeRequest => FinishUpgradeResponse, Same;
     lock.downgrade, DowngradeRequest => DowngradeResponse, Same;
     lock.list, ListLocksRequest => ListLocksResponse, Read;
     lock.describe, DescribeLockRequest => DescribeLockResponse, Read;

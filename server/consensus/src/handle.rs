@@ -153,6 +153,10 @@ impl Consensus {
             LeaderCall::ChangeMembers(change) => {
                 LeaderAnswer::MembersChanged(self.change_as_leader(change, deadline).await?)
             }
+            // Boxed, so that the future of each write stays small.
+            LeaderCall::RaiseStateVersion => {
+                LeaderAnswer::StateVersion(Box::pin(self.raise_as_leader(deadline)).await?)
+            }
         })
     }
 

@@ -4,6 +4,8 @@
 //! - A command is proposed and applied only if the version in force has all of its parts. So each member can read the
 //!   whole log.
 //! - A command raises the version in force, after all members have reported that they know it. It never falls.
+//! - Until a version is in force, a member writes nothing that the previous release cannot read: to its disk, into an
+//!   archive, or to another member. So an operator can go back to that release.
 //! - A new command, or a new field of one, does not compile until this file gives it a version.
 //!
 //! | version | adds |
@@ -21,6 +23,13 @@ use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
 /// The highest version that this program knows.
 pub const STATE_VERSION: u32 = 6;
+
+/// For each version, the first release that knows it.
+const RELEASES: [&str; STATE_VERSION as usize] = ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0"];
+
+/// By default, a running cluster rises to this version by itself, as it did in release 0.3.0. Higher ones wait for an
+/// operator.
+pub const UNASKED_MAX: u32 = 6;
 
 /// The version of a new store.
 pub const FIRST: u32 = 1;
@@ -42,6 +51,11 @@ pub const NODES: u32 = 5;
 
 /// The first version with the revisions of prefixes, the records of held keys, and named health checks.
 pub const HOLDS: u32 = 6;
+
+/// The first release that knows a version of this program.
+pub fn first_release(version: u32) -> &'static str {
+    RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
+}
 
 /// The lowest version that has all parts of a command.
 pub fn since(command: &Command) -> u32 {

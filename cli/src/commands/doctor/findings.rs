@@ -173,7 +173,7 @@ fn versions(answers: &[(&str, &Facts)]) -> Option<Finding> {
     let groups: Vec<String> =
         by_version.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
     let problem = format!("the members run different versions: {}", groups.join(", "));
-    let advice = "Finish the upgrade. New features wait until all members have it.";
+    let advice = "Restart the other members with the new program, and then run `quorate upgrade finish`. New features wait until then.";
     (groups.len() > 1).then_some(Finding { kind: "mixed_versions", member: None, problem, advice })
 }
 

@@ -81,7 +81,7 @@ type StatusResponse struct {
 	DiskFreeBytes uint64 `protobuf:"varint,12,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
 	// The version of the program.
 	Version string `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"`
-	// The state version of the cluster. It rises after all members were upgraded.
+	// The state version of the cluster. `Cluster.FinishUpgrade` raises it after all members were upgraded.
 	StateVersion uint32 `protobuf:"varint,14,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
 	Keys         uint64 `protobuf:"varint,15,opt,name=keys,proto3" json:"keys,omitempty"`
 	Leases       uint64 `protobuf:"varint,16,opt,name=leases,proto3" json:"leases,omitempty"`
@@ -107,9 +107,11 @@ type StatusResponse struct {
 	// Rises with additions that an older member would ignore without an error. 1: `fence`, `snapshot` and `cluster_id` of
 	// watches, `explicit_leave`, `adopt`, `lease_id` of Deregister, `ErrorDetail.action` and the metadata `quorate-idle-ms`.
 	// 2: `after` of List, and `after`, `limit` and `unhealthy_only` of Resolve.
-	ApiLevel      uint32 `protobuf:"varint,29,opt,name=api_level,json=apiLevel,proto3" json:"api_level,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ApiLevel uint32 `protobuf:"varint,29,opt,name=api_level,json=apiLevel,proto3" json:"api_level,omitempty"`
+	// The highest state version that the program knows. Older programs say 0.
+	NewestStateVersion uint32 `protobuf:"varint,30,opt,name=newest_state_version,json=newestStateVersion,proto3" json:"newest_state_version,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -327,6 +329,13 @@ func (x *StatusResponse) GetLastLogTerm() uint64 {
 func (x *StatusResponse) GetApiLevel() uint32 {
 	if x != nil {
 		return x.ApiLevel
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetNewestStateVersion() uint32 {
+	if x != nil {
+		return x.NewestStateVersion
 	}
 	return 0
 }
@@ -1094,7 +1103,7 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16quorate/v1/admin.proto\x12\n" +
 	"quorate.v1\x1a\x18quorate/v1/cluster.proto\x1a\x17quorate/v1/common.proto\"\x0f\n" +
-	"\rStatusRequest\"\x9b\a\n" +
+	"\rStatusRequest\"\xcd\a\n" +
 	"\x0eStatusResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12*\n" +
 	"\x06member\x18\x02 \x01(\v2\x12.quorate.v1.MemberR\x06member\x12\x1b\n" +
@@ -1125,7 +1134,8 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x06voters\x18\x1b \x01(\x04R\x06voters\x122\n" +
 	"\x15recent_leader_changes\x18\x1c \x01(\x04R\x13recentLeaderChanges\x12\"\n" +
 	"\rlast_log_term\x18\x18 \x01(\x04R\vlastLogTerm\x12\x1b\n" +
-	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\"\x11\n" +
+	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\x120\n" +
+	"\x14newest_state_version\x18\x1e \x01(\rR\x12newestStateVersion\"\x11\n" +
 	"\x0fOverviewRequest\"\xa7\x02\n" +
 	"\x10OverviewResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +

@@ -601,6 +601,165 @@ func (x *TransferLeaderResponse) GetLeaderId() uint64 {
 	return 0
 }
 
+type FinishUpgradeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishUpgradeRequest) Reset() {
+	*x = FinishUpgradeRequest{}
+	mi := &file_quorate_v1_cluster_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishUpgradeRequest) ProtoMessage() {}
+
+func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_cluster_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_cluster_proto_rawDescGZIP(), []int{11}
+}
+
+type FinishUpgradeResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The state version before this call, and after it.
+	PreviousStateVersion uint32 `protobuf:"varint,2,opt,name=previous_state_version,json=previousStateVersion,proto3" json:"previous_state_version,omitempty"`
+	StateVersion         uint32 `protobuf:"varint,3,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
+	// The members that prevent a higher state version. Empty if the upgrade is finished.
+	HeldBackBy    []*FinishUpgradeResponse_Obstacle `protobuf:"bytes,4,rep,name=held_back_by,json=heldBackBy,proto3" json:"held_back_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishUpgradeResponse) Reset() {
+	*x = FinishUpgradeResponse{}
+	mi := &file_quorate_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishUpgradeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishUpgradeResponse) ProtoMessage() {}
+
+func (x *FinishUpgradeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishUpgradeResponse.ProtoReflect.Descriptor instead.
+func (*FinishUpgradeResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FinishUpgradeResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *FinishUpgradeResponse) GetPreviousStateVersion() uint32 {
+	if x != nil {
+		return x.PreviousStateVersion
+	}
+	return 0
+}
+
+func (x *FinishUpgradeResponse) GetStateVersion() uint32 {
+	if x != nil {
+		return x.StateVersion
+	}
+	return 0
+}
+
+func (x *FinishUpgradeResponse) GetHeldBackBy() []*FinishUpgradeResponse_Obstacle {
+	if x != nil {
+		return x.HeldBackBy
+	}
+	return nil
+}
+
+type FinishUpgradeResponse_Obstacle struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Member *Member                `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
+	// What is wrong, and what to do.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishUpgradeResponse_Obstacle) Reset() {
+	*x = FinishUpgradeResponse_Obstacle{}
+	mi := &file_quorate_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishUpgradeResponse_Obstacle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishUpgradeResponse_Obstacle) ProtoMessage() {}
+
+func (x *FinishUpgradeResponse_Obstacle) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishUpgradeResponse_Obstacle.ProtoReflect.Descriptor instead.
+func (*FinishUpgradeResponse_Obstacle) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_cluster_proto_rawDescGZIP(), []int{12, 0}
+}
+
+func (x *FinishUpgradeResponse_Obstacle) GetMember() *Member {
+	if x != nil {
+		return x.Member
+	}
+	return nil
+}
+
+func (x *FinishUpgradeResponse_Obstacle) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 var File_quorate_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_cluster_proto_rawDesc = "" +
@@ -639,14 +798,25 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\x02to\x18\x01 \x01(\x06R\x02to\"a\n" +
 	"\x16TransferLeaderResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tleader_id\x18\x02 \x01(\x06R\bleaderId2\xa2\x03\n" +
+	"\tleader_id\x18\x02 \x01(\x06R\bleaderId\"\x16\n" +
+	"\x14FinishUpgradeRequest\"\xbc\x02\n" +
+	"\x15FinishUpgradeResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x124\n" +
+	"\x16previous_state_version\x18\x02 \x01(\rR\x14previousStateVersion\x12#\n" +
+	"\rstate_version\x18\x03 \x01(\rR\fstateVersion\x12L\n" +
+	"\fheld_back_by\x18\x04 \x03(\v2*.quorate.v1.FinishUpgradeResponse.ObstacleR\n" +
+	"heldBackBy\x1aN\n" +
+	"\bObstacle\x12*\n" +
+	"\x06member\x18\x01 \x01(\v2\x12.quorate.v1.MemberR\x06member\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason2\xf8\x03\n" +
 	"\aCluster\x12K\n" +
 	"\n" +
 	"MemberList\x12\x1d.quorate.v1.MemberListRequest\x1a\x1e.quorate.v1.MemberListResponse\x12H\n" +
 	"\tMemberAdd\x12\x1c.quorate.v1.MemberAddRequest\x1a\x1d.quorate.v1.MemberAddResponse\x12T\n" +
 	"\rMemberPromote\x12 .quorate.v1.MemberPromoteRequest\x1a!.quorate.v1.MemberPromoteResponse\x12Q\n" +
 	"\fMemberRemove\x12\x1f.quorate.v1.MemberRemoveRequest\x1a .quorate.v1.MemberRemoveResponse\x12W\n" +
-	"\x0eTransferLeader\x12!.quorate.v1.TransferLeaderRequest\x1a\".quorate.v1.TransferLeaderResponseB:\n" +
+	"\x0eTransferLeader\x12!.quorate.v1.TransferLeaderRequest\x1a\".quorate.v1.TransferLeaderResponse\x12T\n" +
+	"\rFinishUpgrade\x12 .quorate.v1.FinishUpgradeRequest\x1a!.quorate.v1.FinishUpgradeResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
 
@@ -662,49 +832,57 @@ func file_quorate_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_cluster_proto_rawDescData
 }
 
-var file_quorate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_quorate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_quorate_v1_cluster_proto_goTypes = []any{
-	(*Member)(nil),                 // 0: quorate.v1.Member
-	(*MemberListRequest)(nil),      // 1: quorate.v1.MemberListRequest
-	(*MemberListResponse)(nil),     // 2: quorate.v1.MemberListResponse
-	(*MemberAddRequest)(nil),       // 3: quorate.v1.MemberAddRequest
-	(*MemberAddResponse)(nil),      // 4: quorate.v1.MemberAddResponse
-	(*MemberPromoteRequest)(nil),   // 5: quorate.v1.MemberPromoteRequest
-	(*MemberPromoteResponse)(nil),  // 6: quorate.v1.MemberPromoteResponse
-	(*MemberRemoveRequest)(nil),    // 7: quorate.v1.MemberRemoveRequest
-	(*MemberRemoveResponse)(nil),   // 8: quorate.v1.MemberRemoveResponse
-	(*TransferLeaderRequest)(nil),  // 9: quorate.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil), // 10: quorate.v1.TransferLeaderResponse
-	(*ReadOptions)(nil),            // 11: quorate.v1.ReadOptions
-	(*Header)(nil),                 // 12: quorate.v1.Header
+	(*Member)(nil),                         // 0: quorate.v1.Member
+	(*MemberListRequest)(nil),              // 1: quorate.v1.MemberListRequest
+	(*MemberListResponse)(nil),             // 2: quorate.v1.MemberListResponse
+	(*MemberAddRequest)(nil),               // 3: quorate.v1.MemberAddRequest
+	(*MemberAddResponse)(nil),              // 4: quorate.v1.MemberAddResponse
+	(*MemberPromoteRequest)(nil),           // 5: quorate.v1.MemberPromoteRequest
+	(*MemberPromoteResponse)(nil),          // 6: quorate.v1.MemberPromoteResponse
+	(*MemberRemoveRequest)(nil),            // 7: quorate.v1.MemberRemoveRequest
+	(*MemberRemoveResponse)(nil),           // 8: quorate.v1.MemberRemoveResponse
+	(*TransferLeaderRequest)(nil),          // 9: quorate.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),         // 10: quorate.v1.TransferLeaderResponse
+	(*FinishUpgradeRequest)(nil),           // 11: quorate.v1.FinishUpgradeRequest
+	(*FinishUpgradeResponse)(nil),          // 12: quorate.v1.FinishUpgradeResponse
+	(*FinishUpgradeResponse_Obstacle)(nil), // 13: quorate.v1.FinishUpgradeResponse.Obstacle
+	(*ReadOptions)(nil),                    // 14: quorate.v1.ReadOptions
+	(*Header)(nil),                         // 15: quorate.v1.Header
 }
 var file_quorate_v1_cluster_proto_depIdxs = []int32{
-	11, // 0: quorate.v1.MemberListRequest.read:type_name -> quorate.v1.ReadOptions
-	12, // 1: quorate.v1.MemberListResponse.header:type_name -> quorate.v1.Header
+	14, // 0: quorate.v1.MemberListRequest.read:type_name -> quorate.v1.ReadOptions
+	15, // 1: quorate.v1.MemberListResponse.header:type_name -> quorate.v1.Header
 	0,  // 2: quorate.v1.MemberListResponse.members:type_name -> quorate.v1.Member
 	0,  // 3: quorate.v1.MemberAddRequest.member:type_name -> quorate.v1.Member
-	12, // 4: quorate.v1.MemberAddResponse.header:type_name -> quorate.v1.Header
+	15, // 4: quorate.v1.MemberAddResponse.header:type_name -> quorate.v1.Header
 	0,  // 5: quorate.v1.MemberAddResponse.members:type_name -> quorate.v1.Member
-	12, // 6: quorate.v1.MemberPromoteResponse.header:type_name -> quorate.v1.Header
+	15, // 6: quorate.v1.MemberPromoteResponse.header:type_name -> quorate.v1.Header
 	0,  // 7: quorate.v1.MemberPromoteResponse.members:type_name -> quorate.v1.Member
-	12, // 8: quorate.v1.MemberRemoveResponse.header:type_name -> quorate.v1.Header
+	15, // 8: quorate.v1.MemberRemoveResponse.header:type_name -> quorate.v1.Header
 	0,  // 9: quorate.v1.MemberRemoveResponse.members:type_name -> quorate.v1.Member
-	12, // 10: quorate.v1.TransferLeaderResponse.header:type_name -> quorate.v1.Header
-	1,  // 11: quorate.v1.Cluster.MemberList:input_type -> quorate.v1.MemberListRequest
-	3,  // 12: quorate.v1.Cluster.MemberAdd:input_type -> quorate.v1.MemberAddRequest
-	5,  // 13: quorate.v1.Cluster.MemberPromote:input_type -> quorate.v1.MemberPromoteRequest
-	7,  // 14: quorate.v1.Cluster.MemberRemove:input_type -> quorate.v1.MemberRemoveRequest
-	9,  // 15: quorate.v1.Cluster.TransferLeader:input_type -> quorate.v1.TransferLeaderRequest
-	2,  // 16: quorate.v1.Cluster.MemberList:output_type -> quorate.v1.MemberListResponse
-	4,  // 17: quorate.v1.Cluster.MemberAdd:output_type -> quorate.v1.MemberAddResponse
-	6,  // 18: quorate.v1.Cluster.MemberPromote:output_type -> quorate.v1.MemberPromoteResponse
-	8,  // 19: quorate.v1.Cluster.MemberRemove:output_type -> quorate.v1.MemberRemoveResponse
-	10, // 20: quorate.v1.Cluster.TransferLeader:output_type -> quorate.v1.TransferLeaderResponse
-	16, // [16:21] is the sub-list for method output_type
-	11, // [11:16] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	15, // 10: quorate.v1.TransferLeaderResponse.header:type_name -> quorate.v1.Header
+	15, // 11: quorate.v1.FinishUpgradeResponse.header:type_name -> quorate.v1.Header
+	13, // 12: quorate.v1.FinishUpgradeResponse.held_back_by:type_name -> quorate.v1.FinishUpgradeResponse.Obstacle
+	0,  // 13: quorate.v1.FinishUpgradeResponse.Obstacle.member:type_name -> quorate.v1.Member
+	1,  // 14: quorate.v1.Cluster.MemberList:input_type -> quorate.v1.MemberListRequest
+	3,  // 15: quorate.v1.Cluster.MemberAdd:input_type -> quorate.v1.MemberAddRequest
+	5,  // 16: quorate.v1.Cluster.MemberPromote:input_type -> quorate.v1.MemberPromoteRequest
+	7,  // 17: quorate.v1.Cluster.MemberRemove:input_type -> quorate.v1.MemberRemoveRequest
+	9,  // 18: quorate.v1.Cluster.TransferLeader:input_type -> quorate.v1.TransferLeaderRequest
+	11, // 19: quorate.v1.Cluster.FinishUpgrade:input_type -> quorate.v1.FinishUpgradeRequest
+	2,  // 20: quorate.v1.Cluster.MemberList:output_type -> quorate.v1.MemberListResponse
+	4,  // 21: quorate.v1.Cluster.MemberAdd:output_type -> quorate.v1.MemberAddResponse
+	6,  // 22: quorate.v1.Cluster.MemberPromote:output_type -> quorate.v1.MemberPromoteResponse
+	8,  // 23: quorate.v1.Cluster.MemberRemove:output_type -> quorate.v1.MemberRemoveResponse
+	10, // 24: quorate.v1.Cluster.TransferLeader:output_type -> quorate.v1.TransferLeaderResponse
+	12, // 25: quorate.v1.Cluster.FinishUpgrade:output_type -> quorate.v1.FinishUpgradeResponse
+	20, // [20:26] is the sub-list for method output_type
+	14, // [14:20] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_cluster_proto_init() }
@@ -719,7 +897,7 @@ func file_quorate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_cluster_proto_rawDesc), len(file_quorate_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

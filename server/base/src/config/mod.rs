@@ -59,6 +59,10 @@ pub struct Config {
     pub start: Start,
     /// Whether a member with an empty data directory may begin a new cluster: `cluster-state` is `new`.
     pub may_found: bool,
+    /// This member keeps its cluster at this state version or below.
+    pub state_version_max: u32,
+    /// Above this state version, a running cluster waits for `quorate upgrade finish`. It follows from `upgrade`.
+    pub state_version_unasked_max: u32,
     /// The intervals of heartbeats and elections.
     pub timing: Timing,
     /// Limits for the requests of clients.

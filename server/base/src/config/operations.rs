@@ -1,9 +1,10 @@
-//! The settings for the log, traces, backups and the JSON APIs.
+//! The settings for the log, traces, backups, upgrades and the JSON APIs.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use http::Uri;
+use quorate_state::versions::{FIRST, STATE_VERSION, UNASKED_MAX};
 
 use super::{ConfigError, Settings};
 
@@ -81,6 +82,24 @@ pub(super) fn backups(settings: &Settings) -> Result<Option<Backups>, ConfigErro
     let (interval, keep) = (Duration::from_secs(settings.number("backup-interval-s")?), settings.size("backup-keep")?);
     let dir = PathBuf::from(settings.text("backup-dir"));
     Ok((!dir.as_os_str().is_empty()).then_some(Backups { dir, interval, keep }))
+}
+
+pub(super) fn state_version_max(settings: &Settings) -> Result<u32, ConfigError> {
+    let text = settings.text("state-version-max");
+    let advice =
+        "write a state version, such as 3 for release 0.2.0; `quorate status --output json` shows the one in force";
+    let asked = if text.is_empty() { Some(STATE_VERSION) } else { text.parse().ok().filter(|asked| *asked >= FIRST) };
+    asked.map(|asked| asked.min(STATE_VERSION)).ok_or_else(|| settings.refuse("state-version-max", advice))
+}
+
+/// The highest state version to which a running cluster rises by itself.
+pub(super) fn upgrade(settings: &Settings) -> Result<u32, ConfigError> {
+    match settings.text("upgrade").to_ascii_lowercase().as_str() {
+        "" => Ok(UNASKED_MAX),
+        "manual" => Ok(FIRST),
+        "auto" => Ok(STATE_VERSION),
+        _ => Err(settings.refuse("upgrade", "write manual or auto")),
+    }
 }
 
 pub(super) fn http_access(settings: &Settings) -> HttpAccess {

@@ -34,6 +34,8 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
     Ok(Config {
         start: start(settings, &name)?,
         may_found: may_found(settings)?,
+        state_version_max: operations::state_version_max(settings)?,
+        state_version_unasked_max: operations::upgrade(settings)?,
         name,
         data_dir: data_dir(settings)?,
         listen: settings.address("listen")?,

@@ -106,6 +106,18 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "Client address of a member of the cluster to join. Read only while the data directory is empty.",
     ),
+    text(
+        "upgrade",
+        "MODE",
+        "",
+        "manual: a new state version waits for `quorate upgrade finish`, and the older release can come back until then; auto: it rises once all members know it. Without this setting, only versions up to 6 rise by themselves.",
+    ),
+    text(
+        "state-version-max",
+        "VERSION",
+        "",
+        "The state version stays at this one or below, even in a new cluster or at `quorate upgrade finish`; empty: no limit. Set it while members of an older release must be able to join.",
+    ),
     number(
         "heartbeat-ms",
         "MS",

@@ -43,8 +43,8 @@ pub enum ConsensusError {
     TooLarge { bytes: usize, bytes_max: usize },
     /// Not all members may know this command.
     #[error(
-        "the command needs state version {needed}, the cluster is at {in_force}: upgrade all members first, then it rises \
-         by itself (quorate status shows the members)"
+        "the command needs state version {needed}, the cluster is at {in_force}: upgrade all members first, then run \
+         `quorate upgrade finish`"
     )]
     StateVersion { needed: u32, in_force: u32 },
     /// A change of the membership was refused. The reason says what to do.

@@ -33,8 +33,12 @@ impl Consensus {
         store.checkpoint(&path)?;
         // The store may have changed since, so the revision comes from the checkpoint itself.
         let cache = rocksdb::Cache::new_lru_cache(CACHE_BYTES);
-        let revision = View::new(RocksStore::open_read_only(&path, &cache)?.snapshot())?.revision();
-        let note = archive::note(cluster_id, revision);
+        let (revision, state_version) = {
+            let checkpoint = RocksStore::open_read_only(&path, &cache)?;
+            let view = View::new(checkpoint.snapshot())?;
+            (view.revision(), view.state_version())
+        };
+        let note = archive::note(cluster_id, revision, state_version);
         Ok(Export { revision, packer: Packer::new(&path, &note)?, _checkpoint: directory })
     }
 }

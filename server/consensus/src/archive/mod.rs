@@ -2,10 +2,11 @@
 //! it.
 //!
 //! ```text
-//! header   "quorate archive\n"  version u8 = 1  length u32  note (text)  xxh3-64 of all before, u64
+//! header   "quorate archive\n"  version u8  length u32  note (text)  xxh3-64 of all before, u64
 //! file     01  length u16  name  length u64  content  xxh3-64 of the content, u64
 //! trailer  00  number of files u32  xxh3-64 of all before (of the whole stream), u64
 //! ```
+//! The version is 1, or 2 where releases that read no [`VersionNote`] must refuse the archive.
 //! Integers are big-endian. Nothing follows the trailer, except in a snapshot from etcd's API. etcdctl demands zeros up
 //! to a multiple of 512 bytes, and then the SHA-256 of all before.
 //!
@@ -26,10 +27,12 @@ use quorate_proto::Revision;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use crate::data_dir::{NeedsRelease, VersionNote};
 pub use store::{check_store, verify_with_store};
 
 const MAGIC: &[u8] = b"quorate archive\n";
-const VERSION: u8 = 1;
+const FIRST_VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const FILE: u8 = 1;
 const TRAILER: u8 = 0;
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -45,6 +48,8 @@ pub enum ArchiveError {
     /// Written by a newer program.
     #[error("the archive has version {found}, this program knows {VERSION}; use a newer program")]
     Newer { found: u8 },
+    #[error(transparent)]
+    NeedsRelease(#[from] NeedsRelease),
     #[error("the archive ends too early, in {in_what}; it was not saved completely: save it again")]
     Truncated { in_what: String },
     #[error("the archive is damaged: {what}; use another copy, or save it again")]
@@ -73,8 +78,8 @@ pub struct Contents {
 }
 
 /// The note of a member's archive.
-pub fn note(cluster_id: u64, revision: Revision) -> String {
-    format!("cluster {cluster_id:016x} revision {revision}")
+pub fn note(cluster_id: u64, revision: Revision, state_version: u32) -> String {
+    format!("cluster {cluster_id:016x} revision {revision} {}", VersionNote::of(state_version))
 }
 
 impl Contents {
@@ -88,11 +93,20 @@ fn noted<'n>(note: &'n str, name: &str) -> Option<&'n str> {
     note.split(' ').skip_while(|word| *word != name).nth(1)
 }
 
-/// The cluster id and the revision in the header of a member's archive. `None`: the header cannot be read.
-pub fn origin(input: impl Read) -> Option<(u64, Revision)> {
+/// What the header of a member's archive says.
+pub struct ArchiveOrigin {
+    pub cluster_id: u64,
+    pub revision: Revision,
+    /// `None` in archives of release 0.3.0 and earlier.
+    pub state_version: Option<u32>,
+}
+
+/// `None`: the header cannot be read.
+pub fn origin(input: impl Read) -> Option<ArchiveOrigin> {
     let note = Unpacker::new(input).header().ok()?;
     let cluster_id = u64::from_str_radix(noted(&note, "cluster")?, 16).ok()?;
-    Some((cluster_id, Revision(noted(&note, "revision")?.parse().ok()?)))
+    let revision = Revision(noted(&note, "revision")?.parse().ok()?);
+    Some(ArchiveOrigin { cluster_id, revision, state_version: VersionNote::find(&note).map(|note| note.version) })
 }
 
 /// Computes the bytes that follow an archive in a snapshot from etcd's API.
@@ -172,9 +186,13 @@ impl Packer {
             }
         }
         names.sort_unstable_by(|a, b| b.cmp(a));
-        let note = &note.as_bytes()[..note.len().min(NOTE_BYTES_MAX)];
         let mut header = MAGIC.to_vec();
-        header.push(VERSION);
+        header.push(if VersionNote::find(note).is_some_and(|note| note.needs_new_format()) {
+            VERSION
+        } else {
+            FIRST_VERSION
+        });
+        let note = &note.as_bytes()[..note.len().min(NOTE_BYTES_MAX)];
         header.extend_from_slice(&length_u32(note.len()));
         header.extend_from_slice(note);
         let check = xxh3_64(&header);
@@ -334,7 +352,7 @@ impl<R: Read> Unpacker<R> {
             Err(error) => return Err(io_error("the archive")(error)),
         }
         match self.array("the header")? {
-            [VERSION] => {}
+            [FIRST_VERSION..=VERSION] => {}
             [found] => return Err(ArchiveError::Newer { found }),
         }
         let length = u32::from_be_bytes(self.array("the header")?) as usize;
@@ -345,10 +363,11 @@ impl<R: Read> Unpacker<R> {
         self.exact(&mut note, "the header")?;
         let expected = self.whole.digest();
         let check = u64::from_be_bytes(self.array("the header")?);
-        String::from_utf8(note)
-            .ok()
-            .filter(|_| check == expected)
-            .ok_or_else(|| ArchiveError::Damaged { what: "the checksum of the header is wrong".to_owned() })
+        let note = String::from_utf8(note).ok().filter(|_| check == expected);
+        let note =
+            note.ok_or_else(|| ArchiveError::Damaged { what: "the checksum of the header is wrong".to_owned() })?;
+        VersionNote::find(&note).map(VersionNote::check).transpose()?;
+        Ok(note)
     }
 
     fn file(

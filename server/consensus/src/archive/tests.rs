@@ -71,8 +71,21 @@ fn a_name_cannot_leave_the_directory() {
 fn other_files_are_not_archives() {
     assert!(matches!(verify(&b"PK\x03\x04 something else entirely"[..]), Err(ArchiveError::NotAnArchive)));
     let mut newer = pack(tempfile::tempdir().unwrap().path(), "");
-    newer[MAGIC.len()] = 2;
-    assert!(matches!(verify(&newer[..]), Err(ArchiveError::Newer { found: 2 })));
+    newer[MAGIC.len()] = 3;
+    assert!(matches!(verify(&newer[..]), Err(ArchiveError::Newer { found: 3 })));
+}
+
+#[test]
+fn an_archive_of_a_newer_state_version_names_its_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let known = pack(dir.path(), &note(0xa, Revision(7), 6));
+    assert_eq!(verify(&known[..]).unwrap().note, "cluster 000000000000000a revision 7 state-version 6 release 0.3.0");
+    assert_eq!(known[MAGIC.len()], 1, "release 0.3.0 still reads it");
+
+    let newer = pack(dir.path(), "cluster 000000000000000a revision 7 state-version 99 release 9.1.0");
+    assert_eq!(newer[MAGIC.len()], 2, "release 0.3.0 asks for a newer program");
+    let error = verify(&newer[..]).unwrap_err().to_string();
+    assert!(error.starts_with("it has state version 99, which needs release 9.1.0 or later"), "{error}");
 }
 
 #[test]

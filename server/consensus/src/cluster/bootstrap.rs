@@ -160,7 +160,7 @@ impl Bootstrap {
         let channel = self.client_port(address)?;
         let Node { name, peer_address, client_address } = node;
         let member = v1::Member { id: self.local().id.get(), name, peer_address, client_address, learner: true };
-        let state_version_max = self.local().state_version_max;
+        let state_version_max = self.local().versions.max;
         let request = v1::MemberAddRequest { member: Some(member), state_version_max };
         Ok((ClusterClient::new(channel), request))
     }

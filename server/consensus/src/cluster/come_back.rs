@@ -101,7 +101,7 @@ impl Bootstrap {
     pub(super) async fn record(&self, own: Node) -> Result<(), ConsensusError> {
         let Node { name, peer_address, client_address } = own;
         let member = MemberRecord { id: self.local().id, name, peer_address, client_address, learner: false };
-        let state_version_max = self.local().state_version_max;
+        let state_version_max = self.local().versions.max;
         self.consensus.add_learner(member, state_version_max, Instant::now() + ATTEMPT).await.map(drop)
     }
 

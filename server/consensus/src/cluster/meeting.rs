@@ -206,7 +206,7 @@ impl Bootstrap {
             name,
             peer_address,
             client_address,
-            state_version_max: self.local().state_version_max,
+            state_version_max: self.local().versions.max,
             joins,
         };
         let cluster = ClusterId::new(answered(ATTEMPT, peer.claim(request)).await?.cluster_id);

@@ -265,7 +265,7 @@ impl Consensus {
         }
         Err(refused(format!(
             "the program of member {name:?} knows state version {} at most, the cluster is at {needed}; start it with a \
-             newer program, such as the other members run",
+             newer program, such as the other members run, and without state-version-max",
             known.max(1)
         )))
     }

@@ -8,6 +8,6 @@ pub mod disk_space;
 pub(crate) mod founding;
 pub mod meeting;
 pub(crate) mod membership;
-pub(crate) mod state_version;
+pub mod state_version;
 pub(crate) mod status;
 mod transfer;

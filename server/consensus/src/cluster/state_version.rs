@@ -1,26 +1,28 @@
 //! Raises the state version once all members know the next one. So a cluster can be upgraded member by member, and an
 //! older program never gets a command that it cannot read. `quorate_state::versions` lists what needs which version.
 //!
+//! A rise ends the way back to the older program. So it waits for [`Consensus::finish_upgrade`], unless the cluster is
+//! new, or all members allow the version unasked.
+//!
 //! Invariants:
 //! - The version rises only to what every member, voter or learner, has answered in the same round. A member that does
-//!   not answer delays the rise.
+//!   not answer prevents the rise.
 //! - No member is added between the questions and the end of the proposal, because both hold [`MembershipLock`].
 //!   Afterwards, new members must know the version.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_base::error::{ConsensusError, Happened};
-use quorate_proto::ClusterId;
 use quorate_state::command::{Command, Envelope, Principal};
-use quorate_state::versions::FIRST;
+use quorate_state::versions::{FIRST, STATE_VERSION};
 use tokio::time::Instant;
 
-use crate::cluster::membership::MembershipLock;
+use crate::cluster::membership::{MembershipLock, refused};
+use crate::errors::no_quorum;
 use crate::handle::Consensus;
-use crate::peers::links::Links;
+use crate::leader_call::{LeaderAnswer, LeaderCall, wrong_answer};
 use crate::{Leadership, MemberRecord};
 
 /// Pause between two rounds of questions, while the version can rise.
@@ -34,22 +36,87 @@ const PROPOSE_MAX: Duration = Duration::from_secs(10);
 /// rise.
 const AWAITED_MAX: Duration = Duration::from_mins(1);
 
-pub struct VersionRaise {
-    pub consensus: Consensus,
-    pub links: Arc<Links>,
+/// The state versions that one member allows.
+#[derive(Debug, Clone, Copy)]
+pub struct AllowedVersions {
+    pub max: u32,
+    /// Above this version, only an operator raises it.
+    pub unasked_max: u32,
 }
 
-impl VersionRaise {
-    /// Works until Raft has ended.
-    pub async fn run(self) -> Result<(), Infallible> {
-        let mut leadership = self.consensus.leadership();
+/// The result of [`Consensus::finish_upgrade`].
+#[derive(Debug)]
+pub struct Upgraded {
+    pub before: u32,
+    pub in_force: u32,
+    /// The members that prevent a higher version, each with the reason.
+    pub held_back_by: Vec<(MemberRecord, String)>,
+}
+
+impl AllowedVersions {
+    fn unasked(self, in_force: u32) -> u32 {
+        // Each release raises the first version by itself, so only a new cluster has it.
+        if in_force == FIRST { self.max } else { self.max.min(self.unasked_max) }
+    }
+}
+
+impl Consensus {
+    /// Raises the state version to the highest one that all members allow.
+    pub async fn finish_upgrade(&self, deadline: Instant) -> Result<Upgraded, ConsensusError> {
+        let before = self.applied_now().state_version;
+        // This member asks first, because a leader with an older program would not know the call.
+        let answers = self.ask_for_versions().await;
+        let allowed = || answers.iter().map(|(_, answer)| answer.as_ref().map_or(0, |allowed| allowed.max));
+        let mut in_force = before;
+        if allowed().min() > Some(before) {
+            in_force = match self.ask_leader(LeaderCall::RaiseStateVersion, deadline).await? {
+                LeaderAnswer::StateVersion(version) => version,
+                other => return Err(wrong_answer(&other)),
+            };
+            // The rise is committed, even if the deadline passes before this member has applied it.
+            let _ = self.wait_applied(deadline, "the new state version", |mark| mark.state_version >= in_force).await;
+        }
+        let newest = allowed().fold(STATE_VERSION, u32::max);
+        let obstacle = |(member, answer): (_, Result<AllowedVersions, String>)| match answer {
+            _ if in_force >= newest => None,
+            Ok(AllowedVersions { max, .. }) if max >= newest => None,
+            Ok(AllowedVersions { max, .. }) => Some((
+                member,
+                format!(
+                    "allows only state version {max}; restart it with the new program, and without state-version-max"
+                ),
+            )),
+            Err(why) => {
+                Some((member, format!("does not answer ({why}); start it, or remove it if it will not return")))
+            }
+        };
+        Ok(Upgraded { before, in_force, held_back_by: answers.into_iter().filter_map(obstacle).collect() })
+    }
+
+    /// The leader's part of [`Self::finish_upgrade`]. Gives the version in force.
+    pub(crate) async fn raise_as_leader(&self, deadline: Instant) -> Result<u32, ConsensusError> {
+        let Leadership::Leading { term } = *self.leadership().borrow() else {
+            return Err(no_quorum("this member does not lead"));
+        };
+        let raised = tokio::time::timeout_at(deadline, self.raise(term, |allowed| allowed.max)).await;
+        let late = ConsensusError::Deadline { waiting_for: "the state version to rise", happened: Happened::Unknown };
+        raised.unwrap_or(Err(late))
+    }
+
+    /// Raises the version as far as it may rise unasked. Works until Raft has ended.
+    pub(crate) async fn raise_unasked(self, own: AllowedVersions) -> Result<(), Infallible> {
+        let mut leadership = self.leadership();
         let began = Instant::now();
         loop {
             let now = *leadership.borrow_and_update();
+            let in_force = self.applied_now().state_version;
             match now {
-                Leadership::Leading { term } if self.consensus.applied_now().state_version < self.own_max() => {
-                    self.round(term, began).await;
+                Leadership::Leading { term } if in_force < own.unasked(in_force) => {
                     let is_new = began.elapsed() < AWAITED_MAX;
+                    let waits = is_new && self.status().members.iter().any(|member| member.client_address.is_empty());
+                    if !waits && let Err(error) = self.raise(term, |allowed| allowed.unasked(in_force)).await {
+                        tracing::debug!(%error, "the state version was not raised; it will be tried again");
+                    }
                     tokio::time::sleep(if is_new { PAUSE_AT_FIRST } else { PAUSE }).await;
                 }
                 _ => {
@@ -61,53 +128,40 @@ impl VersionRaise {
         }
     }
 
-    fn own_max(&self) -> u32 {
-        self.links.local.state_version_max
-    }
-
-    /// Asks all members, and raises the version to what all of them know.
-    async fn round(&self, term: u64, began: Instant) {
-        let lock = self.consensus.raft().extension::<MembershipLock>();
+    /// Asks all members, and raises the version to the lowest of their limits. Gives the version in force.
+    async fn raise(&self, term: u64, limit: impl Fn(AllowedVersions) -> u32) -> Result<u32, ConsensusError> {
+        let lock = self.raft().extension::<MembershipLock>();
         let mut proposed = lock.0.lock().await;
-        let mut members = self.consensus.status().members;
-        let all = members.len();
-        members.retain(|member| !member.client_address.is_empty());
-        if members.len() < all && began.elapsed() < AWAITED_MAX {
-            return;
+        let mut limits = Vec::new();
+        for (MemberRecord { name, .. }, answer) in self.ask_for_versions().await {
+            let silent =
+                |why| refused(format!("member {name} does not answer the leader ({why}); check its peer port"));
+            limits.push(limit(answer.map_err(silent)?));
         }
-        let known = join_all(members.iter().map(|member| self.ask(member))).await;
-        let Some(version) = known.into_iter().min().flatten() else { return };
-        let before = *proposed;
-        if version <= self.consensus.applied_now().state_version {
-            return;
-        }
+        let (in_force, before) = (self.applied_now().state_version, *proposed);
+        let Some(version) = limits.into_iter().min().filter(|version| *version > in_force) else { return Ok(in_force) };
         *proposed = version.max(before);
         let command = Command::SetStateVersion(version);
         let envelope = Envelope { request: None, principal: Principal::Cluster, command };
-        match self.consensus.submit_in_term(term, envelope, Instant::now() + PROPOSE_MAX).await {
-            Ok(_) => tracing::info!(version, "the state version was raised: all members know it"),
-            Err(error) => {
-                if error.happened() == Happened::No {
-                    *proposed = before;
-                }
-                tracing::info!(version, %error, "the state version was not raised; it will be tried again");
-            }
+        let done = self.submit_in_term(term, envelope, Instant::now() + PROPOSE_MAX).await;
+        if done.as_ref().is_err_and(|error| error.happened() == Happened::No) {
+            *proposed = before;
         }
+        done?;
+        tracing::info!(version, "the state version was raised: all members know it");
+        Ok(version)
     }
 
-    /// The highest version that a member knows. `None` without an answer.
-    async fn ask(&self, member: &MemberRecord) -> Option<u32> {
-        if member.id == self.consensus.id() {
-            return Some(self.own_max());
-        }
-        let answer = self.links.hello(&member.peer_address).await.ok()?;
-        let cluster = self.links.local.cluster().map(ClusterId::get);
-        let is_it = answer.member_id == member.id.get() && Some(answer.cluster_id) == cluster;
-        is_it.then_some(answer.state_version_max.max(1))
+    /// Asks each member that has ever started.
+    async fn ask_for_versions(&self) -> Vec<(MemberRecord, Result<AllowedVersions, String>)> {
+        let started = self.status().members.into_iter().filter(|member| !member.client_address.is_empty());
+        join_all(started.map(async |member| {
+            let answer = self.parts.peers.allowed_versions(member.id, &member.peer_address).await;
+            (member, answer)
+        }))
+        .await
     }
-}
 
-impl Consensus {
     /// Refuses a command if its state version does not come into force soon. An older leader could not read the command,
     /// nor say so.
     pub(crate) async fn check_state_version(&self, needed: u32, deadline: Instant) -> Result<(), ConsensusError> {

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use quorate_base::runtime::chance;
 
-use super::{DIRECTORIES, DataDir, DataDirError, FORMAT_FILE, IDENTITY, io_error, replace};
+use super::{DIRECTORIES, DataDir, DataDirError, FORMAT_FILE, IDENTITY, io_error, replace, version_note};
 use crate::store::state_dir::{remove_if_exists, sync_parent};
 
 /// The subdirectory into which the parts move. It gets a name of its own when it has all of them.
@@ -64,7 +64,7 @@ pub(super) fn finish_setting_aside(path: &Path) -> Result<(), DataDirError> {
     if !aside.exists() {
         return Ok(());
     }
-    for part in [IDENTITY, Mark::Restored.file()].into_iter().chain(DIRECTORIES) {
+    for part in [IDENTITY, version_note::FILE, Mark::Restored.file()].into_iter().chain(DIRECTORIES) {
         if path.join(part).exists() {
             fs::rename(path.join(part), aside.join(part)).map_err(io_error(&aside))?;
         }

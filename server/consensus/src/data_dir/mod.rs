@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! FORMAT      version of this layout
+//! state-version  the state version, and the first release that knows it
 //! identity    member id, cluster id, name
 //! session-key signs the sessions of users; if it is deleted, a new one is made at the next start
 //! founding    this member's answers to members that want to form a cluster; removed after the first start
@@ -23,6 +24,7 @@
 //! - No message advises deleting a directory, because a member cannot know that it is not the last copy.
 
 mod marks;
+mod version_note;
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -36,9 +38,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::store::state_dir::{REJOIN_ADVICE, create_dir_durably, read_if_exists, remove_if_exists, write_atomically};
 pub use marks::Mark;
+pub use version_note::{NeedsRelease, VersionNote};
 
-/// The version of the layout that this program writes.
-pub const FORMAT: u32 = 1;
+/// The highest version of the layout that this program knows. `version_note.rs` says when a directory gets it.
+pub const FORMAT: u32 = 2;
+const FIRST_FORMAT: u32 = 1;
 
 const LOCK: &str = "LOCK";
 pub const FORMAT_FILE: &str = "FORMAT";
@@ -66,6 +70,7 @@ pub struct StoredIdentity {
 pub struct DataDir {
     path: PathBuf,
     identity: Mutex<StoredIdentity>,
+    state_version: Mutex<u32>,
     /// The kernel releases the lock when the file is closed, also when the process is killed.
     _lock: File,
 }
@@ -90,6 +95,8 @@ pub enum DataDirError {
     /// Written by a newer program.
     #[error("{} has format {found}, this program knows {FORMAT}; start it with a newer program", path.display())]
     Newer { path: PathBuf, found: u32 },
+    #[error("{}: {needs}", path.display())]
+    NeedsRelease { path: PathBuf, needs: NeedsRelease },
     /// A file is missing or has wrong content.
     #[error("{}: {what}; {REJOIN_ADVICE}", path.display())]
     Damaged { path: PathBuf, what: String },
@@ -144,8 +151,11 @@ impl DataDir {
         create_dir_durably(path).map_err(io_error(path))?;
         refuse_foreign(path)?;
         let lock = take_lock(path)?;
+        // This comes first, because its refusal names the release.
+        version_note::read(path)?;
         check_format(path)?;
         marks::finish_setting_aside(path)?;
+        let state_version = Mutex::new(version_note::read(path)?);
         let identity = match read_identity(path)? {
             Some(identity) => identity,
             None => mint(path, name)?,
@@ -162,7 +172,7 @@ impl DataDir {
             return Err(DataDirError::Removed { path: path.to_owned(), id: identity.member });
         }
         check_parts(path, &identity)?;
-        Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), _lock: lock })
+        Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), state_version, _lock: lock })
     }
 
     /// Whether the member in this directory has ever belonged to a cluster. A damaged directory counts as one that has.
@@ -317,13 +327,17 @@ fn take_lock(path: &Path) -> Result<File, DataDirError> {
 fn check_format(path: &Path) -> Result<(), DataDirError> {
     let file = path.join(FORMAT_FILE);
     let Some(bytes) = read_if_exists(&file).map_err(io_error(&file))? else {
-        return replace(path, FORMAT_FILE, format!("{FORMAT_LINE}{FORMAT}\n").as_bytes());
+        return write_format(path, FIRST_FORMAT);
     };
     let found = std::str::from_utf8(&bytes)
         .ok()
         .and_then(|text| text.strip_prefix(FORMAT_LINE)?.strip_suffix('\n')?.parse::<u32>().ok())
         .ok_or_else(|| damaged(file, "it does not say which format the directory has"))?;
     if found > FORMAT { Err(DataDirError::Newer { path: path.to_owned(), found }) } else { Ok(()) }
+}
+
+fn write_format(path: &Path, format: u32) -> Result<(), DataDirError> {
+    replace(path, FORMAT_FILE, format!("{FORMAT_LINE}{format}\n").as_bytes())
 }
 
 /// Sets up an empty directory. The subdirectories are created before the identity. If they are missing later, the

@@ -145,11 +145,59 @@ fn entries_that_the_system_leaves_do_not_count() {
 }
 
 #[test]
+fn the_note_of_the_state_version_names_the_release_to_an_older_program() {
+    let (dir, _) = used();
+    let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    let open = DataDir::open(dir.path(), "a").unwrap();
+    for version in [6, 3] {
+        open.note_version(&VersionNote::of(version)).unwrap();
+    }
+    assert_eq!(read("state-version"), with_check("state-version 6 release 0.3.0\n".to_owned()), "it never falls");
+    assert_eq!(read("FORMAT"), "quorate data directory, format 1\n", "release 0.3.0 still opens it");
+    drop(open);
+
+    let open = DataDir::open(dir.path(), "a").unwrap();
+    assert_eq!(open.state_version(), 6);
+    open.note_version(&VersionNote { version: 99, release: "9.1.0".to_owned() }).unwrap();
+    assert_eq!(read("FORMAT"), "quorate data directory, format 2\n", "release 0.3.0 asks for a newer program");
+    drop(open);
+    let error = refused(dir.path(), "a");
+    assert!(error.contains("it has state version 99, which needs release 9.1.0 or later"), "{error}");
+}
+
+#[test]
+fn a_rise_is_noted_before_the_log_has_it() {
+    use quorate_state::codec::{encode_batch, encode_envelope};
+    use quorate_state::command::{Command, Envelope, Principal};
+
+    use crate::log::disk::{LogDisk as _, LogOp, RocksLogDisk};
+    use crate::types::{EncodedBatch, Entry, EntryPayload, log_id};
+
+    let (dir, _) = used();
+    let open = std::sync::Arc::new(DataDir::open(dir.path(), "a").unwrap());
+    let log = RocksLogDisk::of_member(open.clone()).unwrap();
+    let append = |index, command| {
+        let envelope = encode_envelope(&Envelope { request: None, principal: Principal::Cluster, command });
+        let batch = encode_batch(1, &[envelope]);
+        let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(EncodedBatch(batch)) };
+        log.write(&[LogOp::Append { index, entry: crate::log::codec::encode_entry(&entry) }], true)
+    };
+    append(0, Command::Scrub).unwrap();
+    assert_eq!(open.state_version(), 1);
+    append(1, Command::SetStateVersion(3)).unwrap();
+    assert_eq!(version_note::read(dir.path()).unwrap(), 3);
+
+    std::fs::create_dir(dir.path().join("state-version.new")).unwrap();
+    append(2, Command::SetStateVersion(4)).unwrap_err();
+    assert_eq!(log.load().unwrap().last, Some(log_id(1, 1)), "without its note, the rise is not in the log");
+}
+
+#[test]
 fn a_newer_format_is_refused() {
     let (dir, _) = used();
-    std::fs::write(dir.path().join("FORMAT"), "quorate data directory, format 2\n").unwrap();
+    std::fs::write(dir.path().join("FORMAT"), "quorate data directory, format 3\n").unwrap();
     let error = refused(dir.path(), "a");
-    assert!(error.contains("format 2, this program knows 1; start it with a newer program"), "{error}");
+    assert!(error.contains("format 3, this program knows 2; start it with a newer program"), "{error}");
 }
 
 #[test]

@@ -34,6 +34,7 @@ pub fn encode_call(call: &LeaderCall) -> Request {
         }
         LeaderCall::TimeToLive(lease) => Request::TimeToLive(peer::TimeToLive { lease_id: lease.get() }),
         LeaderCall::ChangeMembers(change) => Request::Membership(change.clone()),
+        LeaderCall::RaiseStateVersion => Request::RaiseStateVersion(peer::RaiseStateVersion {}),
     }
 }
 
@@ -50,6 +51,7 @@ pub fn decode_call(request: Option<Request>) -> Result<LeaderCall, ConsensusErro
         Some(Request::KeepAlive(asked)) => LeaderCall::KeepAlive(lease(asked.lease_id)?),
         Some(Request::TimeToLive(asked)) => LeaderCall::TimeToLive(lease(asked.lease_id)?),
         Some(Request::Membership(change)) if is_known(&change) => LeaderCall::ChangeMembers(change),
+        Some(Request::RaiseStateVersion(_)) => LeaderCall::RaiseStateVersion,
         Some(Request::Membership(_) | Request::FreeBytes(_)) | None => return Err(unknown()),
     })
 }
@@ -76,6 +78,7 @@ pub fn encode_answer(tag: u64, answer: Result<LeaderAnswer, ConsensusError>) -> 
             Response::TimeToLive(TimeToLiveDone { granted_ms, remaining_ms })
         }
         Ok(LeaderAnswer::MembersChanged(index)) => Response::MembershipDone(index),
+        Ok(LeaderAnswer::StateVersion(version)) => Response::StateVersion(version),
         Err(error) => Response::Failure(encode_failure(&error)),
     };
     ForwardResponse { tag, response: Some(response) }
@@ -99,6 +102,7 @@ pub fn decode_answer(response: ForwardResponse) -> Result<LeaderAnswer, Consensu
         Some(Response::NeedsRights(_)) => LeaderAnswer::NeedsRights,
         Some(Response::TimeToLive(done)) => LeaderAnswer::TimeToLive(done.granted_ms, done.remaining_ms),
         Some(Response::MembershipDone(index)) => LeaderAnswer::MembersChanged(index),
+        Some(Response::StateVersion(version)) => LeaderAnswer::StateVersion(version),
         Some(Response::Failure(failure)) => return Err(decode_failure(failure)),
         None => return Err(unreadable("it is of an unknown kind")),
     })

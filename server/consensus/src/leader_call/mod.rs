@@ -16,6 +16,7 @@ use quorate_proto::peer::membership_change::Kind as ChangeKind;
 use quorate_proto::{LeaseId, MemberId};
 use tokio::time::Instant;
 
+use crate::cluster::state_version::AllowedVersions;
 use crate::errors::unconfirmed;
 use crate::{Committed, CommittedRun};
 pub use command::EncodedCommand;
@@ -34,6 +35,8 @@ pub enum LeaderCall {
     TimeToLive(LeaseId),
     /// Changes the members or the leader. The message has a known kind, and an id unless it is a transfer.
     ChangeMembers(MembershipChange),
+    /// Raises the state version to the highest one that all members allow.
+    RaiseStateVersion,
 }
 
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub enum LeaderAnswer {
     TimeToLive(u64, u64),
     /// Index of the log entry with the new membership. For a transfer, the id of the new leader.
     MembersChanged(u64),
+    /// The state version in force.
+    StateVersion(u32),
 }
 
 /// The connection to other members for everything except openraft's own messages. The simulation has its own.
@@ -70,6 +75,15 @@ pub trait Peers: Send + Sync + 'static {
     fn report<'a>(&'a self, _member: MemberId, _address: &'a str) -> BoxFuture<'a, Result<Bytes, String>> {
         Box::pin(async { Err("the member has no peer port".to_owned()) })
     }
+
+    /// Asks a member, which may be this one, for the state versions that it allows.
+    fn allowed_versions<'a>(
+        &'a self,
+        _: MemberId,
+        _address: &'a str,
+    ) -> BoxFuture<'a, Result<AllowedVersions, String>> {
+        Box::pin(async { Err("the member has no peer port".to_owned()) })
+    }
 }
 
 impl LeaderCall {
@@ -78,7 +92,11 @@ impl LeaderCall {
         match self {
             Self::Write(command) => command.has_request_id,
             Self::WriteAll(commands) => commands.iter().all(|command| command.has_request_id),
-            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => true,
+            Self::ReadBarrier
+            | Self::KeepAlive(_)
+            | Self::UncheckedKeepAlive(_)
+            | Self::TimeToLive(_)
+            | Self::RaiseStateVersion => true,
             // A second removal would be refused as unknown, a second transfer would move leadership on.
             Self::ChangeMembers(change) => {
                 matches!(change.kind(), ChangeKind::AddLearner | ChangeKind::Promote)
@@ -89,7 +107,7 @@ impl LeaderCall {
     /// Whether the call may have taken effect when it was sent but not answered.
     pub fn happened_if_unanswered(&self) -> Happened {
         match self {
-            Self::Write(_) | Self::WriteAll(_) | Self::ChangeMembers(_) => Happened::Unknown,
+            Self::Write(_) | Self::WriteAll(_) | Self::ChangeMembers(_) | Self::RaiseStateVersion => Happened::Unknown,
             Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => Happened::No,
         }
     }
@@ -102,6 +120,7 @@ impl LeaderCall {
             Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) => "the leader to renew the lease",
             Self::TimeToLive(_) => "the leader's clock of the lease",
             Self::ChangeMembers(_) => "the membership to change",
+            Self::RaiseStateVersion => "the state version to rise",
         }
     }
 }

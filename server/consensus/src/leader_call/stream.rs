@@ -33,6 +33,7 @@ use super::{LeaderAnswer, LeaderCall, Peers};
 use crate::apply::applier::Raft;
 use crate::bounded_queue::{QueueSender, bounded_queue};
 use crate::cluster::disk_space::{DiskReports, DiskSpace};
+use crate::cluster::state_version::AllowedVersions;
 use crate::errors::no_quorum;
 use crate::peers::leader_end::StreamEnd;
 use crate::peers::links::{Links, Purpose};
@@ -116,6 +117,14 @@ impl Peers for LeaderStream {
         Box::pin(async move {
             Ok(self.links.call(target, Purpose::Report, empty, async |mut peer, it| peer.report(it).await).await?.body)
         })
+    }
+
+    fn allowed_versions<'a>(
+        &'a self,
+        id: MemberId,
+        address: &'a str,
+    ) -> BoxFuture<'a, Result<AllowedVersions, String>> {
+        Box::pin(self.links.allowed_versions(id, address))
     }
 }
 

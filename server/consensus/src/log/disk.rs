@@ -17,19 +17,22 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate_base::net::open_files;
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
-    Options, ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME,
+    ErrorKind, FlushOptions, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 use rustix::fs::{Mode, OFlags};
 
+use crate::data_dir::DataDir;
 use crate::log::codec;
 use crate::log::synced::SyncedNote;
 use crate::store::merges::MergeControl;
+use crate::store::rocks::TABLE_FORMAT;
 use crate::store::state_dir::REJOIN_ADVICE;
 use crate::types::{Entry, LogId, Vote};
 
@@ -109,9 +112,16 @@ pub struct RocksLogDisk {
     merges: MergeControl,
     failed: AtomicBool,
     synced: SyncedNote,
+    data_dir: Option<Arc<DataDir>>,
 }
 
 impl RocksLogDisk {
+    /// Opens the log of a running member. Its directory notes each new state version before the log has it.
+    pub fn of_member(data_dir: Arc<DataDir>) -> io::Result<Self> {
+        let log = Self::open(&data_dir.log())?;
+        Ok(Self { data_dir: Some(data_dir), ..log })
+    }
+
     /// Opens or creates the log in `path`.
     pub fn open(path: &Path) -> io::Result<Self> {
         let noted = SyncedNote::read(path).map_err(|error| match error.kind() {
@@ -120,6 +130,9 @@ impl RocksLogDisk {
         })?;
         let mut options = Options::default();
         options.create_if_missing(true);
+        let mut table = BlockBasedOptions::default();
+        table.set_format_version(TABLE_FORMAT);
+        options.set_block_based_table_factory(&table);
         // Entries are written once, read from the tail in memory, and purged in order. So the database gets little
         // memory, no compression and few files. A restart reads the write buffers again from the write-ahead files.
         options.set_write_buffer_size(TABLE_BYTES);
@@ -148,7 +161,7 @@ impl RocksLogDisk {
         ];
         let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| open_error(path, &error))?;
         Self::check_synced(&db, noted)?;
-        let disk = Self { db, merges, failed: AtomicBool::new(false), synced: SyncedNote::open(path)? };
+        let disk = Self { db, merges, failed: AtomicBool::new(false), synced: SyncedNote::open(path)?, data_dir: None };
         disk.check_layout()?;
         Ok(disk)
     }
@@ -270,6 +283,7 @@ impl LogDisk for RocksLogDisk {
         let sync = sync || ops.iter().any(|op| matches!(op, LogOp::PurgeThrough(_)));
         let batch = self.batch(ops)?;
         self.unless_failed(|| {
+            self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.note_rise_in(ops))?;
             self.commit(batch, sync)?;
             if sync { self.synced.set(self.db.latest_sequence_number()) } else { Ok(()) }
         })?;

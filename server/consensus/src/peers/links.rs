@@ -22,12 +22,13 @@ use quorate_base::tls::{MemberTls, NEEDS_TLS};
 use quorate_proto::peer::peer_client::PeerClient;
 use quorate_proto::peer::{HelloRequest, HelloResponse};
 use quorate_proto::{ClusterId, MemberId};
-use quorate_state::versions::STATE_VERSION;
+use quorate_state::versions::{STATE_VERSION, UNASKED_MAX};
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use crate::apply::applier::Raft;
+use crate::cluster::state_version::AllowedVersions;
 use crate::types::{Node, RaftMetrics, StoredMembership};
 
 const CLUSTER: &str = "quorate-cluster-id";
@@ -54,7 +55,7 @@ pub struct LocalMember {
     pub id: MemberId,
     pub name: String,
     pub client_address: String,
-    pub state_version_max: u32,
+    pub versions: AllowedVersions,
     cluster: latest::Sender<Option<ClusterId>>,
     raft: OnceLock<Raft>,
     removed: latest::Sender<bool>,
@@ -91,7 +92,7 @@ impl LocalMember {
             id,
             name,
             client_address,
-            state_version_max: STATE_VERSION,
+            versions: AllowedVersions { max: STATE_VERSION, unasked_max: UNASKED_MAX },
             cluster: latest::Sender::new(cluster),
             raft: OnceLock::new(),
             removed: latest::Sender::new(false),
@@ -284,6 +285,18 @@ impl Links {
     pub async fn hello(&self, address: &str) -> Result<HelloResponse, Status> {
         let mut peer = self.connect(address)?;
         answered(answer_max(address), peer.hello(self.local.hello())).await
+    }
+
+    pub(crate) async fn allowed_versions(&self, id: MemberId, address: &str) -> Result<AllowedVersions, String> {
+        if id == self.local.id {
+            return Ok(self.local.versions);
+        }
+        let answer = self.hello(address).await.map_err(|status| reason(&status))?;
+        if answer.member_id != id.get() || ClusterId::new(answer.cluster_id) != self.local.cluster() {
+            return Err(format!("another member is at {address}"));
+        }
+        let max = answer.state_version_max.max(1);
+        Ok(AllowedVersions { max, unasked_max: answer.state_version_unasked_max.unwrap_or(max) })
     }
 
     /// A client on a connection of its own, which is not kept. For a member whose id is unknown, and for calls on

@@ -174,7 +174,8 @@ impl Peer for PeerService {
                 .find(|(id, _)| **id == asker.member_id)
                 .map(|(_, node)| node.peer_address.clone())
                 .unwrap_or_default(),
-            state_version_max: local.state_version_max,
+            state_version_max: local.versions.max,
+            state_version_unasked_max: Some(local.versions.unasked_max),
             founds_by_majority: is_open || cluster == 0,
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
         }))

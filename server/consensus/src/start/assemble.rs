@@ -6,7 +6,6 @@
 //! - The databases are opened before the cluster id is set. So a member of a cluster always has a log.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_base::config::{Start, Timing};
@@ -20,7 +19,7 @@ use crate::apply::digests::Comparison;
 use crate::cluster::bootstrap::{Bootstrap, stop_when_removed};
 use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::founding::Acceptor;
-use crate::cluster::state_version::VersionRaise;
+use crate::cluster::state_version::AllowedVersions;
 use crate::data_dir::DataDir;
 use crate::leader_call::stream::LeaderStream;
 use crate::log::disk::{LogDisk, RocksLogDisk};
@@ -59,6 +58,8 @@ pub struct Assembly {
     pub snapshot_rules: SnapshotRules,
     /// The highest state version that this member claims to know.
     pub state_version_max: u32,
+    /// Above this state version, only an operator raises it.
+    pub state_version_unasked_max: u32,
 }
 
 /// A running consensus. The member belongs to a cluster once `bootstrap` has run.
@@ -77,7 +78,7 @@ impl Assembly {
         let (tasks, runtime) = (self.tasks.clone(), self.runtime.clone());
         let identity = self.data_dir.identity();
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
-        local.state_version_max = self.state_version_max;
+        local.versions = AllowedVersions { max: self.state_version_max, unasked_max: self.state_version_unasked_max };
         let local = Arc::new(local);
         let links = Arc::new(Links::new(local.clone(), self.timing, self.tls));
         let disk = Arc::new(DiskSpace::new(self.data_dir.path().to_owned(), self.disk_reserve_bytes));
@@ -96,7 +97,7 @@ impl Assembly {
             id: identity.member,
             state: self.data_dir.state(),
             snapshots: self.data_dir.snapshots(),
-            log: open_log(self.data_dir.log()).await?,
+            log: open_log(self.data_dir.clone()).await?,
             caches: self.caches,
             tasks: tasks.clone(),
             runtime: runtime.clone(),
@@ -118,8 +119,8 @@ impl Assembly {
         tasks.spawn(Task::Removal, &runtime, removal);
         let comparison = Comparison { consensus: consensus.clone(), links: links.clone(), tasks: tasks.clone() };
         tasks.spawn_until_stopped(Task::DigestCompare, &runtime, comparison.clone().run());
-        let raise = VersionRaise { consensus: consensus.clone(), links: links.clone() };
-        tasks.spawn_until_stopped(Task::StateVersion, &runtime, raise.run());
+        tasks.spawn_until_stopped(Task::StateVersion, &runtime, consensus.clone().raise_unasked(local.versions));
+        tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
         tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), links.clone()));
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();
@@ -135,7 +136,8 @@ impl Assembly {
     }
 }
 
-async fn open_log(path: PathBuf) -> io::Result<Arc<dyn LogDisk>> {
-    let log = tokio::task::spawn_blocking(move || RocksLogDisk::open(&path)).await.map_err(io::Error::other)??;
+async fn open_log(data_dir: Arc<DataDir>) -> io::Result<Arc<dyn LogDisk>> {
+    let log =
+        tokio::task::spawn_blocking(move || RocksLogDisk::of_member(data_dir)).await.map_err(io::Error::other)??;
     Ok(Arc::new(log))
 }

@@ -25,6 +25,10 @@ use rocksdb::{
 use crate::store::merges::MergeControl;
 use crate::store::rewrites::{self, Slice};
 
+/// The format of the tables of store and log. It is pinned, so that a newer `RocksDB` writes nothing that the previous
+/// release cannot read.
+pub(crate) const TABLE_FORMAT: i32 = 5;
+
 /// What an entry of a write batch takes besides its bytes, at most.
 const WRITE_OVERHEAD_BYTES: usize = 16;
 
@@ -179,7 +183,7 @@ fn options(cache: &Cache) -> Result<(Options, MergeControl), rocksdb::Error> {
     // In the cache, indexes and filters would be evicted together with the blocks. Outside, they cost about 1.3 B an
     // entry.
     table.set_cache_index_and_filter_blocks(false);
-    table.set_format_version(5);
+    table.set_format_version(TABLE_FORMAT);
 
     // Each new table would reserve the size of the largest, 140 MB, even if it stays small. A nearly full disk has no
     // such room.

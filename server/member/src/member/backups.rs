@@ -4,6 +4,7 @@
 //! - A file gets its name only when it is complete and synced. So the newest `backup-keep` complete ones always stay.
 //! - Only backups with the name of this member and the id of its cluster are deleted. So members can share a directory,
 //!   and a member that has started empty keeps the backups of the cluster that it replaces.
+//! - The newest backup of an earlier state version stays too, because only it lets the previous release come back.
 //! - A member that is behind its own backups saves none, because the new ones would replace better ones.
 //! - The schedule follows from the newest of these files. So restarts neither delay nor repeat a backup.
 //! - A backup never takes the disk reserve, because the directory may be on the disk of the store.
@@ -21,9 +22,10 @@ use prost_types::Timestamp;
 use quorate_base::config::Backups;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Work;
-use quorate_consensus::archive;
+use quorate_consensus::archive::{self, ArchiveOrigin};
 use quorate_consensus::store::state_dir::{free_bytes_at, sync_parent};
 use quorate_proto::Revision;
+use quorate_state::versions::FIRST;
 use tokio::time::timeout;
 
 use crate::Member;
@@ -88,11 +90,17 @@ struct Schedule {
 /// The files in the directory whose names are those of this member's backups, the oldest first.
 #[derive(Default)]
 struct Existing {
-    own: Vec<PathBuf>,
+    own: Vec<OwnBackup>,
     /// The highest revision among `own`.
     revision: Option<Revision>,
     /// Files of another cluster, and files whose header cannot be read.
     foreign: Vec<PathBuf>,
+}
+
+struct OwnBackup {
+    path: PathBuf,
+    /// `None`: an older release has saved it.
+    state_version: Option<u32>,
 }
 
 impl Schedule {
@@ -110,8 +118,8 @@ impl Schedule {
             )
         });
         // An operator may have lowered `keep` because the disk is full.
-        let older = delete_all_but(*keep, own)?;
-        let mut times = older.iter().rev().filter_map(|path| path.metadata().and_then(|file| file.modified()).ok());
+        let older = delete_all_but(*keep, own, self.member.state_version())?;
+        let mut times = older.iter().rev().filter_map(|old| old.path.metadata().and_then(|file| file.modified()).ok());
         // A file from the future, after the clock was set back, must not stop the backups.
         if let Some((newest, age)) = times.find_map(|time| Some((time, time.elapsed().ok()?))) {
             self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(newest));
@@ -125,7 +133,7 @@ impl Schedule {
         let saved = self.save().map_err(in_dir)?;
         self.member.tasks.metrics.newest_backup_seconds.set(unix_seconds(SystemTime::now()));
         tracing::info!(file = %saved.display(), "saved a backup");
-        delete_all_but(keep.saturating_sub(1), older)?;
+        delete_all_but(keep.saturating_sub(1), older, self.member.state_version())?;
         Ok(*interval)
     }
 
@@ -140,9 +148,11 @@ impl Schedule {
         let mut existing = Existing::default();
         for path in files {
             match File::open(&path).ok().and_then(archive::origin) {
-                Some((cluster_id, revision)) if cluster_id == self.member.identity.cluster_id => {
+                Some(ArchiveOrigin { cluster_id, revision, state_version })
+                    if cluster_id == self.member.identity.cluster_id =>
+                {
                     existing.revision = existing.revision.max(Some(revision));
-                    existing.own.push(path);
+                    existing.own.push(OwnBackup { path, state_version });
                 }
                 _ => existing.foreign.push(path),
             }
@@ -190,10 +200,16 @@ impl Schedule {
     }
 }
 
-/// Deletes files from the beginning of the list. Returns the rest.
-fn delete_all_but(keep: usize, mut files: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
-    for old in files.drain(..files.len().saturating_sub(keep)) {
-        fs::remove_file(&old).map_err(|error| format!("cannot delete {}: {error}", old.display()))?;
+/// Deletes files from the beginning of the list, except the newest one from before the state version in force. Returns the
+/// last `keep` files.
+fn delete_all_but(keep: usize, mut files: Vec<OwnBackup>, in_force: u32) -> Result<Vec<OwnBackup>, Failure> {
+    // Only the first moments of a new cluster have the first version.
+    let way_back =
+        files.iter().rposition(|file| file.state_version != Some(FIRST) && file.state_version < Some(in_force));
+    for (index, OwnBackup { path, .. }) in files.drain(..files.len().saturating_sub(keep)).enumerate() {
+        if Some(index) != way_back {
+            fs::remove_file(&path).map_err(|error| format!("cannot delete {}: {error}", path.display()))?;
+        }
     }
     Ok(files)
 }
@@ -211,6 +227,23 @@ fn unix_seconds(time: SystemTime) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_newest_backup_from_before_the_state_version_stays() {
+        let left = |versions: &[Option<u32>]| {
+            let dir = tempfile::tempdir().unwrap();
+            let path = |index: usize| dir.path().join(index.to_string());
+            let file = |(index, &state_version)| OwnBackup { path: path(index), state_version };
+            let files: Vec<_> = versions.iter().enumerate().map(file).collect();
+            files.iter().try_for_each(|file| fs::write(&file.path, "")).unwrap();
+            delete_all_but(1, files, 6).unwrap();
+            (0..versions.len()).filter(|index| path(*index).exists()).collect::<Vec<_>>()
+        };
+        assert_eq!(left(&[None, Some(3), Some(3), Some(6), Some(6)]), [2, 4]);
+        assert_eq!(left(&[None, None, Some(6), Some(6)]), [1, 3], "older releases note no version");
+        assert_eq!(left(&[Some(3), Some(3)]), [1]);
+        assert_eq!(left(&[Some(FIRST), Some(6), Some(6)]), [2], "a new cluster has no release to go back to");
+    }
 
     #[test]
     fn files_of_people_and_of_other_members_are_no_backups_of_this_one() {

@@ -50,8 +50,8 @@ pub async fn wait_for_state_version(client: &Client, patience: Duration) -> Resu
         }
         if start.elapsed() >= patience {
             return Err(Failure::Unavailable(format!(
-                "the import needs state version {}, but the cluster is at {in_force}; upgrade all members, and check \
-                 with `quorate status` that they run",
+                "the import needs state version {}, but the cluster is at {in_force}; upgrade all members, and then \
+                 run `quorate upgrade finish`",
                 versions::HOLDS
             )));
         }

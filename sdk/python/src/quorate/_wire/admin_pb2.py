@@ -15,7 +15,7 @@ from quorate._wire import cluster_pb2 as quorate_dot___wire_dot_cluster__pb2
 from quorate._wire import common_pb2 as quorate_dot___wire_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19quorate/_wire/admin.proto\x12\rquorate._wire\x1a\x1bquorate/_wire/cluster.proto\x1a\x1aquorate/_wire/common.proto\"\x0f\n\rStatusRequest\"\xe7\x04\n\x0eStatusResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12%\n\x06member\x18\x02 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x11\n\tleader_id\x18\x03 \x01(\x06\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x16\n\x0elast_log_index\x18\x06 \x01(\x04\x12\x18\n\x10\x63ompact_revision\x18\x07 \x01(\x03\x12\x0e\n\x06\x64igest\x18\x08 \x01(\x04\x12\x14\n\x0c\x64igest_index\x18\t \x01(\x04\x12\x13\n\x0bstore_bytes\x18\n \x01(\x04\x12\x11\n\tlog_bytes\x18\x0b \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x0c \x01(\x04\x12\x0f\n\x07version\x18\r \x01(\t\x12\x15\n\rstate_version\x18\x0e \x01(\r\x12\x0c\n\x04keys\x18\x0f \x01(\x04\x12\x0e\n\x06leases\x18\x10 \x01(\x04\x12\x0f\n\x07watches\x18\x11 \x01(\x04\x12\x0e\n\x06\x61larms\x18\x12 \x03(\t\x12\x0f\n\x07learner\x18\x13 \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\x14 \x01(\x03\x12\x14\n\x0cslow_watches\x18\x15 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\x16 \x01(\x04\x12\x13\n\x0bquota_bytes\x18\x17 \x01(\x04\x12\x0e\n\x06voters\x18\x1b \x01(\x04\x12\x1d\n\x15recent_leader_changes\x18\x1c \x01(\x04\x12\x15\n\rlast_log_term\x18\x18 \x01(\x04\x12\x11\n\tapi_level\x18\x1d \x01(\r\"\x11\n\x0fOverviewRequest\"\x80\x02\n\x10OverviewResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x36\n\x07members\x18\x03 \x03(\x0b\x32%.quorate._wire.OverviewResponse.Entry\x1az\n\x05\x45ntry\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x30\n\x06report\x18\x02 \x01(\x0b\x32\x1b.quorate._wire.MemberReportH\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x03 \x01(\tB\t\n\x07_report\"\xef\x02\n\x0cMemberReport\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x13\n\x0bstore_bytes\x18\x06 \x01(\x04\x12\x11\n\tlog_bytes\x18\x07 \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\t \x01(\x04\x12\x13\n\x0bquota_bytes\x18\n \x01(\x04\x12\x0f\n\x07watches\x18\x0b \x01(\x04\x12\x0e\n\x06\x61larms\x18\x0c \x03(\t\x12\x13\n\x0bnow_unix_ms\x18\r \x01(\x03\x12\'\n\x05reads\x18\x0e \x01(\x0b\x32\x18.quorate._wire.Latencies\x12(\n\x06writes\x18\x0f \x01(\x0b\x32\x18.quorate._wire.Latencies\".\n\tLatencies\x12\x11\n\tbounds_us\x18\x01 \x03(\x04\x12\x0e\n\x06\x63ounts\x18\x02 \x03(\x04\"\x14\n\x12MeasureDiskRequest\"&\n\x13MeasureDiskResponse\x12\x0f\n\x07sync_us\x18\x01 \x01(\x04\"\x0f\n\rReloadRequest\"7\n\x0eReloadResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x03(\t\x12\x14\n\x0cneed_restart\x18\x02 \x03(\t\"\"\n\rDigestRequest\x12\x11\n\tlog_index\x18\x01 \x01(\x04\"Z\n\x0e\x44igestResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tlog_index\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x04\"\'\n\x0fSnapshotRequest\x12\x14\n\x0cserializable\x18\x01 \x01(\x08\"D\n\rSnapshotChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x03\x32\xcb\x03\n\x05\x41\x64min\x12\x45\n\x06Status\x12\x1c.quorate._wire.StatusRequest\x1a\x1d.quorate._wire.StatusResponse\x12K\n\x08Overview\x12\x1e.quorate._wire.OverviewRequest\x1a\x1f.quorate._wire.OverviewResponse\x12\x45\n\x06\x44igest\x12\x1c.quorate._wire.DigestRequest\x1a\x1d.quorate._wire.DigestResponse\x12J\n\x08Snapshot\x12\x1e.quorate._wire.SnapshotRequest\x1a\x1c.quorate._wire.SnapshotChunk0\x01\x12T\n\x0bMeasureDisk\x12!.quorate._wire.MeasureDiskRequest\x1a\".quorate._wire.MeasureDiskResponse\x12\x45\n\x06Reload\x12\x1c.quorate._wire.ReloadRequest\x1a\x1d.quorate._wire.ReloadResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19quorate/_wire/admin.proto\x12\rquorate._wire\x1a\x1bquorate/_wire/cluster.proto\x1a\x1aquorate/_wire/common.proto\"\x0f\n\rStatusRequest\"\x85\x05\n\x0eStatusResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12%\n\x06member\x18\x02 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x11\n\tleader_id\x18\x03 \x01(\x06\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x16\n\x0elast_log_index\x18\x06 \x01(\x04\x12\x18\n\x10\x63ompact_revision\x18\x07 \x01(\x03\x12\x0e\n\x06\x64igest\x18\x08 \x01(\x04\x12\x14\n\x0c\x64igest_index\x18\t \x01(\x04\x12\x13\n\x0bstore_bytes\x18\n \x01(\x04\x12\x11\n\tlog_bytes\x18\x0b \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x0c \x01(\x04\x12\x0f\n\x07version\x18\r \x01(\t\x12\x15\n\rstate_version\x18\x0e \x01(\r\x12\x0c\n\x04keys\x18\x0f \x01(\x04\x12\x0e\n\x06leases\x18\x10 \x01(\x04\x12\x0f\n\x07watches\x18\x11 \x01(\x04\x12\x0e\n\x06\x61larms\x18\x12 \x03(\t\x12\x0f\n\x07learner\x18\x13 \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\x14 \x01(\x03\x12\x14\n\x0cslow_watches\x18\x15 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\x16 \x01(\x04\x12\x13\n\x0bquota_bytes\x18\x17 \x01(\x04\x12\x0e\n\x06voters\x18\x1b \x01(\x04\x12\x1d\n\x15recent_leader_changes\x18\x1c \x01(\x04\x12\x15\n\rlast_log_term\x18\x18 \x01(\x04\x12\x11\n\tapi_level\x18\x1d \x01(\r\x12\x1c\n\x14newest_state_version\x18\x1e \x01(\r\"\x11\n\x0fOverviewRequest\"\x80\x02\n\x10OverviewResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x36\n\x07members\x18\x03 \x03(\x0b\x32%.quorate._wire.OverviewResponse.Entry\x1az\n\x05\x45ntry\x12%\n\x06member\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Member\x12\x30\n\x06report\x18\x02 \x01(\x0b\x32\x1b.quorate._wire.MemberReportH\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x03 \x01(\tB\t\n\x07_report\"\xef\x02\n\x0cMemberReport\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\x06\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x17\n\x0f\x63ommitted_index\x18\x05 \x01(\x04\x12\x13\n\x0bstore_bytes\x18\x06 \x01(\x04\x12\x11\n\tlog_bytes\x18\x07 \x01(\x04\x12\x17\n\x0f\x64isk_free_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12\x64isk_reserve_bytes\x18\t \x01(\x04\x12\x13\n\x0bquota_bytes\x18\n \x01(\x04\x12\x0f\n\x07watches\x18\x0b \x01(\x04\x12\x0e\n\x06\x61larms\x18\x0c \x03(\t\x12\x13\n\x0bnow_unix_ms\x18\r \x01(\x03\x12\'\n\x05reads\x18\x0e \x01(\x0b\x32\x18.quorate._wire.Latencies\x12(\n\x06writes\x18\x0f \x01(\x0b\x32\x18.quorate._wire.Latencies\".\n\tLatencies\x12\x11\n\tbounds_us\x18\x01 \x03(\x04\x12\x0e\n\x06\x63ounts\x18\x02 \x03(\x04\"\x14\n\x12MeasureDiskRequest\"&\n\x13MeasureDiskResponse\x12\x0f\n\x07sync_us\x18\x01 \x01(\x04\"\x0f\n\rReloadRequest\"7\n\x0eReloadResponse\x12\x0f\n\x07\x61pplied\x18\x01 \x03(\t\x12\x14\n\x0cneed_restart\x18\x02 \x03(\t\"\"\n\rDigestRequest\x12\x11\n\tlog_index\x18\x01 \x01(\x04\"Z\n\x0e\x44igestResponse\x12%\n\x06header\x18\x01 \x01(\x0b\x32\x15.quorate._wire.Header\x12\x11\n\tlog_index\x18\x02 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x04\"\'\n\x0fSnapshotRequest\x12\x14\n\x0cserializable\x18\x01 \x01(\x08\"D\n\rSnapshotChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x03\x32\xcb\x03\n\x05\x41\x64min\x12\x45\n\x06Status\x12\x1c.quorate._wire.StatusRequest\x1a\x1d.quorate._wire.StatusResponse\x12K\n\x08Overview\x12\x1e.quorate._wire.OverviewRequest\x1a\x1f.quorate._wire.OverviewResponse\x12\x45\n\x06\x44igest\x12\x1c.quorate._wire.DigestRequest\x1a\x1d.quorate._wire.DigestResponse\x12J\n\x08Snapshot\x12\x1e.quorate._wire.SnapshotRequest\x1a\x1c.quorate._wire.SnapshotChunk0\x01\x12T\n\x0bMeasureDisk\x12!.quorate._wire.MeasureDiskRequest\x1a\".quorate._wire.MeasureDiskResponse\x12\x45\n\x06Reload\x12\x1c.quorate._wire.ReloadRequest\x1a\x1d.quorate._wire.ReloadResponseb\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate._wire.admin_pb2', globals())
@@ -25,33 +25,33 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _STATUSREQUEST._serialized_start=101
   _STATUSREQUEST._serialized_end=116
   _STATUSRESPONSE._serialized_start=119
-  _STATUSRESPONSE._serialized_end=734
-  _OVERVIEWREQUEST._serialized_start=736
-  _OVERVIEWREQUEST._serialized_end=753
-  _OVERVIEWRESPONSE._serialized_start=756
-  _OVERVIEWRESPONSE._serialized_end=1012
-  _OVERVIEWRESPONSE_ENTRY._serialized_start=890
-  _OVERVIEWRESPONSE_ENTRY._serialized_end=1012
-  _MEMBERREPORT._serialized_start=1015
-  _MEMBERREPORT._serialized_end=1382
-  _LATENCIES._serialized_start=1384
-  _LATENCIES._serialized_end=1430
-  _MEASUREDISKREQUEST._serialized_start=1432
-  _MEASUREDISKREQUEST._serialized_end=1452
-  _MEASUREDISKRESPONSE._serialized_start=1454
-  _MEASUREDISKRESPONSE._serialized_end=1492
-  _RELOADREQUEST._serialized_start=1494
-  _RELOADREQUEST._serialized_end=1509
-  _RELOADRESPONSE._serialized_start=1511
-  _RELOADRESPONSE._serialized_end=1566
-  _DIGESTREQUEST._serialized_start=1568
-  _DIGESTREQUEST._serialized_end=1602
-  _DIGESTRESPONSE._serialized_start=1604
-  _DIGESTRESPONSE._serialized_end=1694
-  _SNAPSHOTREQUEST._serialized_start=1696
-  _SNAPSHOTREQUEST._serialized_end=1735
-  _SNAPSHOTCHUNK._serialized_start=1737
-  _SNAPSHOTCHUNK._serialized_end=1805
-  _ADMIN._serialized_start=1808
-  _ADMIN._serialized_end=2267
+  _STATUSRESPONSE._serialized_end=764
+  _OVERVIEWREQUEST._serialized_start=766
+  _OVERVIEWREQUEST._serialized_end=783
+  _OVERVIEWRESPONSE._serialized_start=786
+  _OVERVIEWRESPONSE._serialized_end=1042
+  _OVERVIEWRESPONSE_ENTRY._serialized_start=920
+  _OVERVIEWRESPONSE_ENTRY._serialized_end=1042
+  _MEMBERREPORT._serialized_start=1045
+  _MEMBERREPORT._serialized_end=1412
+  _LATENCIES._serialized_start=1414
+  _LATENCIES._serialized_end=1460
+  _MEASUREDISKREQUEST._serialized_start=1462
+  _MEASUREDISKREQUEST._serialized_end=1482
+  _MEASUREDISKRESPONSE._serialized_start=1484
+  _MEASUREDISKRESPONSE._serialized_end=1522
+  _RELOADREQUEST._serialized_start=1524
+  _RELOADREQUEST._serialized_end=1539
+  _RELOADRESPONSE._serialized_start=1541
+  _RELOADRESPONSE._serialized_end=1596
+  _DIGESTREQUEST._serialized_start=1598
+  _DIGESTREQUEST._serialized_end=1632
+  _DIGESTRESPONSE._serialized_start=1634
+  _DIGESTRESPONSE._serialized_end=1724
+  _SNAPSHOTREQUEST._serialized_start=1726
+  _SNAPSHOTREQUEST._serialized_end=1765
+  _SNAPSHOTCHUNK._serialized_start=1767
+  _SNAPSHOTCHUNK._serialized_end=1835
+  _ADMIN._serialized_start=1838
+  _ADMIN._serialized_end=2297
 # @@protoc_insertion_point(module_scope)

@@ -7,6 +7,29 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class FinishUpgradeRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class FinishUpgradeResponse(_message.Message):
+    __slots__ = ["header", "held_back_by", "previous_state_version", "state_version"]
+    class Obstacle(_message.Message):
+        __slots__ = ["member", "reason"]
+        MEMBER_FIELD_NUMBER: _ClassVar[int]
+        REASON_FIELD_NUMBER: _ClassVar[int]
+        member: Member
+        reason: str
+        def __init__(self, member: _Optional[_Union[Member, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    HELD_BACK_BY_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    held_back_by: _containers.RepeatedCompositeFieldContainer[FinishUpgradeResponse.Obstacle]
+    previous_state_version: int
+    state_version: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., previous_state_version: _Optional[int] = ..., state_version: _Optional[int] = ..., held_back_by: _Optional[_Iterable[_Union[FinishUpgradeResponse.Obstacle, _Mapping]]] = ...) -> None: ...
+
 class Member(_message.Message):
     __slots__ = ["client_address", "id", "learner", "name", "peer_address"]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/cluster.proto.
  */
 export const file_quorate_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChhxdW9yYXRlL3YxL2NsdXN0ZXIucHJvdG8SCnF1b3JhdGUudjEiYQoGTWVtYmVyEgoKAmlkGAEgASgGEgwKBG5hbWUYAiABKAkSFAoMcGVlcl9hZGRyZXNzGAMgASgJEhYKDmNsaWVudF9hZGRyZXNzGAQgASgJEg8KB2xlYXJuZXIYBSABKAgiOgoRTWVtYmVyTGlzdFJlcXVlc3QSJQoEcmVhZBgBIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMicAoSTWVtYmVyTGlzdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiMKB21lbWJlcnMYAiADKAsyEi5xdW9yYXRlLnYxLk1lbWJlchIRCglsZWFkZXJfaWQYAyABKAYiUQoQTWVtYmVyQWRkUmVxdWVzdBIiCgZtZW1iZXIYASABKAsyEi5xdW9yYXRlLnYxLk1lbWJlchIZChFzdGF0ZV92ZXJzaW9uX21heBgCIAEoDSJcChFNZW1iZXJBZGRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIjCgdtZW1iZXJzGAIgAygLMhIucXVvcmF0ZS52MS5NZW1iZXIiIgoUTWVtYmVyUHJvbW90ZVJlcXVlc3QSCgoCaWQYASABKAYiYAoVTWVtYmVyUHJvbW90ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiMKB21lbWJlcnMYAiADKAsyEi5xdW9yYXRlLnYxLk1lbWJlciIhChNNZW1iZXJSZW1vdmVSZXF1ZXN0EgoKAmlkGAEgASgGIl8KFE1lbWJlclJlbW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiMKB21lbWJlcnMYAiADKAsyEi5xdW9yYXRlLnYxLk1lbWJlciIjChVUcmFuc2ZlckxlYWRlclJlcXVlc3QSCgoCdG8YASABKAYiTwoWVHJhbnNmZXJMZWFkZXJSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsZWFkZXJfaWQYAiABKAYyogMKB0NsdXN0ZXISSwoKTWVtYmVyTGlzdBIdLnF1b3JhdGUudjEuTWVtYmVyTGlzdFJlcXVlc3QaHi5xdW9yYXRlLnYxLk1lbWJlckxpc3RSZXNwb25zZRJICglNZW1iZXJBZGQSHC5xdW9yYXRlLnYxLk1lbWJlckFkZFJlcXVlc3QaHS5xdW9yYXRlLnYxLk1lbWJlckFkZFJlc3BvbnNlElQKDU1lbWJlclByb21vdGUSIC5xdW9yYXRlLnYxLk1lbWJlclByb21vdGVSZXF1ZXN0GiEucXVvcmF0ZS52MS5NZW1iZXJQcm9tb3RlUmVzcG9uc2USUQoMTWVtYmVyUmVtb3ZlEh8ucXVvcmF0ZS52MS5NZW1iZXJSZW1vdmVSZXF1ZXN0GiAucXVvcmF0ZS52MS5NZW1iZXJSZW1vdmVSZXNwb25zZRJXCg5UcmFuc2ZlckxlYWRlchIhLnF1b3JhdGUudjEuVHJhbnNmZXJMZWFkZXJSZXF1ZXN0GiIucXVvcmF0ZS52MS5UcmFuc2ZlckxlYWRlclJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
+  fileDesc("ChhxdW9yYXRlL3YxL2NsdXN0ZXIucHJvdG8SCnF1b3JhdGUudjEiYQoGTWVtYmVyEgoKAmlkGAEgASgGEgwKBG5hbWUYAiABKAkSFAoMcGVlcl9hZGRyZXNzGAMgASgJEhYKDmNsaWVudF9hZGRyZXNzGAQgASgJEg8KB2xlYXJuZXIYBSABKAgiOgoRTWVtYmVyTGlzdFJlcXVlc3QSJQoEcmVhZBgBIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMicAoSTWVtYmVyTGlzdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiMKB21lbWJlcnMYAiADKAsyEi5xdW9yYXRlLnYxLk1lbWJlchIRCglsZWFkZXJfaWQYAyABKAYiUQoQTWVtYmVyQWRkUmVxdWVzdBIiCgZtZW1iZXIYASABKAsyEi5xdW9yYXRlLnYxLk1lbWJlchIZChFzdGF0ZV92ZXJzaW9uX21heBgCIAEoDSJcChFNZW1iZXJBZGRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIjCgdtZW1iZXJzGAIgAygLMhIucXVvcmF0ZS52MS5NZW1iZXIiIgoUTWVtYmVyUHJvbW90ZVJlcXVlc3QSCgoCaWQYASABKAYiYAoVTWVtYmVyUHJvbW90ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiMKB21lbWJlcnMYAiADKAsyEi5xdW9yYXRlLnYxLk1lbWJlciIhChNNZW1iZXJSZW1vdmVSZXF1ZXN0EgoKAmlkGAEgASgGIl8KFE1lbWJlclJlbW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiMKB21lbWJlcnMYAiADKAsyEi5xdW9yYXRlLnYxLk1lbWJlciIjChVUcmFuc2ZlckxlYWRlclJlcXVlc3QSCgoCdG8YASABKAYiTwoWVHJhbnNmZXJMZWFkZXJSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglsZWFkZXJfaWQYAiABKAYiFgoURmluaXNoVXBncmFkZVJlcXVlc3Qi9AEKFUZpbmlzaFVwZ3JhZGVSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIeChZwcmV2aW91c19zdGF0ZV92ZXJzaW9uGAIgASgNEhUKDXN0YXRlX3ZlcnNpb24YAyABKA0SQAoMaGVsZF9iYWNrX2J5GAQgAygLMioucXVvcmF0ZS52MS5GaW5pc2hVcGdyYWRlUmVzcG9uc2UuT2JzdGFjbGUaPgoIT2JzdGFjbGUSIgoGbWVtYmVyGAEgASgLMhIucXVvcmF0ZS52MS5NZW1iZXISDgoGcmVhc29uGAIgASgJMvgDCgdDbHVzdGVyEksKCk1lbWJlckxpc3QSHS5xdW9yYXRlLnYxLk1lbWJlckxpc3RSZXF1ZXN0Gh4ucXVvcmF0ZS52MS5NZW1iZXJMaXN0UmVzcG9uc2USSAoJTWVtYmVyQWRkEhwucXVvcmF0ZS52MS5NZW1iZXJBZGRSZXF1ZXN0Gh0ucXVvcmF0ZS52MS5NZW1iZXJBZGRSZXNwb25zZRJUCg1NZW1iZXJQcm9tb3RlEiAucXVvcmF0ZS52MS5NZW1iZXJQcm9tb3RlUmVxdWVzdBohLnF1b3JhdGUudjEuTWVtYmVyUHJvbW90ZVJlc3BvbnNlElEKDE1lbWJlclJlbW92ZRIfLnF1b3JhdGUudjEuTWVtYmVyUmVtb3ZlUmVxdWVzdBogLnF1b3JhdGUudjEuTWVtYmVyUmVtb3ZlUmVzcG9uc2USVwoOVHJhbnNmZXJMZWFkZXISIS5xdW9yYXRlLnYxLlRyYW5zZmVyTGVhZGVyUmVxdWVzdBoiLnF1b3JhdGUudjEuVHJhbnNmZXJMZWFkZXJSZXNwb25zZRJUCg1GaW5pc2hVcGdyYWRlEiAucXVvcmF0ZS52MS5GaW5pc2hVcGdyYWRlUmVxdWVzdBohLnF1b3JhdGUudjEuRmluaXNoVXBncmFkZVJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.Member
@@ -272,6 +272,79 @@ export const TransferLeaderResponseSchema: GenMessage<TransferLeaderResponse> = 
   messageDesc(file_quorate_v1_cluster, 10);
 
 /**
+ * @generated from message quorate.v1.FinishUpgradeRequest
+ */
+export type FinishUpgradeRequest = Message<"quorate.v1.FinishUpgradeRequest"> & {
+};
+
+/**
+ * Describes the message quorate.v1.FinishUpgradeRequest.
+ * Use `create(FinishUpgradeRequestSchema)` to create a new message.
+ */
+export const FinishUpgradeRequestSchema: GenMessage<FinishUpgradeRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_cluster, 11);
+
+/**
+ * @generated from message quorate.v1.FinishUpgradeResponse
+ */
+export type FinishUpgradeResponse = Message<"quorate.v1.FinishUpgradeResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * The state version before this call, and after it.
+   *
+   * @generated from field: uint32 previous_state_version = 2;
+   */
+  previousStateVersion: number;
+
+  /**
+   * @generated from field: uint32 state_version = 3;
+   */
+  stateVersion: number;
+
+  /**
+   * The members that prevent a higher state version. Empty if the upgrade is finished.
+   *
+   * @generated from field: repeated quorate.v1.FinishUpgradeResponse.Obstacle held_back_by = 4;
+   */
+  heldBackBy: FinishUpgradeResponse_Obstacle[];
+};
+
+/**
+ * Describes the message quorate.v1.FinishUpgradeResponse.
+ * Use `create(FinishUpgradeResponseSchema)` to create a new message.
+ */
+export const FinishUpgradeResponseSchema: GenMessage<FinishUpgradeResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_cluster, 12);
+
+/**
+ * @generated from message quorate.v1.FinishUpgradeResponse.Obstacle
+ */
+export type FinishUpgradeResponse_Obstacle = Message<"quorate.v1.FinishUpgradeResponse.Obstacle"> & {
+  /**
+   * @generated from field: quorate.v1.Member member = 1;
+   */
+  member?: Member | undefined;
+
+  /**
+   * What is wrong, and what to do.
+   *
+   * @generated from field: string reason = 2;
+   */
+  reason: string;
+};
+
+/**
+ * Describes the message quorate.v1.FinishUpgradeResponse.Obstacle.
+ * Use `create(FinishUpgradeResponse_ObstacleSchema)` to create a new message.
+ */
+export const FinishUpgradeResponse_ObstacleSchema: GenMessage<FinishUpgradeResponse_Obstacle> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_cluster, 12, 0);
+
+/**
  * @generated from service quorate.v1.Cluster
  */
 export const Cluster: GenService<{
@@ -322,6 +395,17 @@ export const Cluster: GenService<{
     methodKind: "unary";
     input: typeof TransferLeaderRequestSchema;
     output: typeof TransferLeaderResponseSchema;
+  },
+  /**
+   * Raises the state version to the highest one that all members allow. Programs that do not know that version cannot
+   * come back afterwards. Safe to repeat.
+   *
+   * @generated from rpc quorate.v1.Cluster.FinishUpgrade
+   */
+  finishUpgrade: {
+    methodKind: "unary";
+    input: typeof FinishUpgradeRequestSchema;
+    output: typeof FinishUpgradeResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_quorate_v1_cluster, 0);
