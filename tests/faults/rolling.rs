@@ -265,8 +265,13 @@ async fn upgrade(run: &Run, cluster: &mut Cluster, member: usize, flags: &[Strin
 async fn lead(run: &Run, cluster: &Cluster, member: usize) {
     let id = cluster.status(member).await.unwrap().member.unwrap().id;
     let fault = run.load.recorder().fault(format!("leadership is transferred to {member}"));
-    cluster.client().await.transfer_leader(MemberId::new(id)).await.unwrap();
-    assert_eq!(cluster.wait_for_leader().await, member);
+    // On a busy machine, another member may win the election.
+    until("the transfer of leadership", || async {
+        cluster.client().await.transfer_leader(MemberId::new(id)).await.map_err(|error| error.to_string())?;
+        let leader = cluster.wait_for_leader().await;
+        if leader == member { Ok(()) } else { Err(format!("member {leader} leads")) }
+    })
+    .await;
     run.load.recorder().over(fault);
     run.go_on(400).await;
 }

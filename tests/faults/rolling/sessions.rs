@@ -3,12 +3,13 @@
 //! Invariants:
 //! - No session ends by its time, however slow the machine is.
 
+use std::error::Error;
 use std::time::Duration;
 
 use quorate::{Client, LockGuard};
 use quorate_state::versions::HOLDS;
 use quorate_tests::cluster::Cluster;
-use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::wait::until;
 use quorate_tests::web::Web;
 use quorate_tests::zookeeper;
 use quorate_zookeeper_wire::{ConnectRequest, Create, Mode, Request};
@@ -45,57 +46,62 @@ impl Sessions {
         Self { native, etcd, others: Some((connection.resume_request(), consul)) }
     }
 
-    /// Renews each session at each member, and reads its key there.
+    /// Renews each session at each member. Only the native client repeats a call during an election by itself.
     pub async fn assert_alive(&self, cluster: &Cluster) {
         self.native.check().unwrap();
         for member in cluster.running() {
-            let builder = Client::builder().endpoints([&cluster.places[member].client]).deadline(PATIENCE);
-            let client = builder.build().unwrap();
-            client.lease_keep_alive(self.native.lease()).await.unwrap();
-            let holder = client.get(self.native.key().to_vec()).await.unwrap().kv.unwrap();
-            assert_eq!(holder.lease, Some(self.native.lease()));
-
-            let mut client = etcd_client(cluster, member).await;
-            // This call sends a keep-alive, and fails if the lease has ended.
-            client.lease_keep_alive(self.etcd).await.unwrap();
-            assert_eq!(client.get(ETCD_KEY, None).await.unwrap().kvs()[0].lease(), self.etcd);
-
-            let Some((resume, consul)) = &self.others else { continue };
-            let exists = Request::Exists { path: NODE.to_owned(), watch: false };
-            let node = resumed(cluster, member, resume).await.call(&exists).await.unwrap().result.unwrap();
-            assert_eq!(node.stat().unwrap().ephemeral_owner, resume.session_id);
-
-            let web = Web::new(cluster.consul(member));
-            web.ok(&format!("PUT /v1/session/renew/{consul}"), "").await;
-            assert_eq!(web.ok(&format!("GET {CONSUL_KEY}"), "").await[0]["Session"], **consul);
+            until("the renewal of all sessions", || self.renew(cluster, member)).await;
         }
     }
 
     /// Ends the sessions, which must still be alive. Their keys must go with them.
     pub async fn close(self, cluster: &Cluster) {
         self.assert_alive(cluster).await;
-        self.native.release().await.unwrap();
-        etcd_client(cluster, 0).await.lease_revoke(self.etcd).await.unwrap();
-        if let Some((resume, consul)) = &self.others {
-            resumed(cluster, 0, resume).await.call(&Request::CloseSession).await.unwrap().result.unwrap();
-            Web::new(cluster.consul(0)).ok(&format!("PUT /v1/session/destroy/{consul}"), "").await;
+        let (client, Self { native, etcd, others }) = (cluster.client().await, self);
+        native.release().await.unwrap();
+        until("the end of the keys of the sessions", || async {
+            // These calls fail during an election, and after an earlier attempt has succeeded.
+            let _ = etcd_client(cluster, 0).await.lease_revoke(etcd).await;
+            if let Some((resume, consul)) = &others {
+                if let Ok(mut connection) = zookeeper::connect(cluster.zookeeper(0), resume).await {
+                    let _ = connection.call(&Request::CloseSession).await;
+                }
+                Web::new(cluster.consul(0)).text(&format!("PUT /v1/session/destroy/{consul}"), "").await;
+            }
+            let left = [client.stat("/sessions").await.unwrap(), client.stat(NODE).await.unwrap()];
+            if left.iter().all(|stat| stat.kv.is_none() && stat.directory.is_none()) { Ok(()) } else { Err(left) }
+        })
+        .await;
+    }
+
+    /// Renews each session at one member, and reads its key there.
+    async fn renew(&self, cluster: &Cluster, member: usize) -> Result<(), Box<dyn Error>> {
+        let client = Client::builder().endpoints([&cluster.places[member].client]).build()?;
+        client.lease_keep_alive(self.native.lease()).await?;
+        let holder = client.get(self.native.key().to_vec()).await?.kv.unwrap();
+        assert_eq!(holder.lease, Some(self.native.lease()));
+
+        let mut client = etcd_client(cluster, member).await;
+        // This call sends a keep-alive, and fails if the lease has ended.
+        client.lease_keep_alive(self.etcd).await?;
+        assert_eq!(client.get(ETCD_KEY, None).await?.kvs()[0].lease(), self.etcd);
+
+        let Some((resume, consul)) = &self.others else { return Ok(()) };
+        let mut connection = zookeeper::connect(cluster.zookeeper(member), resume).await?;
+        let node = connection.call(&Request::Exists { path: NODE.to_owned(), watch: false }).await?.result.unwrap();
+        assert_eq!(node.stat().unwrap().ephemeral_owner, resume.session_id);
+
+        // Both answers name the session.
+        for request in [format!("PUT /v1/session/renew/{consul}"), format!("GET {CONSUL_KEY}")] {
+            let (status, text) = Web::new(cluster.consul(member)).text(&request, "").await;
+            if status != 200 || !text.contains(consul) {
+                return Err(format!("{request}: {status} {text}").into());
+            }
         }
-        let client = cluster.client().await;
-        for path in ["/sessions", NODE] {
-            until("the end of the keys of the sessions", || async {
-                let stat = client.stat(path).await.unwrap();
-                if stat.kv.is_none() && stat.directory.is_none() { Ok(()) } else { Err(stat) }
-            })
-            .await;
-        }
+        Ok(())
     }
 }
 
 async fn etcd_client(cluster: &Cluster, member: usize) -> etcd_client::Client {
     etcd_client::Client::connect([&cluster.places[member].client], None).await.unwrap()
-}
-
-/// A member closes the connection while it knows no leader, and ZooKeeper's clients try again.
-async fn resumed(cluster: &Cluster, member: usize, resume: &ConnectRequest) -> zookeeper::Connection {
-    until("a resumed session", || zookeeper::connect(cluster.zookeeper(member), resume)).await
 }
