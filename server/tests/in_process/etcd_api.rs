@@ -599,7 +599,9 @@ async fn leases_are_granted_queried_and_revoked() {
     let all = lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
     let mut ids: Vec<i64> = all.leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
-    let mut wanted = [5, minted.id, -3];
+    let mut wanted = vec![5, minted.id, -3];
+    // On a busy machine, the lease of two seconds may have expired.
+    wanted.retain(|id| *id != minted.id || ids.contains(id) || granted.elapsed().as_secs() < 2);
     wanted.sort_unstable();
     assert_eq!(ids, wanted);
     let revoked = lease.lease_revoke(pb::LeaseRevokeRequest { id: 5 }).await.unwrap().into_inner();

@@ -224,7 +224,8 @@ impl History {
     }
 
     async fn etcd(&self, verb: &str, Choices { key, service, id, variant, value, .. }: Choices) {
-        let (mut kv, instance) = (etcd::kv(self.server()), format!("/services/{service}/{id}"));
+        let mut kv = pb::kv_client::KvClient::new(self.server().new_channel());
+        let instance = format!("/services/{service}/{id}");
         let mut delete = async |key: &str, end: &str| drop(kv.delete_range(etcd::delete(key, end)).await.unwrap());
         let put: pb::PutRequest = match (verb, variant) {
             ("put", 0) => etcd::put("/a//b", "no path"),
