@@ -49,6 +49,7 @@ pub const NOT_SETTINGS: &[&str] = &[
     "password",
     "password-file",
     "token",
+    "token-file",
     "timeout",
     "output",
     "config",

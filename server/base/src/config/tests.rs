@@ -31,8 +31,13 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
     std::fs::write(&file, "name = \"file\"\nheartbeat-ms = 100\ntxn-ops-max = 7\n").unwrap();
     let mut settings = Settings::default();
     settings.set("name", "flag", Source::Flag).unwrap();
-    let variables =
-        [("QUORATE_NAME", "env"), ("QUORATE_HEARTBEAT_MS", "90"), ("QUORATE_ENDPOINTS", "x"), ("PATH", "y")];
+    let variables = [
+        ("QUORATE_NAME", "env"),
+        ("QUORATE_HEARTBEAT_MS", "90"),
+        ("QUORATE_ENDPOINTS", "x"),
+        ("QUORATE_TOKEN_FILE", "x"),
+        ("PATH", "y"),
+    ];
     settings.read_environment(variables.map(|(k, v)| (k.to_owned(), v.to_owned()))).unwrap();
     settings.read_file(&file).unwrap();
     let config = settings.resolve().unwrap();
