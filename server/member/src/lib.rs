@@ -22,7 +22,7 @@ pub use call::Call;
 pub use call::changes::ChangeWait;
 pub use call::connection::{Connection, RefusedCall};
 pub use call::method::{KnownMethod, Login, Method};
-pub use call::needs::{Needs, Sender};
+pub use call::needs::{Needs, SenderRights};
 pub use call::nodes::NodeWatches;
 pub use call::operator::{Operator, SnapshotError};
 pub use call::position::Position;

@@ -20,7 +20,7 @@ pub enum Needs {
     Nothing,
     /// Only valid credentials.
     Login,
-    /// Only valid credentials. The answer lists those keys of the span that the [`Sender`] may read.
+    /// Only valid credentials. The answer lists those keys of the span that the [`SenderRights`] may read.
     Listing(Span),
     /// The right to read all keys of the span.
     Keys(Span),
@@ -46,19 +46,19 @@ pub enum Needs {
 
 /// Whose rights a call has. A list asks it which entries it may show.
 #[derive(Debug, Clone)]
-pub struct Sender {
+pub struct SenderRights {
     pub(super) who: Principal,
     /// The door has no credentials. Its calls may read the keys that this role may read.
     pub(super) role: Option<&'static str>,
 }
 
 impl Call {
-    pub fn sender(&self) -> Sender {
-        Sender { who: self.who.clone(), role: self.meter().and_then(|meter| meter.role()) }
+    pub fn sender(&self) -> SenderRights {
+        SenderRights { who: self.who.clone(), role: self.meter().and_then(|meter| meter.role()) }
     }
 }
 
-impl Sender {
+impl SenderRights {
     pub(crate) const fn of_role(role: &'static str) -> Self {
         Self { who: Principal::Nobody, role: Some(role) }
     }

@@ -66,13 +66,13 @@ impl From<Option<ReadOptions>> for Freshness {
 }
 
 /// A read of several steps. It is measured until it is dropped, and each step checks the rights in its own view.
-pub(crate) struct Reading<'c> {
+pub(crate) struct ReadSteps<'c> {
     call: &'c Call,
     needs: Needs,
     _timed: Option<HistogramTimer>,
 }
 
-impl Reading<'_> {
+impl ReadSteps<'_> {
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         weight: Weight,
@@ -112,8 +112,8 @@ impl Call {
     }
 
     /// Begins a read of several steps.
-    pub(crate) async fn reading(&self, fresh: Freshness, needs: Needs) -> Result<Reading<'_>, RequestError> {
-        Ok(Reading { call: self, _timed: self.begin_read(fresh, &needs).await?, needs })
+    pub(crate) async fn reading(&self, fresh: Freshness, needs: Needs) -> Result<ReadSteps<'_>, RequestError> {
+        Ok(ReadSteps { call: self, _timed: self.begin_read(fresh, &needs).await?, needs })
     }
 
     /// Runs a transaction that only reads, without a log entry. Also returns the revision of the store.

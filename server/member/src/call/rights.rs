@@ -18,7 +18,7 @@ use quorate_state::view::View;
 use tokio::time::Instant;
 
 use super::write::Attempt;
-use crate::{Call, Freshness, Needs, Sender, StoreView, Weight};
+use crate::{Call, Freshness, Needs, SenderRights, StoreView, Weight};
 
 impl Call {
     /// Whether the sender has what it needs, as far as this member has applied the log. Use it for a request that reads
@@ -40,7 +40,7 @@ impl Call {
     }
 
     /// The same for a write or a watch, whose [`Needs`] would cost each request an allocation.
-    pub(super) fn rehearse_check(&self, check: impl FnOnce(&StoreView<'_>, &Sender) -> Verdict) {
+    pub(super) fn rehearse_check(&self, check: impl FnOnce(&StoreView<'_>, &SenderRights) -> Verdict) {
         let (member, Some(meter)) = (&self.member, self.meter()) else { return };
         let who = match &self.who {
             Principal::Cluster => return,
@@ -51,7 +51,7 @@ impl Call {
         if *who == Principal::Nobody && meter.role().is_none() || member.has_access_control() {
             return;
         }
-        let (sender, opened) = (Sender { who: who.clone(), role: meter.role() }, member.consensus.cached_store());
+        let (sender, opened) = (SenderRights { who: who.clone(), role: meter.role() }, member.consensus.cached_store());
         if let Ok(view) = View::new(Pinned::now(&*opened.store, &opened.counts))
             && let Ok(Err(refused)) = check(&view.as_if_enabled(), &sender)
         {

@@ -16,7 +16,7 @@ use quorate_state::view::{ListQuery, ReadError};
 use super::names::{ROOT, ServiceName};
 use super::resolve::{DNS_ROLE, may_see};
 use super::{DiscoveryError, Services};
-use crate::{Freshness, Needs, Sender, StoreView, Weight};
+use crate::{Freshness, Needs, SenderRights, StoreView, Weight};
 
 /// Services read at a time.
 const PAGE: usize = 1_000;
@@ -55,7 +55,7 @@ fn collect(view: &StoreView<'_>) -> Result<HashSet<String>, ReadError> {
         let page = view.list(&ListQuery { dir, after, limit: PAGE, with_values: false, revision: None })?;
         for child in page.children.iter().filter_map(|child| std::str::from_utf8(&child.name).ok()) {
             let Ok(service) = ServiceName::new(child) else { continue };
-            if may_see(view, &Sender::of_role(DNS_ROLE), &service)? {
+            if may_see(view, &SenderRights::of_role(DNS_ROLE), &service)? {
                 names.extend(child.match_indices('.').map(|(dot, _)| child[dot + 1..].to_owned()));
             }
         }

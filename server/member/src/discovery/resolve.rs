@@ -24,8 +24,8 @@ use super::maintenance::{self, Records};
 use super::names::{ROOT, ServiceName};
 use super::protection::Protection;
 use super::settings::ServiceSettings;
-use crate::call::read::Reading;
-use crate::{Freshness, Needs, Sender, StoreView, Weight, scan};
+use crate::call::read::ReadSteps;
+use crate::{Freshness, Needs, SenderRights, StoreView, Weight, scan};
 
 /// DNS has the rights of this role.
 pub const DNS_ROLE: &str = "dns";
@@ -151,7 +151,7 @@ pub fn is_healthy(instance: &v1::Instance) -> bool {
 }
 
 /// Whether a list may show a service.
-pub(super) fn may_see(view: &StoreView<'_>, sender: &Sender, service: &ServiceName) -> Result<bool, Fault> {
+pub(super) fn may_see(view: &StoreView<'_>, sender: &SenderRights, service: &ServiceName) -> Result<bool, Fault> {
     // Without access control, the span of the instances would be made in vain.
     Ok(!view.auth().enabled || sender.has(view, &Needs::Keys(service.instances()))?)
 }
@@ -163,7 +163,11 @@ pub(super) fn listing() -> Needs {
 
 impl Services {
     /// Begins a read of the instances of a service, and of their maintenance.
-    pub(super) async fn reading(&self, service: &ServiceName, fresh: Freshness) -> Result<Reading<'_>, DiscoveryError> {
+    pub(super) async fn reading(
+        &self,
+        service: &ServiceName,
+        fresh: Freshness,
+    ) -> Result<ReadSteps<'_>, DiscoveryError> {
         Ok(self.call.reading(fresh, Needs::Keys(service.instances())).await?)
     }
 
@@ -185,7 +189,7 @@ impl Services {
     /// The matching instances in the store, and the revision at which an instance was last added or removed.
     pub(super) async fn stored_instances(
         &self,
-        reading: &Reading<'_>,
+        reading: &ReadSteps<'_>,
         filter: &Filter,
         at: Option<Revision>,
     ) -> Result<(Resolved, Revision), DiscoveryError> {
@@ -266,7 +270,7 @@ impl Services {
 /// The next services that the reader may see. The page is empty only if there are none.
 fn services(
     view: &StoreView<'_>,
-    reader: &Sender,
+    reader: &SenderRights,
     cache: &InstanceCache,
     mut after: Option<Bytes>,
     limit: usize,
@@ -288,7 +292,7 @@ fn services(
 /// Those of the next `limit` services that the reader may see.
 fn some_services(
     view: &StoreView<'_>,
-    reader: &Sender,
+    reader: &SenderRights,
     cache: &InstanceCache,
     after: Option<&Bytes>,
     limit: usize,

@@ -25,7 +25,7 @@ use super::error::DiscoveryError;
 use super::names::{MAINTENANCE_PREFIX, ROOT, ServiceName, span_of_prefix};
 use super::resolve::{listing, may_see};
 use super::{Services, changing};
-use crate::call::read::Reading;
+use crate::call::read::ReadSteps;
 use crate::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
 use crate::{Freshness, Needs, Weight};
 use contents::CatalogContents;
@@ -185,7 +185,7 @@ impl Services {
     }
 }
 
-async fn list_from_store(reading: &Reading<'_>, only: Option<ServiceName>) -> Result<ServiceListing, DiscoveryError> {
+async fn list_from_store(reading: &ReadSteps<'_>, only: Option<ServiceName>) -> Result<ServiceListing, DiscoveryError> {
     Ok(ServiceListing::of_all(
         &reading.read(Weight::Heavy, move |view| CatalogContents::load(view, only.as_ref())).await?,
     ))
