@@ -1,6 +1,7 @@
 //! Every door has rights, limits, the audit log, metrics and the dry run. A new door needs a row in [`DOORS`].
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -76,6 +77,7 @@ struct Visitor {
     channel: Channel,
     web: Web,
     dns: TcpStream,
+    dns_address: SocketAddr,
     consul: TestAgent,
     zookeeper: Port,
     /// Its login counts for the limits, so it is opened only when it is needed.
@@ -92,9 +94,19 @@ impl Visitor {
         change(server, AccountChange::RoleAdd { name: ROLE.to_owned() }).await;
         change(server, AccountChange::RoleGrant { name: ROLE.to_owned(), right }).await;
         let web = Web::new(&server.client_port.address().to_string());
-        let dns = TcpStream::connect(crate::discovery_dns::serve(server)).await.unwrap();
+        let dns_address = crate::discovery_dns::serve(server);
+        let dns = TcpStream::connect(dns_address).await.unwrap();
         let consul = TestAgent::at(server);
-        Self { token: String::new(), channel: server.channel(), web, dns, consul, zookeeper, session: None }
+        Self {
+            token: String::new(),
+            channel: server.channel(),
+            web,
+            dns,
+            dns_address,
+            consul,
+            zookeeper,
+            session: None,
+        }
     }
 
     /// Takes a new token. Returns how a refusal names it.
@@ -233,8 +245,15 @@ impl Visitor {
             query.extend(label.bytes());
         }
         query.extend([0, 0, 1, 0, 1]);
-        self.dns.write_all(&[&u16::try_from(query.len()).unwrap().to_be_bytes()[..], &query].concat()).await.unwrap();
-        let mut answer = vec![0; self.dns.read_u16().await.unwrap().into()];
+        let framed = [&u16::try_from(query.len()).unwrap().to_be_bytes()[..], &query].concat();
+        let ask = async |dns: &mut TcpStream| dns.write_all(&framed).await.and(dns.read_u16().await);
+        let mut length = ask(&mut self.dns).await;
+        if length.is_err() {
+            // The door closes idle connections.
+            self.dns = TcpStream::connect(self.dns_address).await.unwrap();
+            length = ask(&mut self.dns).await;
+        }
+        let mut answer = vec![0; length.unwrap().into()];
         self.dns.read_exact(&mut answer).await.unwrap();
         answer[3] & 0x0f
     }
