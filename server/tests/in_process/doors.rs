@@ -360,6 +360,11 @@ async fn the_dry_run_lists_each_request_that_is_then_refused() {
         }
     }
     assert!(missed.is_empty(), "the dry run does not list {missed:?}");
+    for service in ["closed", "other"] {
+        visitor.asks(Api::Native, Read, service).await;
+    }
+    let reasons = listed(&server).await;
+    assert!(reasons.iter().any(|reason| reason.contains("/services/other")), "the newest reason counts: {reasons:?}");
 
     secure(&server).await;
     for (api, action) in requests() {

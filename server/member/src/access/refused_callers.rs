@@ -57,9 +57,13 @@ impl RefusedCallers {
         }
         let cut = |text: &str| -> String { text.chars().take(TEXT_MAX).collect() };
         let noted = self.callers.entry(key).or_insert_with(|| {
-            let (address, call, reason) = (from.ip().to_string(), cut(call.path()), cut(reason));
-            Noted { caller: RefusedCaller { address, call, reason, last_ms: 0 }, connections: BTreeMap::new() }
+            let (address, call) = (from.ip().to_string(), cut(call.path()));
+            Noted { caller: RefusedCaller { address, call, ..RefusedCaller::default() }, connections: BTreeMap::new() }
         });
+        // An operator may have granted the right that an earlier call lacked.
+        if noted.caller.reason != reason {
+            noted.caller.reason = cut(reason);
+        }
         noted.caller.last_ms = now_ms;
         if let Some(connection) =
             connection.filter(|_| noted.connections.get(&from.port()).is_none_or(|known| known.is_broken()))
