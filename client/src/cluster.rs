@@ -80,7 +80,7 @@ pub struct Upgraded {
     pub previous_state_version: u32,
     /// The state version in force.
     pub state_version: u32,
-    /// The members that prevent a higher state version, each with the reason. Empty if the upgrade is finished.
+    /// The members that prevent the rise, each with the reason. If there are any, nothing has changed.
     pub held_back_by: Vec<(Member, String)>,
 }
 
@@ -176,7 +176,7 @@ impl Client {
         Ok(MemberId::new(answer.leader_id))
     }
 
-    /// Raises the state version to the highest one that all members allow. Programs that do not know that version
+    /// Raises the state version to the newest one, if all members allow it. Programs that do not know that version
     /// cannot come back afterwards.
     ///
     /// ```no_run

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use quorate::{Client, Reason, Upgraded};
-use quorate_state::versions::FIRST;
+use quorate_state::versions::{FIRST, first_release};
 use serde_json::json;
 
 use super::status::Row;
@@ -11,7 +11,7 @@ use crate::output::Output;
 
 pub const EXAMPLES: &str = "\
 Restart the members one by one with the new program, and try it. Until the state version rises, the previous release can \
-come back in the same way. Exit code 1 if a member holds the version back. Needs the right `cluster`.
+come back in the same way. Exit code 1 if a member holds the version back; nothing changes then. Needs the right `cluster`.
 
 Examples:
   quorate snapshot save before-upgrade.qsnap
@@ -19,7 +19,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Raise the state version to the newest that all members know; older releases cannot come back afterwards
+    /// Raise the state version to that of the new program; older releases cannot come back afterwards
     #[command(after_help = EXAMPLES)]
     Finish,
 }
@@ -59,8 +59,9 @@ pub fn reminder(rows: &[Row]) -> Option<String> {
     // A new cluster leaves the first version by itself.
     (FIRST < in_force && in_force < newest).then(|| {
         format!(
-            "the cluster is at state version {in_force}, so the previous release can still come back; `quorate upgrade \
-             finish` raises it to {newest}, for good"
+            "the cluster is at state version {in_force}, so release {} can still come back; `quorate upgrade \
+             finish` raises it to {newest}, for good",
+            first_release(in_force)
         )
     })
 }

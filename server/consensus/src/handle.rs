@@ -154,8 +154,8 @@ impl Consensus {
                 LeaderAnswer::MembersChanged(self.change_as_leader(change, deadline).await?)
             }
             // Boxed, so that the future of each write stays small.
-            LeaderCall::RaiseStateVersion => {
-                LeaderAnswer::StateVersion(Box::pin(self.raise_as_leader(deadline)).await?)
+            LeaderCall::RaiseStateVersion(wanted) => {
+                LeaderAnswer::StateVersion(Box::pin(self.raise_as_leader(wanted, deadline)).await?)
             }
         })
     }

@@ -573,7 +573,7 @@ impl Peers for SimPeers {
             }
             LeaderCall::TimeToLive(lease) => message(format!("time to live {lease}")),
             LeaderCall::ChangeMembers(change) => once(format!("{change:?}")),
-            LeaderCall::RaiseStateVersion => message("raise the state version"),
+            LeaderCall::RaiseStateVersion(version) => message(format!("state version {version}")),
         };
         // The deadline starts again when the request arrives, as on a real stream.
         let left = deadline.saturating_duration_since(Instant::now());

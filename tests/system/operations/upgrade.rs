@@ -10,7 +10,7 @@ use quorate_tests::wait::until;
 use super::{quorate, run};
 
 const HELD: &str = "--state-version-max 3";
-const REMINDER: &str = "`quorate upgrade finish` raises it";
+const REMINDER: &str = "so release 0.2.0 can still come back; `quorate upgrade finish` raises it";
 
 fn start(cluster: &mut Cluster, i: usize, flags: &str) {
     let mut arguments = cluster.arguments(i);
@@ -47,9 +47,11 @@ async fn the_state_version_waits_for_the_operator_who_learns_which_members_hold_
     let mut cluster = held_cluster(3).await;
     restart(&mut cluster, 0, "--upgrade auto").await;
     restart(&mut cluster, 1, "").await;
+    // A rise to 4 would end the way back to release 0.2.0, although the command fails.
+    restart(&mut cluster, 2, "--upgrade manual --state-version-max 4").await;
     let held = quorate(&cluster, "upgrade finish").await;
     held.assert(1, "the state version stays at 3");
-    held.assert(1, "finished:\n  n3 allows only state version 3; restart it");
+    held.assert(1, "finished:\n  n3 allows only state version 4; upgrade its program");
     cluster.stop(2);
     quorate(&cluster, "upgrade finish").await.assert(1, "finished:\n  n3 does not answer");
 

@@ -643,7 +643,7 @@ type FinishUpgradeResponse struct {
 	// The state version before this call, and after it.
 	PreviousStateVersion uint32 `protobuf:"varint,2,opt,name=previous_state_version,json=previousStateVersion,proto3" json:"previous_state_version,omitempty"`
 	StateVersion         uint32 `protobuf:"varint,3,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
-	// The members that prevent a higher state version. Empty if the upgrade is finished.
+	// The members that prevent the rise. If there are any, nothing has changed.
 	HeldBackBy    []*FinishUpgradeResponse_Obstacle `protobuf:"bytes,4,rep,name=held_back_by,json=heldBackBy,proto3" json:"held_back_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -61,46 +61,49 @@ impl AllowedVersions {
 }
 
 impl Consensus {
-    /// Raises the state version to the highest one that all members allow.
+    /// Raises the state version to the newest one that any member knows. If a member holds it back, nothing changes:
+    /// a smaller rise would end the way back too.
     pub async fn finish_upgrade(&self, deadline: Instant) -> Result<Upgraded, ConsensusError> {
         let before = self.applied_now().state_version;
         // This member asks first, because a leader with an older program would not know the call.
         let answers = self.ask_for_versions().await;
-        let allowed = || answers.iter().map(|(_, answer)| answer.as_ref().map_or(0, |allowed| allowed.max));
-        let mut in_force = before;
-        if allowed().min() > Some(before) {
-            in_force = match self.ask_leader(LeaderCall::RaiseStateVersion, deadline).await? {
-                LeaderAnswer::StateVersion(version) => version,
-                other => return Err(wrong_answer(&other)),
+        let allowed = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+        let newest = allowed.map(|allowed| allowed.max).fold(STATE_VERSION, u32::max);
+        let obstacle = |(member, answer): (_, Result<AllowedVersions, String>)| {
+            let reason = match answer {
+                Ok(AllowedVersions { max, .. }) if max >= newest => return None,
+                Ok(AllowedVersions { max, .. }) => {
+                    format!("allows only state version {max}; upgrade its program, or remove its state-version-max")
+                }
+                Err(why) => format!("does not answer ({why}); start it, or remove it if it will not return"),
             };
-            // The rise is committed, even if the deadline passes before this member has applied it.
-            let _ = self.wait_applied(deadline, "the new state version", |mark| mark.state_version >= in_force).await;
-        }
-        let newest = allowed().fold(STATE_VERSION, u32::max);
-        let obstacle = |(member, answer): (_, Result<AllowedVersions, String>)| match answer {
-            _ if in_force >= newest => None,
-            Ok(AllowedVersions { max, .. }) if max >= newest => None,
-            Ok(AllowedVersions { max, .. }) => Some((
-                member,
-                format!(
-                    "allows only state version {max}; restart it with the new program, and without state-version-max"
-                ),
-            )),
-            Err(why) => {
-                Some((member, format!("does not answer ({why}); start it, or remove it if it will not return")))
-            }
+            (before < newest).then_some((member, reason))
         };
-        Ok(Upgraded { before, in_force, held_back_by: answers.into_iter().filter_map(obstacle).collect() })
+        let held_back_by: Vec<_> = answers.into_iter().filter_map(obstacle).collect();
+        if before >= newest || !held_back_by.is_empty() {
+            return Ok(Upgraded { before, in_force: before, held_back_by });
+        }
+        let in_force = match self.ask_leader(LeaderCall::RaiseStateVersion(newest), deadline).await? {
+            LeaderAnswer::StateVersion(version) => version,
+            other => return Err(wrong_answer(&other)),
+        };
+        // The rise is committed, even if the deadline passes before this member has applied it.
+        let _ = self.wait_applied(deadline, "the new state version", |mark| mark.state_version >= in_force).await;
+        Ok(Upgraded { before, in_force, held_back_by })
     }
 
-    /// The leader's part of [`Self::finish_upgrade`]. Gives the version in force.
-    pub(crate) async fn raise_as_leader(&self, deadline: Instant) -> Result<u32, ConsensusError> {
+    /// The leader's part of [`Self::finish_upgrade`]. Gives the version in force, which is at least `wanted`.
+    pub(crate) async fn raise_as_leader(&self, wanted: u32, deadline: Instant) -> Result<u32, ConsensusError> {
         let Leadership::Leading { term } = *self.leadership().borrow() else {
             return Err(no_quorum("this member does not lead"));
         };
-        let raised = tokio::time::timeout_at(deadline, self.raise(term, |allowed| allowed.max)).await;
+        let raise = self.raise(term, |allowed| if allowed.max >= wanted { wanted } else { FIRST });
         let late = ConsensusError::Deadline { waiting_for: "the state version to rise", happened: Happened::Unknown };
-        raised.unwrap_or(Err(late))
+        let in_force = tokio::time::timeout_at(deadline, raise).await.unwrap_or(Err(late))?;
+        if in_force < wanted {
+            return Err(refused(format!("a member no longer allows state version {wanted}; ask again to learn which")));
+        }
+        Ok(in_force)
     }
 
     /// Raises the version as far as it may rise unasked. Works until Raft has ended.

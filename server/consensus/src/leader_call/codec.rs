@@ -34,7 +34,7 @@ pub fn encode_call(call: &LeaderCall) -> Request {
         }
         LeaderCall::TimeToLive(lease) => Request::TimeToLive(peer::TimeToLive { lease_id: lease.get() }),
         LeaderCall::ChangeMembers(change) => Request::Membership(change.clone()),
-        LeaderCall::RaiseStateVersion => Request::RaiseStateVersion(peer::RaiseStateVersion {}),
+        LeaderCall::RaiseStateVersion(version) => Request::RaiseStateVersion(*version),
     }
 }
 
@@ -51,7 +51,7 @@ pub fn decode_call(request: Option<Request>) -> Result<LeaderCall, ConsensusErro
         Some(Request::KeepAlive(asked)) => LeaderCall::KeepAlive(lease(asked.lease_id)?),
         Some(Request::TimeToLive(asked)) => LeaderCall::TimeToLive(lease(asked.lease_id)?),
         Some(Request::Membership(change)) if is_known(&change) => LeaderCall::ChangeMembers(change),
-        Some(Request::RaiseStateVersion(_)) => LeaderCall::RaiseStateVersion,
+        Some(Request::RaiseStateVersion(version)) => LeaderCall::RaiseStateVersion(version),
         Some(Request::Membership(_) | Request::FreeBytes(_)) | None => return Err(unknown()),
     })
 }

@@ -35,8 +35,8 @@ pub enum LeaderCall {
     TimeToLive(LeaseId),
     /// Changes the members or the leader. The message has a known kind, and an id unless it is a transfer.
     ChangeMembers(MembershipChange),
-    /// Raises the state version to the highest one that all members allow.
-    RaiseStateVersion,
+    /// Raises the state version to this one, if all members allow it.
+    RaiseStateVersion(u32),
 }
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl LeaderCall {
             | Self::KeepAlive(_)
             | Self::UncheckedKeepAlive(_)
             | Self::TimeToLive(_)
-            | Self::RaiseStateVersion => true,
+            | Self::RaiseStateVersion(_) => true,
             // A second removal would be refused as unknown, a second transfer would move leadership on.
             Self::ChangeMembers(change) => {
                 matches!(change.kind(), ChangeKind::AddLearner | ChangeKind::Promote)
@@ -107,7 +107,9 @@ impl LeaderCall {
     /// Whether the call may have taken effect when it was sent but not answered.
     pub fn happened_if_unanswered(&self) -> Happened {
         match self {
-            Self::Write(_) | Self::WriteAll(_) | Self::ChangeMembers(_) | Self::RaiseStateVersion => Happened::Unknown,
+            Self::Write(_) | Self::WriteAll(_) | Self::ChangeMembers(_) | Self::RaiseStateVersion(_) => {
+                Happened::Unknown
+            }
             Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => Happened::No,
         }
     }
@@ -120,7 +122,7 @@ impl LeaderCall {
             Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) => "the leader to renew the lease",
             Self::TimeToLive(_) => "the leader's clock of the lease",
             Self::ChangeMembers(_) => "the membership to change",
-            Self::RaiseStateVersion => "the state version to rise",
+            Self::RaiseStateVersion(_) => "the state version to rise",
         }
     }
 }

@@ -306,7 +306,7 @@ export type FinishUpgradeResponse = Message<"quorate.v1.FinishUpgradeResponse"> 
   stateVersion: number;
 
   /**
-   * The members that prevent a higher state version. Empty if the upgrade is finished.
+   * The members that prevent the rise. If there are any, nothing has changed.
    *
    * @generated from field: repeated quorate.v1.FinishUpgradeResponse.Obstacle held_back_by = 4;
    */
@@ -397,7 +397,7 @@ export const Cluster: GenService<{
     output: typeof TransferLeaderResponseSchema;
   },
   /**
-   * Raises the state version to the highest one that all members allow. Programs that do not know that version cannot
+   * Raises the state version to the newest one, if all members allow it. Programs that do not know that version cannot
    * come back afterwards. Safe to repeat.
    *
    * @generated from rpc quorate.v1.Cluster.FinishUpgrade
