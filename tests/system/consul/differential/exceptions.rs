@@ -55,7 +55,7 @@ impl Exception {
         (Self::IndexRisesMore, "An index may rise without a change of the answer"),
         (Self::IndexRisesLess, "An index may stay where Consul's rises"),
         (Self::NetEffect, "A transaction writes only its net effect"),
-        (Self::LongerTxn, "A transaction has up to 128 operations"),
+        (Self::LongerTxn, "A transaction may have [more operations]"),
         (Self::InstanceIndexes, "An instance, its checks and its node share their indexes"),
         (Self::ChecksFollowInstance, "A check shows the current name and tags of its instance"),
         (Self::Maintenance, "Maintenance outlasts `?replace-existing-checks`"),
