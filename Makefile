@@ -22,7 +22,7 @@ help:
 	@echo "make test    the same, and the tests with real processes; needs only cargo and Debian's packages"
 	@echo "make test-slow  all other tests: planted bugs, full disks, partitions, packages, other languages; needs root and micromamba"
 	@echo "make ci      verify, test and test-slow in one pass, with the time of each stage"
-	@echo "make released  build the programs of released versions in $(CARGO_TARGET_DIR)/released; name it in QUORATE_RELEASED"
+	@echo "make released  build the programs of released versions in $(CARGO_TARGET_DIR)/released; name it in TEST_RELEASED"
 	@echo "make audit   check the licences and advisories of the dependencies"
 	@echo "make sdk     build the wheel, the npm tarball and the jar in $(CARGO_TARGET_DIR)/sdk/*/dist"
 	@echo "make test-sdk  lint and test the client libraries (LANGUAGES=python for one); a part of test-slow"
@@ -70,13 +70,12 @@ SIX = --test-threads 6
 # proptest cannot call `commit_seed` of the crate `chaos`, so it gets the commit's hash here.
 export PROPTEST_RNG_SEED ?= $(shell printf %d 0x0$$(git rev-parse HEAD 2>/dev/null | cut -c1-8))
 
-# QUORATE_RELEASED names a folder with the programs of released versions. Without it, the tests that need them are left out,
-# and the last line says so. A member refuses a variable that is not a setting, so only the commands with WITH_RELEASED get it.
-unexport QUORATE_RELEASED
-MAKEOVERRIDES := $(filter-out QUORATE_RELEASED=%,$(MAKEOVERRIDES))
-WITH_RELEASED = $(if $(QUORATE_RELEASED),QUORATE_RELEASED='$(abspath $(QUORATE_RELEASED))')
-RUNNABLE = $(if $(QUORATE_RELEASED),,--skip released_program)
-NOT_RUN = $(if $(QUORATE_RELEASED),,@echo "warning: NOT RUN without QUORATE_RELEASED: the tests named *released_program*; see make released" >&2)
+# TEST_RELEASED names a folder with the programs of released versions. Without it, the tests that need them are left out,
+# and the last line says so.
+override TEST_RELEASED := $(abspath $(TEST_RELEASED))
+export TEST_RELEASED
+RUNNABLE = $(if $(TEST_RELEASED),,--skip released_program)
+NOT_RUN = $(if $(TEST_RELEASED),,@echo "warning: NOT RUN without TEST_RELEASED: the tests named *released_program*; see make released" >&2)
 
 check: setup
 	@scripts/announce-build
@@ -93,18 +92,18 @@ test: check
 test-slow: foreign test-sdk test-console
 	@scripts/announce-build
 	$(TEST) --no-run
-	$(WITH_RELEASED) $(TEST) --tests -- --ignored $(SIX) $(RUNNABLE)
+	$(TEST) --tests -- --ignored $(SIX) $(RUNNABLE)
 	$(NOT_RUN)
 
 released: setup
-	scripts/released $(or $(QUORATE_RELEASED),$(CARGO_TARGET_DIR)/released)
+	scripts/released $(or $(TEST_RELEASED),$(CARGO_TARGET_DIR)/released)
 
 audit:
 	scripts/audit
 
 # The union of `verify`, `test` and `test-slow`, with one build and both tiers in one pass. scripts/ci runs the stages.
 ci:
-	@$(WITH_RELEASED) scripts/ci
+	@scripts/ci
 	$(NOT_RUN)
 
 stage-setup: foreign
@@ -125,10 +124,10 @@ stage-in-process:
 	$(TEST) --test in_process -- --include-ignored $(SIX)
 
 stage-system:
-	$(WITH_RELEASED) $(TEST) --test system -- --include-ignored $(SIX) $(RUNNABLE)
+	$(TEST) --test system -- --include-ignored $(SIX) $(RUNNABLE)
 
 stage-faults:
-	$(WITH_RELEASED) $(TEST) --test faults -- --include-ignored $(SIX) $(RUNNABLE)
+	$(TEST) --test faults -- --include-ignored $(SIX) $(RUNNABLE)
 
 # Each library has a Makefile with the same targets: sdk/README.md.
 LANGUAGES ?= python go typescript java

@@ -204,14 +204,13 @@ pub fn binary() -> PathBuf {
     found.expect("the quorate binary is missing: build the whole workspace (`make test`)")
 }
 
-/// The programs of released versions. `QUORATE_RELEASED` names a folder with `<commit>/quorate` or `<commit>/quorate.xz`.
+/// The programs of released versions. `TEST_RELEASED` names a folder with `<commit>/quorate` or `<commit>/quorate.xz`.
 /// Packed programs are unpacked into `directory`.
 ///
 /// A test that calls this has `released_program` in its name. The Makefile skips those tests if the variable is not set.
 pub fn released(directory: &Path) -> Vec<PathBuf> {
-    let folder = std::env::var_os("QUORATE_RELEASED").expect(
-        "set QUORATE_RELEASED to a folder with the released programs, as <commit>/quorate or <commit>/quorate.xz",
-    );
+    let folder = std::env::var_os("TEST_RELEASED")
+        .expect("set TEST_RELEASED to a folder with the released programs, as <commit>/quorate or <commit>/quorate.xz");
     let folder = crate::foreign::root().join(folder);
     let program = |commit: std::ffi::OsString| {
         let plain = folder.join(&commit).join("quorate");
@@ -219,7 +218,7 @@ pub fn released(directory: &Path) -> Vec<PathBuf> {
             return plain;
         }
         let (packed, program) = (plain.with_extension("xz"), directory.join(commit));
-        assert!(packed.is_file(), "QUORATE_RELEASED has neither {} nor {}", plain.display(), packed.display());
+        assert!(packed.is_file(), "TEST_RELEASED has neither {} nor {}", plain.display(), packed.display());
         let file = File::create(&program).expect("make a file");
         let status = Command::new("xz").arg("-dc").arg(packed).stdout(file).status().expect("xz is installed");
         assert!(status.success(), "xz ended with {status}");

@@ -8,6 +8,7 @@ use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
 use quorate_tests::address::free;
+use quorate_tests::process::without_settings;
 use quorate_tests::turn;
 use quorate_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
@@ -97,7 +98,7 @@ async fn into_a_full_pipe_that_nobody_reads() {
 
 #[tokio::test]
 async fn without_stdout_and_stderr() {
-    let mut shell = Command::new("sh");
+    let mut shell = without_settings(Command::new("sh"));
     shell.args(["-c", "exec \"$0\" \"$@\" >&- 2>&-", env!("CARGO_BIN_EXE_quorate")]);
     let full = File::options().write(true).open("/dev/full").unwrap();
     Member::start_by(shell).serves_and_stops(&full).await;
