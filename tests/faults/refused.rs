@@ -97,8 +97,9 @@ async fn a_directory_that_is_in_use_or_belongs_to_another_member_or_program_is_r
 async fn a_newer_format_and_a_damaged_identity_are_refused() {
     let mut cluster = stopped_member().await;
     let (arguments, data) = (cluster.arguments(0), cluster.places[0].data.clone());
-    let cases: [(&str, &[u8], &[&str]); 4] = [
-        ("FORMAT", b"quorate data directory, format 2\n", &["has format 2", "start it with a newer program"]),
+    let cases: [(&str, &[u8], &[&str]); 5] = [
+        ("state-version", b"state-version 6\n", &["which state version the directory has", "--join"]),
+        ("FORMAT", b"quorate data directory, format 3\n", &["has format 3", "start it with a newer program"]),
         ("FORMAT", b"", &["which format the directory has", "--join", "restore a snapshot"]),
         ("identity", b"quorate identity 1\nmember 00\n", &["its checksum is wrong", "--join", "restore a snapshot"]),
         ("identity", b"", &["its checksum is wrong", "--join"]),
