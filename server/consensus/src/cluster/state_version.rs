@@ -7,7 +7,7 @@
 //! Invariants:
 //! - The version rises only to what every member, voter or learner, has answered in the same round. A member that does
 //!   not answer prevents the rise.
-//! - No member is added between the questions and the end of the proposal, because both hold [`MembershipLock`].
+//! - No member is added between the questions and the end of the proposal, because both hold `MembershipLock`.
 //!   Afterwards, new members must know the version.
 
 use std::convert::Infallible;
