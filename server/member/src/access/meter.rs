@@ -84,6 +84,8 @@ pub struct Meter {
     /// The first refusal that the call met. It is the result if the door reports none.
     refusal: OnceLock<(Code, String)>,
     has_result: AtomicBool,
+    /// The first right that the call would lack with access control. It would not reach its later steps.
+    pub(super) would_lack: OnceLock<String>,
 }
 
 impl Meters {
@@ -197,6 +199,7 @@ impl Meter {
             measurement: OnceLock::new(),
             refusal: OnceLock::new(),
             has_result: AtomicBool::default(),
+            would_lack: OnceLock::new(),
         })
     }
 

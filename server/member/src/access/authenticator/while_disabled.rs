@@ -51,8 +51,8 @@ impl Authenticator {
 
     /// Notes a call whose sender would lack a right.
     pub fn note_refusal(&self, call: &Meter, who: &Principal, refused: &Rejection) {
-        let (sender, reason) = (who.to_string(), refused.to_string());
-        self.would_refuse.lock().note(call, &sender, self.tasks.wall_ms(), &reason, None);
+        let (sender, reason) = (who.to_string(), call.would_lack.get_or_init(|| refused.to_string()));
+        self.would_refuse.lock().note(call, &sender, self.tasks.wall_ms(), reason, None);
     }
 
     /// The recent callers that access control would refuse, in order of their hosts.
