@@ -289,9 +289,12 @@ async fn a_removal_interrupted_by_a_leader_change_is_unknown_and_the_next_leader
     }
     let (gone, asked) = (rest[0], cluster[old].consensus.clone());
     let asked = tokio::spawn(async move { asked.remove(member_id(gone), soon()).await });
-    let mut metrics = cluster[rest[1]].consensus.raft().metrics();
-    let joint = metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == 2);
-    timeout(PATIENCE, joint).await.expect("the first entry of the removal arrives").unwrap();
+    // Members without the entry could elect one of themselves, and drop it.
+    for other in &rest {
+        let mut metrics = cluster[*other].consensus.raft().metrics();
+        let joint = metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == 2);
+        timeout(PATIENCE, joint).await.expect("the first entry of the removal arrives").unwrap();
+    }
     cluster.net.partition(&[old], &rest);
     let new = &cluster[cluster.leader_among(&rest).await];
     // The list has the members of the last change that was applied.
