@@ -31,7 +31,7 @@ pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
 /// A vote: term, candidate, and whether a quorum granted it.
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-pub type EntryPayload = openraft::EntryPayload<EncodedBatch, u64, Node>;
+pub type EntryPayload = openraft::EntryPayload<EncodedBatch, Membership>;
 /// The voters and all members. While voters change, there are two sets of voters.
 pub type Membership = openraft::Membership<u64, Node>;
 /// A membership and the log id of the entry that set it.

@@ -19,8 +19,8 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ const IN_FLIGHT_MAX: usize = 64;
 const STREAM_PATIENCE: Duration = Duration::from_secs(1);
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
 
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendAnswer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// How long messages take, and how many are lost or doubled.
 #[derive(Debug, Clone, Copy)]
@@ -380,11 +380,7 @@ fn ended(error: impl ToString) -> RPCError<TypeConfig> {
 }
 
 impl Link {
-    async fn append(
-        self,
-        fifo: Fifo,
-        rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn append(self, fifo: Fifo, rpc: AppendEntriesRequest<TypeConfig>) -> AppendAnswer {
         let from = MemberId::new(self.from.member).unwrap();
         let index = |id: Option<quorate_consensus::types::LogId>| id.map_or(-1, |id| id.index as i64);
         let (after, committed) = (index(rpc.prev_log_id), index(rpc.leader_commit));
@@ -404,7 +400,7 @@ impl Link {
         };
         let sent = Instant::now();
         let answer = self.net.call(self.from, self.to, patience, what, ask).await.map_err(failed)?.map_err(ended)?;
-        if answer.is_success() {
+        if answer.is_ok() {
             self.contacts.answered(self.to, sent);
         }
         Ok(answer)
@@ -414,11 +410,7 @@ impl Link {
 impl RaftNetworkV2<TypeConfig> for Link {
     type SnapshotData = SnapshotDir;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, _option: RPCOption) -> AppendAnswer {
         self.clone().append(Fifo::default(), rpc).await
     }
 
@@ -426,7 +418,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendResult>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendAnswer>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -434,13 +426,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
             return async move { Ok(heartbeats.send(input).await) }.boxed();
         }
         let fifo = Fifo::default();
-        let append = move |rpc: AppendEntriesRequest<TypeConfig>| {
-            let (link, fifo, before) = (self.clone(), fifo.clone(), rpc.prev_log_id);
-            let last = rpc.entries.last().map_or(before, |entry| Some(entry.log_id));
-            async move { Ok(link.append(fifo, rpc).await?.into_stream_result(before, last)) }
-        };
+        let append = move |rpc| self.clone().append(fifo.clone(), rpc);
         // The stream ends after the first response that is not a success.
-        let until_refused = |goes_on: &mut bool, answer: AppendResult| {
+        let until_refused = |goes_on: &mut bool, answer: AppendAnswer| {
             let yields = std::mem::replace(goes_on, matches!(answer, Ok(Ok(_))));
             std::future::ready(yields.then_some(answer))
         };

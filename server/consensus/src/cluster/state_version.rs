@@ -69,6 +69,9 @@ impl Consensus {
         let answers = self.ask_for_versions().await;
         let allowed = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let newest = allowed.map(|allowed| allowed.max).fold(STATE_VERSION, u32::max);
+        if before >= newest {
+            return Ok(Upgraded { before, in_force: before, held_back_by: Vec::new() });
+        }
         let obstacle = |(member, answer): (_, Result<AllowedVersions, String>)| {
             let reason = match answer {
                 Ok(AllowedVersions { max, .. }) if max >= newest => return None,
@@ -77,10 +80,10 @@ impl Consensus {
                 }
                 Err(why) => format!("does not answer ({why}); start it, or remove it if it will not return"),
             };
-            (before < newest).then_some((member, reason))
+            Some((member, reason))
         };
         let held_back_by: Vec<_> = answers.into_iter().filter_map(obstacle).collect();
-        if before >= newest || !held_back_by.is_empty() {
+        if !held_back_by.is_empty() {
             return Ok(Upgraded { before, in_force: before, held_back_by });
         }
         let in_force = match self.ask_leader(LeaderCall::RaiseStateVersion(newest), deadline).await? {

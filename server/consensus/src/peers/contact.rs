@@ -2,7 +2,7 @@
 //! leader, which have readers, and how far away they are.
 //!
 //! The followers' answers prove leadership. openraft's own record, `last_quorum_acked`, is no proof: it
-//! lets the answer to an old append count for newer requests that no follower has answered.
+//! counts the answer to an older heartbeat for the newest one (`heartbeats.rs`).
 //!
 //! Invariants:
 //! - Appends are recorded by member. An append of the former leader is no contact with the present one.

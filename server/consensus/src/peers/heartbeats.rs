@@ -1,8 +1,8 @@
 //! Sends heartbeats to one follower without waiting for their answers.
 //!
-//! openraft sends one heartbeat at a time, and gives it up after one interval. A follower that is farther away would
-//! never be heard, and a read barrier would wait for the heartbeat before its own. So a task keeps the stream, and
-//! openraft's call only leaves its heartbeat there. The call returns the answer that has arrived since the last call.
+//! openraft sends one heartbeat at a time, so a read barrier would wait for the heartbeat before its own. Therefore a
+//! task keeps the stream, and openraft's call only leaves its heartbeat there. The call returns the answer that has
+//! arrived since the last call. If none has, openraft's own log, which is off by default, reports a failed heartbeat.
 //!
 //! openraft takes that answer for one to its newest heartbeat, so its lease lasts up to a round trip and an interval
 //! too long. That lease only decides when a leader gives up. Reads rely on [`Contacts`](super::contact::Contacts).
@@ -20,7 +20,7 @@ use futures::{Stream, StreamExt as _};
 use openraft::RaftNetworkV2;
 use openraft::errors::RPCError;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
@@ -29,7 +29,7 @@ use tokio::runtime::Handle;
 use crate::types::TypeConfig;
 
 type Heartbeat = AppendEntriesRequest<TypeConfig>;
-type HeartbeatAnswer = StreamAppendResult<TypeConfig>;
+type HeartbeatAnswer = AppendResult<TypeConfig>;
 type HeartbeatAnswers = BoxStream<'static, Result<HeartbeatAnswer, RPCError<TypeConfig>>>;
 
 /// The task ends when this is dropped.
@@ -55,8 +55,7 @@ impl Heartbeats {
         let heartbeat = input.next().await;
         let entry = heartbeat.as_ref().and_then(|heartbeat| heartbeat.prev_log_id);
         self.newest.send_replace(heartbeat);
-        let fits =
-            |answer: &HeartbeatAnswer| !matches!(answer, Err(StreamAppendError::Conflict(at)) if Some(*at) != entry);
+        let fits = |answer: &HeartbeatAnswer| !matches!(answer, Err(AppendError::Conflict { log_id, .. }) if Some(*log_id) != entry);
         let answer = self.unread.lock().take().filter(fits);
         futures::stream::iter(answer.map(Ok)).boxed()
     }

@@ -26,8 +26,8 @@ use futures::{FutureExt as _, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use quorate_base::runtime::due;
@@ -51,7 +51,7 @@ use crate::store::snapshotter::PurgeMark;
 use crate::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type AppendAnswer = Result<AppendResult<TypeConfig>, RpcError>;
 
 /// Appends in flight to one follower: an entry and a commit notice for each round. The queue before the socket has the
 /// same length.
@@ -128,24 +128,20 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     type SnapshotData = SnapshotDir;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> AppendAnswer {
         let input = futures::stream::iter([rpc]);
         let mut answers = self.stream_append(input, option).await?;
         let answer = answers.next().await.ok_or_else(|| network("the stream of appends ended without an answer"))?;
         // Reading the end of the answers keeps the stream for the next call.
         answers.next().await;
-        answer.map(AppendEntriesResponse::from)
+        answer
     }
 
     fn stream_append<S>(
         &mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendResult>, RpcError>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendAnswer>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -284,7 +280,7 @@ struct AppendCall<'s, S> {
 }
 
 /// The next answer. Also gives the call back, unless it is over.
-async fn next_answer<S>(call: Option<AppendCall<'_, S>>) -> Option<(AppendResult, Option<AppendCall<'_, S>>)>
+async fn next_answer<S>(call: Option<AppendCall<'_, S>>) -> Option<(AppendAnswer, Option<AppendCall<'_, S>>)>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
@@ -340,7 +336,7 @@ impl<S> AppendCall<'_, S> {
         Ok(())
     }
 
-    fn answer(&mut self, answer: Result<Option<Frame>, Status>) -> AppendResult {
+    fn answer(&mut self, answer: Result<Option<Frame>, Status>) -> AppendAnswer {
         match answer {
             Ok(Some(frame)) => {
                 let Some(sent) = self.sent.pop_front() else { return Err(network("an answer to no append")) };

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use quorate_state::codec::{DecodeError, Reader};
@@ -77,20 +77,20 @@ pub fn decode_append(input: Bytes) -> Result<AppendEntriesRequest<TypeConfig>, C
 }
 
 /// The answer to an append.
-pub fn encode_appended(result: &StreamAppendResult<TypeConfig>) -> Bytes {
+pub fn encode_appended(result: &AppendResult<TypeConfig>) -> Bytes {
     encode(|writer| match result {
         Ok(matching) => writer.byte(APPENDED).option(matching.as_ref(), put_log_id),
-        Err(StreamAppendError::Conflict(log_id)) => put_log_id(writer.byte(CONFLICT), log_id),
-        Err(StreamAppendError::HigherVote(vote)) => put_vote(writer.byte(HIGHER_VOTE), vote),
+        Err(AppendError::Conflict { log_id, hint: _ }) => put_log_id(writer.byte(CONFLICT), log_id),
+        Err(AppendError::HigherVote(vote)) => put_vote(writer.byte(HIGHER_VOTE), vote),
     })
 }
 
-pub fn decode_appended(input: Bytes) -> Result<StreamAppendResult<TypeConfig>, CodecError> {
+pub fn decode_appended(input: Bytes) -> Result<AppendResult<TypeConfig>, CodecError> {
     decode("the answer to an append", input, |reader| {
         Ok(match reader.byte()? {
             APPENDED => Ok(reader.option(read_log_id)?),
-            CONFLICT => Err(StreamAppendError::Conflict(read_log_id(reader)?)),
-            HIGHER_VOTE => Err(StreamAppendError::HigherVote(read_vote(reader)?)),
+            CONFLICT => Err(AppendError::Conflict { log_id: read_log_id(reader)?, hint: None }),
+            HIGHER_VOTE => Err(AppendError::HigherVote(read_vote(reader)?)),
             found => return Err(DecodeError::UnknownKind { what: "it", found }),
         })
     })
@@ -101,14 +101,17 @@ pub fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     encode(|writer| {
         put_vote(writer, &request.vote)
             .option(request.last_log_id.as_ref(), put_log_id)
-            .boolean(request.leadership_transfer)
+            .boolean(request.leadership_transfer_from.is_some())
     })
 }
 
-pub fn decode_vote_request(input: Bytes) -> Result<VoteRequest<TypeConfig>, CodecError> {
+/// The wire says only whether a leader asked for the election. That was the leader of the term before. So the request
+/// overrides the receiver's lease only if `own`, the receiver's vote, has that term.
+pub fn decode_vote_request(input: Bytes, own: Vote) -> Result<VoteRequest<TypeConfig>, CodecError> {
     decode("a vote request", input, |reader| {
         let mut request = VoteRequest::new(read_vote(reader)?, reader.option(read_log_id)?);
-        request.leadership_transfer = reader.boolean()?;
+        let is_next_term = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
+        request.leadership_transfer_from = (reader.boolean()? && is_next_term).then_some(own);
         Ok(request)
     })
 }

@@ -229,14 +229,16 @@ impl Peer for PeerService {
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, consensus, frame) = self.take(request)?;
-        let request = codec::decode_vote_request(frame.body).map_err(invalid)?;
+        let own = consensus.raft().server_metrics().borrow().vote;
+        let request = codec::decode_vote_request(frame.body, own).map_err(invalid)?;
         let response = consensus.raft().vote(request).await.map_err(failed)?;
         Ok(Response::new(Frame { body: codec::encode_vote_response(&response) }))
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, consensus, frame) = self.take(request)?;
-        let request = codec::decode_vote_request(frame.body).map_err(invalid)?;
+        let own = consensus.raft().server_metrics().borrow().vote;
+        let request = codec::decode_vote_request(frame.body, own).map_err(invalid)?;
         let response = consensus.raft().pre_vote(request).await.map_err(failed)?;
         Ok(Response::new(Frame { body: codec::encode_vote_response(&response) }))
     }

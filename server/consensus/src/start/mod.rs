@@ -226,8 +226,7 @@ fn config(timing: &Timing) -> Config {
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // The store of a restarted leader may lack writes that it acknowledged. So each leader process has its own
-        // term.
+        // A restarted leader would campaign without a pre-vote, and so could depose its successor.
         enable_leader_restore: Some(false),
         // Otherwise a leader that reaches only a minority would keep the others from electing a new one.
         quorum_loss_probe_interval: Some(ms(timing.election_max * 2)),
@@ -238,7 +237,7 @@ fn config(timing: &Timing) -> Config {
         purge_batch_size: 1,
         max_payload_entries: ENTRIES_MAX as u64,
         install_snapshot_timeout: 600_000,
-        backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+        backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..Config::default()
     }
 }

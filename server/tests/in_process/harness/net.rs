@@ -14,8 +14,8 @@ use futures::future::BoxFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -167,7 +167,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let from = MemberId::new(self.from).unwrap();
         if !rpc.entries.is_empty() && self.net.without_entries.lock().contains(&self.to) {
             return Err(unreachable("the append is lost"));
@@ -178,7 +178,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         };
         let sent = Instant::now();
         let answer = self.net.call(self.from, self.to, call).await.map_err(unreachable)?.map_err(unreachable)?;
-        if answer.is_success() {
+        if answer.is_ok() {
             self.contacts.answered(self.to, sent);
         }
         Ok(answer)

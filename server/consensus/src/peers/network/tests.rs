@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use parking_lot::Mutex;
 use quorate_base::config::Timing;
 use quorate_base::tls::MemberTls;
@@ -78,7 +78,7 @@ fn option() -> RPCOption {
 }
 
 impl Test {
-    async fn call(&mut self, indexes: std::ops::Range<u64>) -> Vec<AppendResult> {
+    async fn call(&mut self, indexes: std::ops::Range<u64>) -> Vec<AppendAnswer> {
         let input = futures::stream::iter(indexes.map(append));
         match self.network.stream_append(input, option()).await {
             Ok(answers) => answers.collect().await,
@@ -91,7 +91,7 @@ impl Test {
     }
 }
 
-fn indexes(answers: Vec<AppendResult>) -> Vec<u64> {
+fn indexes(answers: Vec<AppendAnswer>) -> Vec<u64> {
     answers.into_iter().map(|answer| answer.unwrap().unwrap().unwrap().index).collect()
 }
 
@@ -104,7 +104,7 @@ async fn calls_share_a_stream_and_answers_are_in_order() {
     assert_eq!(test.streams(), 1);
     // One request, one answer, then the end.
     let answer = test.network.append_entries(append(9), option()).await.unwrap();
-    assert!(answer.is_success());
+    assert!(answer.is_ok());
     test.call(0..1).await;
     assert_eq!(test.streams(), 1);
 }
@@ -228,7 +228,10 @@ async fn a_lost_answer_does_not_wedge_the_follower() {
 async fn a_conflict_ends_the_call_and_the_stream() {
     let mut test = test(Manner::Conflicts).await;
     let answers = test.call(4..9).await;
-    assert!(matches!(&answers[..], [Ok(Err(StreamAppendError::Conflict(at)))] if at.index == 4), "{answers:?}");
+    assert!(
+        matches!(&answers[..], [Ok(Err(AppendError::Conflict { log_id: at, .. }))] if at.index == 4),
+        "{answers:?}"
+    );
     *test.manner.lock() = Manner::Answers;
     assert_eq!(indexes(test.call(2..4).await), [2, 3]);
     assert_eq!(test.streams(), 2);
@@ -300,7 +303,7 @@ impl Peer for FakePeer {
                 let at: Option<crate::types::LogId> = due.pop_front()?;
                 let answer = match manner {
                     Manner::Silent => std::future::pending().await,
-                    Manner::Conflicts => Err(StreamAppendError::Conflict(at.unwrap())),
+                    Manner::Conflicts => Err(AppendError::Conflict { log_id: at.unwrap(), hint: None }),
                     _ => Ok(at),
                 };
                 let ended = matches!(manner, Manner::Conflicts | Manner::Leaves);

@@ -32,7 +32,7 @@ fn messages_of_members_and_log_entries() {
             0x04 => again(rest, decode_snapshot_meta, encode_snapshot_meta),
             0x05 => again(rest, decode_append, encode_append),
             0x06 => again(rest, decode_appended, encode_appended),
-            0x07 => again(rest, decode_vote_request, encode_vote_request),
+            0x07 => again(rest, |bytes| decode_vote_request(bytes, Vote::new(3, 9)), encode_vote_request),
             0x08 => again(rest, decode_vote_response, encode_vote_response),
             0x09 => again(rest, decode_transfer, encode_transfer),
             0x0a => again(rest, decode_transferred, encode_transferred),

@@ -53,11 +53,11 @@ fn golden_appends() {
     assert_eq!(hex(&bytes), format!("01{VOTE}01020700 02 06010103 08abcd 0401000309").replace(' ', ""));
     check(&bytes, decode_append, encode_append);
 
-    let answers: [(StreamAppendResult<TypeConfig>, &str); 4] = [
+    let answers: [(AppendResult<TypeConfig>, &str); 4] = [
         (Ok(Some(log_id(3, 9))), "0100010309"),
         (Ok(None), "010000"),
-        (Err(StreamAppendError::Conflict(log_id(2, 7))), "01010207"),
-        (Err(StreamAppendError::HigherVote(granted(3, 9))), "010203000000000000000901"),
+        (Err(AppendError::Conflict { log_id: log_id(2, 7), hint: None }), "01010207"),
+        (Err(AppendError::HigherVote(granted(3, 9))), "010203000000000000000901"),
     ];
     for (answer, golden) in answers {
         let bytes = encode_appended(&answer);
@@ -78,11 +78,15 @@ fn an_appended_batch_is_a_slice_of_the_frame() {
 #[test]
 fn golden_votes() {
     let mut request = VoteRequest::new(Vote::new(4, 9), Some(log_id(2, 7)));
-    request.leadership_transfer = true;
+    request.leadership_transfer_from = Some(granted(3, 5));
     let bytes = encode_vote_request(&request);
     assert_eq!(hex(&bytes), "010400000000000000090001020701");
-    assert_eq!(decode_vote_request(bytes.clone()), Ok(request));
-    check(&bytes, decode_vote_request, encode_vote_request);
+    assert_eq!(decode_vote_request(bytes.clone(), granted(3, 5)), Ok(request));
+    check(&bytes, |bytes| decode_vote_request(bytes, granted(3, 5)), encode_vote_request);
+    for term in [2, 4] {
+        let request = decode_vote_request(bytes.clone(), granted(term, 5)).unwrap();
+        assert_eq!(request.leadership_transfer_from, None, "the leader of term {term} has not asked");
+    }
 
     let response = VoteResponse::new(granted(3, 9), None, true);
     let bytes = encode_vote_response(&response);
