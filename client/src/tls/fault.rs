@@ -165,6 +165,11 @@ pub(super) fn unsupported(fault: &CertificateError) -> Option<String> {
                 "X.509 version 1 is not supported; give openssl a file of extensions, or use `quorate cert`".to_owned(),
             )
         }
+        CertificateError::Other(other)
+            if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCriticalExtension) =>
+        {
+            Some("it has a critical extension that is not supported; let its CA mark it as not critical".to_owned())
+        }
         _ => None,
     }
 }

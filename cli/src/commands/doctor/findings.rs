@@ -29,6 +29,7 @@ pub type Answer = Result<Facts, String>;
 pub struct Facts {
     pub cluster_id: u64,
     pub has_leader: bool,
+    pub is_learner: bool,
     /// 0: the member does not say.
     pub voters: u64,
     pub recent_leader_changes: u64,
@@ -52,6 +53,7 @@ impl From<Status> for Facts {
         Self {
             cluster_id: status.header.cluster_id,
             has_leader: status.leader.is_some(),
+            is_learner: status.learner,
             voters: status.voters,
             recent_leader_changes: status.recent_leader_changes,
             version: status.version,
@@ -215,6 +217,10 @@ fn service(facts: &Facts, newest_index: u64, found: &mut impl FnMut(&'static str
         let advice = "Its reads wait until it has caught up. If the number does not fall, check its disk and network.";
         found("behind", format!("the member is {lag} log entries behind"), advice);
     }
+    if facts.is_learner && facts.has_leader && lag < LAG_ENTRIES {
+        let advice = "Start it with --join or --cluster, as at its first start. It then asks for its vote.";
+        found("learner", "the member has caught up, but has no vote".to_owned(), advice);
+    }
     if facts.slow_watches > 0 {
         let advice =
             "Find the program that reads its events too slowly. A compaction ends a watch that is still behind.";
@@ -265,6 +271,7 @@ mod tests {
         let quota = "n2: the store has 900.0 MiB, and quota-bytes allows 1.0 GiB";
         assert_eq!(after(|n2| (n2.store_bytes, n2.quota_bytes) = (900 << 20, Some(1 << 30))), [quota]);
         assert_eq!(after(|n2| n2.applied_index = 5_000), ["n2: the member is 15000 log entries behind"]);
+        assert_eq!(after(|n2| n2.is_learner = true), ["n2: the member has caught up, but has no vote"]);
         assert_eq!(after(|n2| n2.slow_watches = 2), ["n2: watches that are behind and read stored history: 2"]);
     }
 

@@ -199,7 +199,11 @@ pub fn fault(error: &CertificateError) -> String {
                  extensions"
                     .to_owned()
             }
-            _ => format!("is refused: {error}"),
+            Some(webpki::Error::UnsupportedCriticalExtension) => {
+                "has a critical extension that is not supported; let its CA mark the extension as not critical"
+                    .to_owned()
+            }
+            _ => format!("is refused: {}", other.0),
         },
         error => format!("is refused: {error}"),
     }
