@@ -48,6 +48,8 @@ struct Conditions {
     was_called: bool,
     is_stalled: bool,
     is_slow: bool,
+    /// The next occurrence of these bytes is changed.
+    damages: Option<&'static [u8]>,
     resets: u64,
 }
 
@@ -109,6 +111,16 @@ impl Forwarder {
         self.conditions.send_modify(|now| now.is_slow = true);
     }
 
+    /// Changes the first byte of the next occurrence of this text, in either direction.
+    pub fn damage(&self, text: &'static str) {
+        self.conditions.send_modify(|now| now.damages = Some(text.as_bytes()).filter(|text| !text.is_empty()));
+    }
+
+    /// Whether the text of [`Self::damage`] has not passed yet.
+    pub fn will_damage(&self) -> bool {
+        self.conditions.borrow().damages.is_some()
+    }
+
     /// Resets the existing connections.
     pub async fn reset(&self) {
         let mut existing = std::mem::take(&mut *self.connections.lock());
@@ -121,7 +133,7 @@ impl Forwarder {
         self.refuse().await;
         let listener = TcpListener::bind(self.address).await?;
         self.address = listener.local_addr()?;
-        self.conditions.send_modify(|now| (now.is_stalled, now.is_slow) = (false, false));
+        self.conditions.send_modify(|now| (now.is_stalled, now.is_slow, now.damages) = (false, false, None));
         let (route, connections, conditions) = (self.route.clone(), self.connections.clone(), self.conditions.clone());
         self.listening.spawn(async move {
             while let Ok((caller, from)) = listener.accept().await {
@@ -129,7 +141,7 @@ impl Forwarder {
                 let mut connections = connections.lock();
                 while connections.try_join_next().is_some() {}
                 let resets = conditions.borrow().resets;
-                connections.spawn(forward(caller, route(from), conditions.subscribe(), resets));
+                connections.spawn(forward(caller, route(from), conditions.clone(), resets));
             }
         });
         Ok(())
@@ -140,16 +152,17 @@ impl Forwarder {
 async fn forward(
     mut caller: TcpStream,
     route: Route,
-    mut conditions: watch::Receiver<Conditions>,
+    shared: watch::Sender<Conditions>,
     resets: u64,
 ) -> io::Result<()> {
+    let mut conditions = shared.subscribe();
     let mut target = TcpStream::connect(route.to).await?;
     caller.set_nodelay(true)?;
     target.set_nodelay(true)?;
     let connected = Instant::now() + 2 * (route.delay)();
     let ((from_caller, to_caller), (from_target, to_target)) = (caller.split(), target.split());
-    let there = carry(from_caller, to_target, connected, &route, conditions.clone());
-    let back = carry(from_target, to_caller, connected, &route, conditions.clone());
+    let there = carry(from_caller, to_target, connected, &route, &shared);
+    let back = carry(from_target, to_caller, connected, &route, &shared);
     tokio::select! {
         biased;
         true = conditions.wait_for(|now| now.resets > resets).map(|seen| seen.is_ok()) => {}
@@ -163,16 +176,25 @@ async fn carry(
     mut to: WriteHalf<'_>,
     connected: Instant,
     route: &Route,
-    mut conditions: watch::Receiver<Conditions>,
+    shared: &watch::Sender<Conditions>,
 ) -> io::Result<()> {
     let (sent, mut on_the_way) = mpsc::channel(READS_MAX);
     let read = async move {
-        let mut buffer = vec![0; READ_BYTES];
+        let (mut buffer, mut conditions) = (vec![0; READ_BYTES], shared.subscribe());
         // After a reset, the bytes that are on their way still arrive.
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
             if conditions.wait_for(|now| !now.is_stalled).await.is_ok_and(|now| now.is_slow) {
                 sleep(SLOW_BYTE * u32::try_from(count).unwrap_or(u32::MAX)).await;
             }
+            shared.send_if_modified(|now| {
+                let found =
+                    now.damages.and_then(|text| buffer[..count].windows(text.len()).position(|part| part == text));
+                if let Some(at) = found {
+                    buffer[at] ^= 1;
+                    now.damages = None;
+                }
+                found.is_some()
+            });
             let arrival = Instant::now().max(connected) + (route.delay)();
             let _ = sent.send((arrival, buffer[..count].to_vec())).await;
         }

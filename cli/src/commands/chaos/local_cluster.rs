@@ -1,5 +1,5 @@
-//! A new cluster of three local processes under test, with access control. Its faults kill, pause and stop members, and
-//! transfer leadership.
+//! A new cluster of three local processes under test, with access control. Its faults kill, pause and stop members,
+//! transfer leadership, and disturb the links between members.
 //!
 //! Invariants:
 //! - After `heal`, all members run and know the same leader.
@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quorate::Client;
-use quorate_chaos::Rng;
+use quorate_chaos::{Forwarder, Rng};
 use rustix::process::Signal;
 
 use crate::commands::auth::ROOT;
@@ -19,17 +19,23 @@ const MEMBERS: usize = 3;
 
 pub struct LocalCluster {
     members: Members,
+    /// The way to the peer port of each member.
+    links: Vec<Forwarder>,
     /// The password of the administrator.
     password: String,
 }
 
 impl LocalCluster {
-    pub fn start() -> Result<Self, Failure> {
+    pub async fn start() -> Result<Self, Failure> {
         let mut members = Members::prepare("quorate-chaos-", MEMBERS)?;
+        let mut links = Vec::new();
+        for member in &mut members.all {
+            links.push(member.put_behind_forwarder().await.map_err(|error| Failure::io("cannot open a link", &error))?);
+        }
         for index in 0..MEMBERS {
             members.start(index)?;
         }
-        Ok(Self { members, password: format!("{:032x}", rand::random::<u128>()) })
+        Ok(Self { members, links, password: format!("{:032x}", rand::random::<u128>()) })
     }
 
     /// Waits for a leader, and enables access control. Returns the endpoints, and the name and password of the
@@ -59,23 +65,58 @@ impl LocalCluster {
             .ok_or_else(|| Failure::Failed(format!("{} is not one of the members", leader.member.client_address)))
     }
 
-    /// Starts a random fault, and returns its description.
+    /// Starts a random fault of a member, of a link, or of both. Returns its description.
     pub async fn strike(&mut self, rng: &mut Rng) -> Result<String, Failure> {
         let leader = self.leader().await?;
+        Ok(match rng.below(4) {
+            0 => self.strike_link(rng),
+            1 => format!("{}, and {}", self.strike_member(leader, rng).await?, self.strike_link(rng)),
+            _ => self.strike_member(leader, rng).await?,
+        })
+    }
+
+    fn strike_link(&self, rng: &mut Rng) -> String {
+        let index = rng.below(MEMBERS);
+        let link = &self.links[index];
+        let fault = match rng.below(3) {
+            0 => {
+                link.slow_down();
+                "a thin link to"
+            }
+            1 => {
+                // Each key has this byte.
+                link.damage("/");
+                "a changed byte on the link to"
+            }
+            _ => {
+                link.stall();
+                "connections only from, and none to"
+            }
+        };
+        format!("{fault} n{}", index + 1)
+    }
+
+    /// The port of an ended process refuses connections, which makes the others elect at once.
+    async fn kill(&mut self, index: usize) -> Result<(), Failure> {
+        self.links[index].refuse().await;
+        self.members.kill(index).await
+    }
+
+    async fn strike_member(&mut self, leader: usize, rng: &mut Rng) -> Result<String, Failure> {
         let other = (leader + 1 + rng.below(MEMBERS - 1)) % MEMBERS;
         let name = |index: usize| format!("n{}", index + 1);
         match rng.below(10) {
             0..3 => {
-                self.members.kill(leader).await?;
+                self.kill(leader).await?;
                 Ok(format!("kill -9 of {}, the leader", name(leader)))
             }
             3 => {
-                self.members.kill(other).await?;
+                self.kill(other).await?;
                 Ok(format!("kill -9 of {}", name(other)))
             }
             4 => {
-                self.members.kill(leader).await?;
-                self.members.kill(other).await?;
+                self.kill(leader).await?;
+                self.kill(other).await?;
                 Ok(format!("kill -9 of {} and {}, a majority", name(leader), name(other)))
             }
             5..7 => {
@@ -111,6 +152,7 @@ impl LocalCluster {
     pub async fn heal(&mut self) -> Result<(), Failure> {
         self.resume();
         for index in 0..MEMBERS {
+            self.links[index].heal().await.map_err(|error| Failure::io("cannot repair a link", &error))?;
             if self.members.all[index].process_id().is_none() {
                 self.members.start(index)?;
             }

@@ -90,7 +90,7 @@ pub async fn run(args: ChaosArgs, connection: &Connection, output: Output) -> Re
     }
     let rng = Rng::new(args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())));
     let mut nemesis = if args.local {
-        Nemesis::Local(Box::new(LocalCluster::start()?))
+        Nemesis::Local(Box::new(LocalCluster::start().await?))
     } else {
         Nemesis::User(Box::new(UserCluster::new(&args, connection).await?))
     };

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use quorate_chaos::Forwarder;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -26,6 +27,9 @@ pub struct MemberProcess {
     pub name: String,
     pub client_address: String,
     peer_address: String,
+    /// Differs from `peer_address` behind a forwarder.
+    peer_listen: String,
+    forwarder_address: String,
     data_dir: PathBuf,
     log: PathBuf,
     child: Option<Child>,
@@ -35,6 +39,13 @@ impl MemberProcess {
     /// The process id, if the member runs.
     pub fn process_id(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
+    }
+
+    /// Lets the other members reach this one through a forwarder. No member may run yet.
+    pub async fn put_behind_forwarder(&mut self) -> std::io::Result<Forwarder> {
+        self.peer_address.clone_from(&self.forwarder_address);
+        let parse = |address: &str| address.parse().map_err(std::io::Error::other);
+        Forwarder::direct(parse(&self.peer_address)?, parse(&self.peer_listen)?).await
     }
 
     /// The last lines of the log, which show why a member failed.
@@ -65,19 +76,21 @@ impl Members {
     pub fn prepare(dir_prefix: &str, count: usize) -> Result<Self, Failure> {
         let dir = tempfile::Builder::new().prefix(dir_prefix).tempdir();
         let dir = dir.map_err(|error| Failure::io("cannot create a temporary directory", &error))?;
-        let addresses = free_addresses(2 * count).map_err(|error| Failure::io("cannot find free ports", &error))?;
-        let member = |(index, pair): (usize, &[String])| {
+        let addresses = free_addresses(3 * count).map_err(|error| Failure::io("cannot find free ports", &error))?;
+        let member = |(index, own): (usize, &[String])| {
             let name = format!("n{}", index + 1);
             MemberProcess {
-                client_address: pair[0].clone(),
-                peer_address: pair[1].clone(),
+                client_address: own[0].clone(),
+                peer_address: own[1].clone(),
+                peer_listen: own[1].clone(),
+                forwarder_address: own[2].clone(),
                 data_dir: dir.path().join(&name),
                 log: dir.path().join(format!("{name}.log")),
                 name,
                 child: None,
             }
         };
-        let all = addresses.chunks_exact(2).enumerate().map(member).collect();
+        let all = addresses.chunks_exact(3).enumerate().map(member).collect();
         Ok(Self { all, dir })
     }
 
@@ -105,8 +118,8 @@ impl Members {
             }
         }
         command.arg("serve").args(["--name", &member.name]).arg("--data-dir").arg(&member.data_dir);
-        command.args(["--listen", &member.client_address, "--peer-listen", &member.peer_address]);
-        command.args(["--cluster", &cluster.join(",")]);
+        command.args(["--listen", &member.client_address, "--peer-listen", &member.peer_listen]);
+        command.args(["--peer-advertise", &member.peer_address, "--cluster", &cluster.join(",")]);
         // Users who try out service discovery register programs on this machine.
         command.args(["--check-networks", "127.0.0.0/8,::1/128,10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,fc00::/7"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).kill_on_drop(true);
