@@ -61,8 +61,10 @@ mod wire {
         // With `bytes::Bytes`, a decoded value shares the received buffer.
         let configure = || tonic_prost_build::configure().bytes(".");
         configure().codec_path("crate::CallCodec").skip_debug(SECRET).compile_fds(of_clients)?;
-        // Members use long streams of many messages, for which tonic's own buffers are better.
-        configure().extern_path(".quorate.v1", "crate::v1").compile_fds(between_members)?;
+        configure()
+            .codec_path("crate::checked::CheckedCodec")
+            .extern_path(".quorate.v1", "crate::v1")
+            .compile_fds(between_members)?;
         Ok(())
     }
 }

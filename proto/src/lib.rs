@@ -4,6 +4,8 @@
 //! builds in seconds.
 
 #[cfg(feature = "wire")]
+mod checked;
+#[cfg(feature = "wire")]
 mod codec;
 #[cfg(feature = "wire")]
 mod detail;

@@ -189,6 +189,7 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above };
     let restored = begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured), options)?;
     Mark::Restored.clear(dir.path())?;
+    Mark::Outdated.clear(dir.path())?;
     // This comes last, so that the same command finishes an interrupted attempt.
     dir.set(Mark::Forced)?;
     Ok(restored)

@@ -84,6 +84,22 @@ impl Network {
         ip(&format!("link set {} master {}", self.port(i), self.switch)).expect("put a cable back");
     }
 
+    /// Limits what member `i` sends to this many Mbit/s, with a queue of 100 ms.
+    pub fn throttle(&self, i: usize, mbit: u32) {
+        let limit = format!("tc qdisc replace dev eth0 root tbf rate {mbit}mbit burst 32kb latency 100ms");
+        ip(&format!("netns exec {} {limit}", self.namespaces[i])).expect("limit a link");
+    }
+
+    /// Lets the switch drop the packets of member `i` that have more than this many bytes. The usual MTU is 1 500.
+    pub fn set_mtu(&self, i: usize, bytes: u32) {
+        // The kernel passes a group of segments whole, whatever their size.
+        for namespace in &self.namespaces {
+            ip(&format!("-n {namespace} link set eth0 gso_max_segs 1")).expect("send single segments");
+        }
+        ip(&format!("link set {} mtu {bytes}", self.port(i))).expect("set an MTU");
+        ip(&format!("link set {} mtu 1500", self.switch)).expect("keep the MTU of this process");
+    }
+
     /// Drops the packets from member `i` to member `j` from now on.
     pub fn sever(&self, i: usize, j: usize) {
         // The packets go to a hardware address that does not exist.

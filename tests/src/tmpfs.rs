@@ -1,4 +1,4 @@
-//! Small file systems in memory, to test full disks.
+//! Small file systems, to test disks that are full or hang.
 //!
 //! Invariants:
 //! - Dropping the value unmounts it, also when the test fails. Declare it before the cluster whose members use it.
@@ -14,7 +14,26 @@ pub struct Tmpfs {
     dir: TempDir,
 }
 
+/// All writes to a file system hang until this is dropped. Declare it after the cluster: a process that hangs in a write
+/// cannot be killed.
+pub struct Frozen<'a>(&'a Path);
+
 impl Tmpfs {
+    /// Mounts ext4 from a file, because tmpfs cannot be frozen. The test fails if that is not allowed here.
+    pub fn freezable(mib: u64) -> Self {
+        let (dir, image) = (tempfile::tempdir().expect("a directory"), tempfile::NamedTempFile::new().expect("a file"));
+        image.as_file().set_len(mib << 20).expect("a sparse file");
+        run(Command::new("mkfs.ext4").arg("-q").arg(image.path())).expect("make a file system");
+        let mounted = run(Command::new("mount").args(["-o", "loop"]).args([image.path(), dir.path()]));
+        mounted.expect("this test mounts a loop device, which takes root");
+        Self { dir }
+    }
+
+    pub fn freeze(&self) -> Frozen<'_> {
+        run(Command::new("fsfreeze").arg("--freeze").arg(self.dir.path())).expect("freeze a file system");
+        Frozen(self.dir.path())
+    }
+
     /// Mounts a file system of this size. An error means that this is not allowed here.
     pub fn mount(mib: u32) -> Result<Self, String> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -52,6 +71,14 @@ impl Tmpfs {
 
     fn foreign(&self) -> PathBuf {
         self.dir.path().join("foreign")
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = run(Command::new("fsfreeze").arg("--unfreeze").arg(self.0)) {
+            eprintln!("{} stays frozen: {error}", self.0.display());
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::apply::applier::{AppliedMark, AppliedState, Raft};
 use crate::apply::scrub::ScrubStatus;
 use crate::cluster::disk_space::DiskSpace;
-use crate::errors::{as_unknown, is_passing, no_quorum};
+use crate::errors::{LEFT_BEHIND, as_unknown, is_passing, no_quorum};
 use crate::leader_call::{EncodedCommand, LeaderAnswer, LeaderCall, Peers, wrong_answer};
 use crate::log::LogReader;
 use crate::peers::contact::Contacts;
@@ -172,7 +172,8 @@ impl Consensus {
             };
             may_have_happened |= error.happened() == Happened::Unknown && !Flaw::UnknownIsNo.is_planted();
             let is_harmless = call.is_repeatable() || !may_have_happened;
-            if !is_passing(&error) || !is_harmless || self.parts.tasks.is_stopping() {
+            let is_leaving = self.parts.tasks.is_stopping() || self.condition().is_left_behind;
+            if !is_passing(&error) || !is_harmless || is_leaving {
                 return Err(if may_have_happened { as_unknown(error) } else { error });
             }
             let pause = Instant::now() + RETRY_PAUSE;
@@ -197,6 +198,10 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<LeaderAnswer, ConsensusError> {
         match (leadership, call) {
+            // A stalled leader may be unable to store the vote that deposes it. A stalled follower can still forward.
+            (Leadership::Leading { .. }, _) | (_, LeaderCall::ReadBarrier) if self.condition().is_left_behind => {
+                Err(no_quorum(LEFT_BEHIND))
+            }
             (Leadership::Leading { .. }, call) => self.answer(call, deadline).await,
             (Leadership::Following { leader: None }, _) => Err(no_quorum("no leader is known")),
             // All readers of this member share one call to the leader.

@@ -47,6 +47,8 @@ flaws! {
     UnknownIsNo,
     /// The etcd API answers a write with unknown outcome by a status code after which etcd's clients repeat the write.
     InvitesRepeats,
+    /// A leader that makes no progress keeps leading.
+    StalledLeaderStays,
     /// Linearizable reads read the local state without a read barrier.
     NoBarrier,
     /// The leader answers read barriers without asking a quorum whether it still leads.

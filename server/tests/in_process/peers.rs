@@ -11,7 +11,7 @@ use quorate_proto::peer::Frame;
 use quorate_proto::peer::peer_client::PeerClient;
 use quorate_proto::{Key, LeaseId, Revision};
 use quorate_server::config::Start;
-use quorate_state::command::{Command, Delete, Expect, Span};
+use quorate_state::command::{Command, CopyTree, Delete, Expect, Span};
 use quorate_state::compaction::{Purge, purge_step};
 use quorate_state::store::{Read as _, Store as _, WriteBatch};
 use quorate_tests::wait::{PATIENCE, until};
@@ -264,7 +264,7 @@ async fn an_unreadable_append_is_refused_and_the_member_continues() {
     let mut client = PeerClient::connect(format!("http://{}", cluster.config(to).peer_listen)).await.unwrap();
     let to = &cluster[to];
     for body in [&b""[..], b"\xff\xff", b"\x01\x07 neither this"] {
-        let mut request = Request::new(futures::stream::iter([Frame { body: Bytes::from_static(body) }]));
+        let mut request = Request::new(futures::stream::iter([Frame { body: Bytes::from_static(body), vitals: None }]));
         let marks = [
             ("quorate-cluster-id", to.joined_cluster().await.unwrap()),
             ("quorate-from", cluster[lead].id().get()),
@@ -384,17 +384,36 @@ async fn a_scrub_detects_a_corrupted_store() {
     cluster.restart(wrong).await;
     cluster[wrong].joined_cluster().await.unwrap();
     assert_eq!(scrub_hash(&cluster[wrong], log_index).await, hashes[&wrong]);
-    let failed = cluster[wrong].failure();
-    tokio::pin!(failed);
-    let reason = loop {
-        // The comparison needs answers of the other members.
+    let reason = failure_by_comparison(&cluster[wrong]).await;
+    assert!(reason.contains("scrub"), "{reason}");
+}
+
+/// Compares until the member fails. A comparison needs answers of the other members.
+async fn failure_by_comparison(peer: &TestServer) -> String {
+    let mut failed = std::pin::pin!(peer.failure());
+    loop {
         tokio::select! {
             biased;
-            reason = &mut failed => break reason,
-            () = cluster[wrong].compare() => tokio::time::sleep(Duration::from_millis(20)).await,
+            reason = &mut failed => return reason,
+            () = peer.compare() => tokio::time::sleep(Duration::from_millis(20)).await,
         }
-    };
-    assert!(reason.contains("scrub"), "{reason}");
+    }
+}
+
+/// Members compared only the digests that they store every 1 024 entries, which an idle cluster never reaches.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_digest_stops_its_member_in_an_idle_cluster() {
+    let mut cluster = three_with_a_past().await;
+    let [_, wrong, right] = cluster.roles().await;
+    corrupt(&cluster[wrong], "/k/5");
+    // The restart empties the caches, so the copy has the wrong value.
+    cluster.restart(wrong).await;
+    let [from, to] = ["/k/5", "/copy"].map(|path| quorate_proto::Path::new(path).unwrap());
+    let copy = CopyTree { from, to, keep_leases: false, remove_source: false, limit: 1 };
+    let copied = cluster[right].consensus.submit(without_request_id(Command::CopyTree(copy)), soon()).await;
+    copied.unwrap().outcome.result.unwrap();
+    let reason = failure_by_comparison(&cluster[wrong]).await;
+    assert!(reason.contains("running digest"), "{reason}");
 }
 
 /// During a rolling upgrade, commands of the next version are refused until all members support it.

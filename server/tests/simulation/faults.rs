@@ -385,7 +385,7 @@ fn leader_but(world: &World, not: Option<u64>) -> Option<Process> {
 }
 
 /// During a fault leases may restart their time at any moment, or outlive it because there is no leader.
-fn note_leaders(world: &World) -> AbortHandle {
+pub fn note_leaders(world: &World) -> AbortHandle {
     let recorder = world.client_context.recorder.clone();
     let noting = tokio::spawn(async move {
         loop {
@@ -403,7 +403,7 @@ async fn restart_all(world: &mut World) {
     }
 }
 
-fn mend(world: &World) {
+pub fn mend(world: &World) {
     for machine in world.machines.values() {
         machine.conditions.slowness.store(1, Ordering::Relaxed);
         machine.conditions.skew_ms.store(0, Ordering::Relaxed);

@@ -218,7 +218,7 @@ enum By {
 
 /// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 46] = [
+const FOUND: [(Bug, By); 47] = [
     (Bug::ForgottenSync, By::Seed(3)),
     (Bug::LostEvent, By::Seed(1)),
     (Bug::NoRequestId, By::Seed(1)),
@@ -232,6 +232,7 @@ const FOUND: [(Bug, By); 46] = [
     (Bug::Inside(Flaw::DiscardedIsNo), By::Scenario(Scenario::Overtaken)),
     (Bug::Inside(Flaw::UnknownIsNo), By::Scenario(Scenario::Unheard)),
     (Bug::Inside(Flaw::InvitesRepeats), By::Scenario(Scenario::Repeated)),
+    (Bug::Inside(Flaw::StalledLeaderStays), By::Scenario(Scenario::Grey)),
     (Bug::Inside(Flaw::NoBarrier), By::Seed(1)),
     (Bug::Inside(Flaw::TrustsStaleLeader), By::Seed(1)),
     (Bug::Inside(Flaw::JoinsRound), By::Scenario(Scenario::Joined)),
@@ -271,6 +272,7 @@ const FOUND: [(Bug, By); 46] = [
 #[cfg(debug_assertions)]
 fn rule_of(bug: Bug) -> &'static str {
     match bug {
+        Bug::Inside(Flaw::StalledLeaderStays) => scenarios::grey::NO_WRITE,
         Bug::Inside(Flaw::RunUnordered) => IN_ORDER,
         Bug::Inside(Flaw::ReplyBeforeEvent) => EVENT_FIRST,
         Bug::Inside(Flaw::EventBeforeWatchReply) => REPLY_FIRST,

@@ -6,11 +6,13 @@
 //!   Only the log's disk, the network, the duration of blocking work and the wall clock are simulated.
 //! - A crash keeps the log as its disk has it, and the state as of its last flush.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::runtime::tasks::{Simulated, Tasks, Work};
 use quorate_base::tls::MemberTls;
 use quorate_consensus::cluster::disk_space::DiskSpace;
@@ -64,6 +66,10 @@ pub struct Conditions {
     pub reads: AtomicU64,
     /// Work takes this many times as long as normal.
     pub slowness: AtomicU64,
+    /// Work of these kinds does not end before this time.
+    pub hangs_until: Mutex<BTreeMap<Work, Instant>>,
+    /// Each write to the store takes this much longer.
+    pub apply_ms: AtomicU64,
     /// The wall clock is ahead by this.
     pub skew_ms: AtomicI64,
 }
@@ -114,7 +120,9 @@ impl Simulated for Conditions {
             Work::Password => (0, 100),
             Work::Look => (0, 0),
         };
-        self.rng.between_ms(low * slowness, high * slowness)
+        let hangs = self.hangs_until.lock().get(&work).map(|until| until.saturating_duration_since(Instant::now()));
+        let longer = Duration::from_millis(if work == Work::Apply { self.apply_ms.load(Ordering::Relaxed) } else { 0 });
+        hangs.unwrap_or_default() + longer + self.rng.between_ms(low * slowness, high * slowness)
     }
 
     fn wall_ms(&self) -> i64 {
@@ -171,6 +179,8 @@ impl Machine {
             read_ms: (AtomicU64::new(0), AtomicU64::new(environment.read_ms_max)),
             reads: AtomicU64::new(0),
             slowness: AtomicU64::new(1),
+            hangs_until: Mutex::default(),
+            apply_ms: AtomicU64::new(0),
             skew_ms: AtomicI64::new(0),
         };
         let path = environment.dir.join(format!("{id}-0"));

@@ -30,7 +30,7 @@ use quorate_consensus::Consensus;
 use quorate_consensus::leader_call::{LeaderAnswer, LeaderCall, Peers};
 use quorate_consensus::peers::contact::Contacts;
 use quorate_consensus::peers::heartbeats::Heartbeats;
-use quorate_consensus::types::{Node, Snapshot, SnapshotDir, TypeConfig, Vote};
+use quorate_consensus::types::{Entry, EntryPayload, Node, Snapshot, SnapshotDir, TypeConfig, Vote};
 use quorate_door_zookeeper::ZooKeeperDoor;
 use quorate_proto::MemberId;
 use quorate_server::config::Timing;
@@ -47,6 +47,7 @@ const ANSWER_PATIENCE: Duration = Duration::from_millis(300);
 const IN_FLIGHT_MAX: usize = 64;
 /// A stream of requests counts as broken after this time without a response.
 const STREAM_PATIENCE: Duration = Duration::from_secs(1);
+pub const PACKET_BYTES: usize = 1_400;
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
 
 type AppendAnswer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -131,6 +132,8 @@ struct State {
     cut: BTreeSet<(u64, u64)>,
     /// Links that lose appends, but no other messages.
     loses_appends: BTreeSet<(u64, u64)>,
+    /// Links that lose appends with more than [`PACKET_BYTES`].
+    loses_large: BTreeSet<(u64, u64)>,
     /// Links whose requests and responses wait until they are released.
     held: BTreeSet<(u64, u64)>,
     /// How long a leader waits for the response to an append.
@@ -145,6 +148,7 @@ impl Net {
             endpoints: BTreeMap::new(),
             cut: BTreeSet::new(),
             loses_appends: BTreeSet::new(),
+            loses_large: BTreeSet::new(),
             held: BTreeSet::new(),
             append_patience: ANSWER_PATIENCE,
             quality: NetworkQuality::GOOD,
@@ -190,6 +194,11 @@ impl Net {
         self.state.lock().loses_appends.extend(links);
     }
 
+    /// Loses large appends on these links from now on, as a wrong MTU does.
+    pub fn lose_large(&self, links: impl IntoIterator<Item = (u64, u64)>) {
+        self.state.lock().loses_large.extend(links);
+    }
+
     pub fn carry_appends(&self) {
         self.state.lock().loses_appends.clear();
     }
@@ -211,6 +220,7 @@ impl Net {
         let mut state = self.state.lock();
         state.cut.clear();
         state.loses_appends.clear();
+        state.loses_large.clear();
         state.held.clear();
         state.append_patience = ANSWER_PATIENCE;
         drop(state);
@@ -387,19 +397,28 @@ impl Link {
         let what =
             Message { fifo, ..message(format!("append {} after {after}, committed {committed}", rpc.entries.len())) };
         let patience = self.net.state.lock().append_patience;
-        if self.net.state.lock().loses_appends.contains(&(self.from.member, self.to)) {
+        let bytes = |entry: &Entry| if let EntryPayload::Normal(batch) = &entry.payload { batch.0.len() } else { 0 };
+        let (link, is_large) =
+            ((self.from.member, self.to), rpc.entries.iter().map(bytes).sum::<usize>() > PACKET_BYTES);
+        let is_lost =
+            |state: &State| state.loses_appends.contains(&link) || is_large && state.loses_large.contains(&link);
+        if is_lost(&self.net.state.lock()) {
             sleep(patience).await;
             return Err(failed(CallError::Lost));
         }
+        let vitals = self.contacts.progress.own();
         let ask = move |target: Consensus| {
             let rpc = rpc.clone();
             async move {
                 target.contacts().open(from).arrived();
-                target.raft().append_entries(rpc).await
+                target.contacts().progress.note(from.get(), vitals);
+                target.raft().append_entries(rpc).await.map(|answer| (answer, target.vitals()))
             }
         };
         let sent = Instant::now();
-        let answer = self.net.call(self.from, self.to, patience, what, ask).await.map_err(failed)?.map_err(ended)?;
+        let (answer, vitals) =
+            self.net.call(self.from, self.to, patience, what, ask).await.map_err(failed)?.map_err(ended)?;
+        self.contacts.progress.note(self.to, vitals);
         if answer.is_ok() {
             self.contacts.answered(self.to, sent);
         }

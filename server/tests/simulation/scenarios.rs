@@ -1,9 +1,9 @@
 //! Scenarios: a fixed list of faults instead of random ones. Everything else is as in other runs. Only the delays of
 //! the network and the disks depend on the seed. The exceptions are `pipelined` and `zookeeper`, which have random
-//! clients of ZooKeeper's protocol.
+//! clients of ZooKeeper's protocol, and `grey`, which has random faults.
 //!
 //! Invariants:
-//! - A scenario checks nothing. The checkers judge the recorded history.
+//! - The checkers judge the recorded history. Only `grey` has checks of its own, because a history shows no liveness.
 //! - Each step waits for the state that the next one needs. Only steps that are about time wait for time to pass.
 //! - A scenario that does not reach its end has failed, but found no bug.
 
@@ -14,6 +14,7 @@ mod discarded;
 mod distant;
 mod edge;
 mod evicted;
+pub mod grey;
 mod joined;
 mod late;
 mod noted;
@@ -60,6 +61,7 @@ pub enum Scenario {
     Unconfirmed,
     Evicted,
     Edge,
+    Grey,
     Joined,
     Credited,
     Repeated,
@@ -74,7 +76,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -84,6 +86,7 @@ impl Scenario {
         Self::Unconfirmed,
         Self::Evicted,
         Self::Edge,
+        Self::Grey,
         Self::Joined,
         Self::Credited,
         Self::Repeated,
@@ -94,12 +97,13 @@ impl Scenario {
     ];
 
     fn members(self, seed: u64) -> u64 {
-        if self == Self::Discarded || (self == Self::Zookeeper && seed % 3 == 2) { 5 } else { 3 }
+        if self == Self::Discarded || (matches!(self, Self::Zookeeper | Self::Grey) && seed % 3 == 2) { 5 } else { 3 }
     }
 
     fn settings(self, seed: u64) -> Settings {
         let window_bytes = if self == Self::Edge { 1 } else { 1 << 20 };
         let (read_ms_max, think_ms) = match self {
+            Self::Grey => (0, 1_000),
             Self::Pipelined => (10, 50),
             Self::Zookeeper => (if seed.is_multiple_of(2) { 30 } else { 0 }, 300),
             _ => (0, 0),
@@ -120,6 +124,7 @@ impl Scenario {
             Self::Unconfirmed => unconfirmed::run(world).await,
             Self::Evicted => evicted::run(world).await,
             Self::Edge => edge::run(world, &mut watches).await,
+            Self::Grey => watches = world.under_load(grey::run).await,
             Self::Joined => joined::run(world).await,
             Self::Credited => credited::run(world).await,
             Self::Repeated => repeated::run(world).await,
@@ -134,6 +139,7 @@ impl Scenario {
 
 pub fn run(scenario: Scenario, seed: u64, keep: Keep, bug: Option<Bug>) -> Report {
     let (members, secured) = (scenario.members(seed), scenario == Scenario::Revoked);
+    let secured = secured || scenario == Scenario::Grey && seed.is_multiple_of(2);
     let plan = Plan { seed, members, time: Duration::ZERO, faults: false, secured, keep, bug };
     run_as(plan, Some(scenario.settings(seed)), async |world| {
         world.settle().await;

@@ -313,9 +313,20 @@ impl World {
         Client::new(id, self.client_context.clone(), self.rng.named(("client", id)))
     }
 
+    async fn run_randomly(&mut self) -> Watches {
+        self.under_load(async |world| {
+            if world.plan.faults {
+                Faults::new(world.rng.named("faults")).happen(world, Instant::now() + world.plan.time).await;
+            } else {
+                sleep(world.plan.time).await;
+            }
+        })
+        .await
+    }
+
     /// Runs clients and faults. The clients continue for a while after the faults, and the watches until they are
     /// complete.
-    async fn run_randomly(&mut self) -> Watches {
+    pub async fn under_load(&mut self, faults: impl AsyncFnOnce(&mut Self)) -> Watches {
         let mut clients = JoinSet::new();
         let client = |id: u64| self.client(id);
         for id in 1001..=1006 {
@@ -342,12 +353,7 @@ impl World {
         clients.spawn(history::run(client(1042)));
         let mut watches = Watches::begin();
         (1021..=1023).for_each(|id| watches.add(client(id), id % 3 == 0));
-        let until = Instant::now() + self.plan.time;
-        if self.plan.faults {
-            Faults::new(self.rng.named("faults")).happen(self, until).await;
-        } else {
-            sleep(self.plan.time).await;
-        }
+        faults(self).await;
         self.environment.trace.note("all faults are healed");
         // Requests must succeed again. Sometimes the clients run long enough for unrenewed leases to end.
         sleep(Duration::from_secs(*self.rng.choose(&[3, 3, 12]))).await;

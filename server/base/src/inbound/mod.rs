@@ -57,6 +57,8 @@ pub type Admission = BoxFuture<'static, Result<Box<dyn Send>, Status>>;
 pub trait Rules {
     /// A message of this length begins. `is_stream`: more messages may follow.
     fn begin(&self, bytes: usize, is_stream: bool) -> Result<Option<Admission>, Status>;
+    /// These bytes have arrived, and their message is still incomplete.
+    fn arriving(&self, _bytes: usize) {}
     fn refusal(&self, defect: Defect) -> Status;
 }
 
@@ -183,6 +185,9 @@ where
             } else if this.checked < this.chunk.len() {
                 this.check()?;
             } else if this.checked > 0 {
+                if this.missing > 0 {
+                    this.rules.arriving(this.checked);
+                }
                 this.pace.arrived(std::mem::take(&mut this.checked));
                 return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.chunk)))));
             } else {

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - The calls that need no membership take only small messages.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use tower::Service;
 use super::{Admission, Defect, GuardedBody, Rules, SMALL_BYTES};
 
 const FIRST_CONTACTS: [&str; 3] = ["/Hello", "/Found", "/Claim"];
+const REPLICATION: [&str; 2] = ["/Append", "/SnapshotSend"];
 /// The preface of HTTP/2 has this length, and the first message of TLS is longer. After the preface, pings find a silent
 /// connection.
 const GREETING_BYTES: usize = 24;
@@ -26,10 +29,15 @@ const GREETING_PAUSE: Duration = Duration::from_millis(50);
 
 /// The service of the peer port, with guarded requests.
 #[derive(Clone)]
-pub struct GuardedPeers<S>(pub S);
+pub struct GuardedPeers<S> {
+    pub service: S,
+    /// Grows while a large append or a snapshot arrives.
+    pub arrived_bytes: Arc<AtomicU64>,
+}
 
 struct PeerRules {
     is_first_contact: bool,
+    arrived_bytes: Option<Arc<AtomicU64>>,
 }
 
 /// Waits for the first bytes of a connection, and leaves them unread. False: they did not come in time.
@@ -56,12 +64,14 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for GuardedPe
     type Future = S::Future;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
+        self.service.poll_ready(cx)
     }
 
     fn call(&mut self, request: http::Request<Body>) -> S::Future {
-        let is_first_contact = FIRST_CONTACTS.iter().any(|method| request.uri().path().ends_with(method));
-        self.0.call(GuardedBody::around(request, PeerRules { is_first_contact }).map(Body::new))
+        let is_among = |methods: &[&str]| methods.iter().any(|method| request.uri().path().ends_with(method));
+        let arrived_bytes = is_among(&REPLICATION).then(|| Arc::clone(&self.arrived_bytes));
+        let rules = PeerRules { is_first_contact: is_among(&FIRST_CONTACTS), arrived_bytes };
+        self.service.call(GuardedBody::around(request, rules).map(Body::new))
     }
 }
 
@@ -71,6 +81,12 @@ impl Rules for PeerRules {
             return Err(Status::invalid_argument(format!("the request has more than {SMALL_BYTES} bytes")));
         }
         Ok(None)
+    }
+
+    fn arriving(&self, bytes: usize) {
+        if let Some(arrived_bytes) = &self.arrived_bytes {
+            arrived_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
     }
 
     fn refusal(&self, defect: Defect) -> Status {

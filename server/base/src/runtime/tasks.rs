@@ -64,6 +64,8 @@ table! {
     LeaderStream,   "q-forward",      EndsMember;
     /// Notices that the leader's process has ended.
     LeaderEnd,      "q-leader-end",   EndsMember;
+    /// Notices that this member makes no progress, and lets it give way.
+    StallWatch,     "q-stall",        EndsMember;
     /// Follows Raft's metrics: leadership, membership, fatal errors.
     RaftObserver,   "q-observer",     EndsMember;
     /// Tells Raft to take a snapshot and to purge the log, by the size of the log.

@@ -1,4 +1,4 @@
-//! Opens a TCP connection to another member, for TLS.
+//! Opens a TCP connection to another member.
 //!
 //! Invariants:
 //! - The lookup of the name has a deadline of its own. A resolver waits 5 s for a DNS server before it asks the next.
@@ -13,6 +13,10 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The kernel queues at most this many unsent bytes. It would take megabytes, and on a thin link a ping would wait
+/// behind them until the connection counts as dead.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 /// Connects to the first address of the host that accepts within `patience`.
 pub async fn dial(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
@@ -45,6 +49,9 @@ pub async fn connect(address: SocketAddr, patience: Duration) -> io::Result<TcpS
     let stream =
         stream.map_err(|error| io::Error::new(error.kind(), format!("cannot connect to {address}: {error}")))?;
     stream.set_nodelay(true)?;
+    // Some sandboxes lack the option, and only thin links need it.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     Ok(stream)
 }
 

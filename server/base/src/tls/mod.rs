@@ -242,10 +242,15 @@ impl Tls {
     /// A channel that connects when it is first used. A TCP connection is made within `patience`, after the lookup of
     /// the name.
     pub fn channel(&self, endpoint: Endpoint, patience: Duration) -> Channel {
-        let Some(port) = self.0.clone() else { return endpoint.connect_timeout(patience).connect_lazy() };
+        let port = self.0.clone();
         endpoint.connect_with_connector_lazy(tower::service_fn(move |address: Uri| {
-            let port = Arc::clone(&port);
-            async move { port.connect(&address, patience).await.map(TokioIo::new) }
+            let port = port.clone();
+            async move {
+                match port {
+                    Some(port) => port.connect(&address, patience).await.map(TokioIo::new),
+                    None => Ok(TokioIo::new(Socket::Plain(dial_uri(&address, patience).await?, None))),
+                }
+            }
         }))
     }
 }
@@ -268,6 +273,10 @@ impl Loaded {
         let fingerprint = folder.fingerprint();
         Ok(Self { server: Arc::new(server), client: Arc::new(client), certificates, own_revocation, fingerprint })
     }
+}
+
+async fn dial_uri(address: &Uri, patience: Duration) -> io::Result<TcpStream> {
+    dial(host_of(address.host().unwrap_or_default()), address.port_u16().unwrap_or_default(), patience).await
 }
 
 fn unusable(dir: &Path, error: &Error) -> Unusable {
@@ -385,8 +394,7 @@ impl SecurePort {
     /// Connects to the same port of another member.
     async fn connect(&self, address: &Uri, patience: Duration) -> io::Result<Socket> {
         let host = host_of(address.host().unwrap_or_default());
-        let port = address.port_u16().unwrap_or_default();
-        let stream = dial(host, port, patience).await?;
+        let stream = dial_uri(address, patience).await?;
         let reached = stream.peer_addr()?;
         let silent = || {
             let late = late(MEMBER_HANDSHAKE_TIMEOUT);

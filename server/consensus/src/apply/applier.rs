@@ -7,7 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -42,6 +42,8 @@ pub struct Applier {
 pub struct AppliedState {
     pub store: Arc<CurrentStore>,
     pub mark: latest::Sender<AppliedMark>,
+    /// The index after the entries that the apply thread has taken.
+    pub applying_next: AtomicU64,
     /// Last applied log id and membership, as openraft needs them.
     pub positions: Mutex<(Option<LogId>, StoredMembership)>,
     pub scrubs: Arc<ScrubStatus>,

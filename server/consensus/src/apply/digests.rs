@@ -5,6 +5,7 @@
 //! - Only digests of the same log index are compared, and only where a majority of the voters has one.
 //! - Members whose digest is in the minority are named, and leave service. Without a majority, no member is named. Then
 //!   all are suspect, and writes are refused until the case is settled.
+//! - A learner compares itself with the majority, and has no say.
 //! - "No majority" is concluded only when none is possible any more. A voter whose scrub still runs may yet decide.
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use crate::peers::links::{Links, Purpose};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const KINDS: [&str; 3] = ["the running digest", "the scrub's hash of the whole content", "the newest running digest"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
@@ -82,6 +84,16 @@ pub fn compare(voters: usize, answers: &BTreeMap<MemberId, Digests>) -> Verdict 
     Verdict::Equal
 }
 
+/// Compares the digests of a learner with those that a majority of the voters has.
+fn compare_learner(learner: MemberId, own: &Digests, voters: usize, answers: &BTreeMap<MemberId, Digests>) -> Verdict {
+    let theirs = || answers.values().flat_map(|answer| &answer.pairs);
+    let is_agreed = |pair: &DigestPair| theirs().filter(|other| *other == pair).count() > voters / 2;
+    let differs =
+        |own: &&DigestPair| theirs().any(|pair| pair.log_index == own.log_index && pair != *own && is_agreed(pair));
+    let wrong = own.pairs.iter().rfind(differs);
+    wrong.map_or(Verdict::Equal, |pair| Verdict::Minority { log_index: pair.log_index, members: vec![learner] })
+}
+
 /// Compares this member's digests with the others' now and then, and stops the member if its data is wrong.
 #[derive(Clone)]
 pub struct Comparison {
@@ -109,18 +121,19 @@ impl Comparison {
             return;
         }
         let asked = voters.iter().map(|voter| async move { (voter.id, self.ask(voter).await) });
-        let (mut digests, mut scrubs) = (BTreeMap::new(), BTreeMap::new());
-        for (member, answer) in join_all(asked).await {
-            let Some(answer) = answer else { continue };
-            let (running, scrubbed) = split(answer);
-            digests.insert(member, running);
-            scrubs.insert(member, scrubbed);
+        let answers = join_all(asked).await.into_iter();
+        let answers: Vec<_> = answers.filter_map(|(member, answer)| Some((member, split(answer?)))).collect();
+        let id = self.consensus.id();
+        let is_learner = voters.iter().all(|voter| voter.id != id);
+        let of_learner = is_learner.then(|| self.consensus.store_digests().ok()).flatten().map(split);
+        let mut diverged = None;
+        for (kind, what) in KINDS.into_iter().enumerate() {
+            let digests = answers.iter().map(|(member, all)| (*member, all[kind].clone())).collect();
+            diverged = diverged.max(self.act_on(what, &compare(voters.len(), &digests)));
+            if let Some(own) = &of_learner {
+                self.act_on(what, &compare_learner(id, &own[kind], voters.len(), &digests));
+            }
         }
-        let compared = [
-            ("the running digest", compare(voters.len(), &digests)),
-            ("the scrub's hash of the whole content", compare(voters.len(), &scrubs)),
-        ];
-        let diverged = compared.iter().filter_map(|(what, verdict)| self.act_on(what, verdict)).max();
         self.consensus.set_diverged(diverged);
     }
 
@@ -178,6 +191,7 @@ impl Consensus {
         let pair = |mark: DigestMark| DigestPair { log_index: mark.index, digest: mark.digest };
         Ok(DigestsResponse {
             pairs: view.digests()?.into_iter().map(pair).collect(),
+            current: Some(pair(view.digest())),
             scrub_open,
             scrubs: view.scrubs()?.into_iter().map(pair).collect(),
             scrub_definition: DEFINITION,
@@ -185,15 +199,17 @@ impl Consensus {
     }
 }
 
-/// The running digests and the scrub hashes of a member. Ignores the hashes of a program that computes them
+/// The digests of a member, in the order of [`KINDS`]. Ignores the scrub hashes of a program that computes them
 /// differently.
-fn split(answer: DigestsResponse) -> (Digests, Digests) {
+fn split(answer: DigestsResponse) -> [Digests; 3] {
     let scrubs = if answer.scrub_definition == DEFINITION {
         Digests { pairs: answer.scrubs, open: answer.scrub_open }
     } else {
         Digests { pairs: Vec::new(), open: u64::MAX }
     };
-    (Digests { pairs: answer.pairs, open: u64::MAX }, scrubs)
+    // A member that is at another index now can decide at the next comparison.
+    let current = Digests { pairs: Vec::from_iter(answer.current), open: 0 };
+    [Digests { pairs: answer.pairs, open: u64::MAX }, scrubs, current]
 }
 
 #[cfg(test)]
@@ -260,9 +276,21 @@ mod tests {
             scrub_open: scrubs.open,
             scrubs: scrubs.pairs.clone(),
             scrub_definition: DEFINITION,
+            current: None,
         };
-        assert_eq!(split(answer.clone()), (running.clone(), scrubs));
+        assert_eq!(split(answer.clone())[..2], [running.clone(), scrubs]);
         let other = DigestsResponse { scrub_definition: DEFINITION + 1, ..answer };
-        assert_eq!(split(other), (running, digests(&[], u64::MAX)));
+        assert_eq!(split(other)[..2], [running, digests(&[], u64::MAX)]);
+    }
+
+    #[test]
+    fn a_learner_is_wrong_only_against_a_majority() {
+        let against = |voters: [u64; 3]| {
+            let answers = (1..).zip(voters).map(|(id, digest)| (member(id), digests(&[(9, digest)], 0))).collect();
+            compare_learner(member(4), &digests(&[(9, 7)], 0), 3, &answers)
+        };
+        assert_eq!(against([8, 8, 7]), Verdict::Minority { log_index: 9, members: vec![member(4)] });
+        assert_eq!(against([7, 7, 8]), Verdict::Equal);
+        assert_eq!(against([5, 6, 8]), Verdict::Equal);
     }
 }

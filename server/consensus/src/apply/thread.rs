@@ -11,7 +11,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use openraft::storage::ApplyResponder;
 use parking_lot::Mutex;
@@ -79,6 +79,7 @@ impl ApplyThread {
         let shared = Arc::new(AppliedState {
             store: Arc::new(CurrentStore::new(CachedStore::of(&machine, caches.read_cache_bytes))),
             mark: latest::Sender::new(mark_of(&machine)),
+            applying_next: AtomicU64::new(0),
             positions: Mutex::new((meta.last_log_id, meta.last_membership)),
             scrubs: scrubber.scrubs.clone(),
             collects_node_events: AtomicBool::new(false),
@@ -90,6 +91,11 @@ impl ApplyThread {
     /// Works until the last sender is gone. Then flushes, so that the next start replays nothing. Blocks on disk.
     pub async fn run(mut self, mut jobs: mpsc::Receiver<ApplyJob>, tasks: Tasks) -> io::Result<()> {
         while let Some(job) = jobs.recv().await {
+            let last = match &job {
+                ApplyJob::Apply { entries, .. } => entries.last().map(|(entry, _)| entry.log_id),
+                ApplyJob::Install { meta, .. } => meta.last_log_id,
+            };
+            self.shared.applying_next.store(last.map_or(0, |id| id.index + 1), Ordering::Relaxed);
             tasks.takes(Work::Apply).await;
             let (done, result) = match job {
                 ApplyJob::Apply { entries, done } => (done, self.apply(entries, &tasks).await),

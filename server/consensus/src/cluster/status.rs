@@ -47,10 +47,16 @@ impl Consensus {
         self.parts.raft.metrics().borrow().current_term
     }
 
-    /// At a follower, when the leader's last append arrived. At the leader, when a quorum last confirmed it.
+    /// At a follower, when the leader's last append arrived. At the leader, when a quorum last confirmed it. A member
+    /// that is left behind has no contact, so that its clients move.
     pub fn leader_contact(&self) -> Option<Instant> {
+        if self.condition().is_left_behind {
+            return None;
+        }
         match *self.parts.leadership.borrow() {
-            Leadership::Following { leader: Some(leader) } => return self.parts.contacts.heard(leader),
+            Leadership::Following { leader: Some(leader) } => {
+                return self.parts.contacts.heard(leader).max(self.parts.contacts.progress.arrival_here());
+            }
             Leadership::Following { leader: None } => return self.parts.contacts.heard_any(),
             Leadership::Leading { .. } => {}
         }
@@ -60,11 +66,30 @@ impl Consensus {
 
     /// Whether there was recent contact with a leader that has a quorum. A new leader counts at once.
     fn hears_leader(&self) -> bool {
-        let silence = Duration::from_millis(self.parts.raft.config().election_timeout_max) * SILENT_ELECTIONS;
+        let silence = self.election_timeout() * SILENT_ELECTIONS;
         match self.leader_contact() {
             Some(at) => at.elapsed() < silence,
+            None if self.condition().is_left_behind => false,
             None => matches!(*self.parts.leadership.borrow(), Leadership::Leading { .. }),
         }
+    }
+
+    /// The longest election timeout.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.parts.raft.config().election_timeout_max)
+    }
+
+    /// An alarm if this member has stalled, and one if it hears a leader that it cannot call.
+    pub fn progress_alarms(&self) -> impl Iterator<Item = String> {
+        let follows = matches!(*self.parts.leadership.borrow(), Leadership::Following { leader: Some(_) });
+        let failure = self.parts.peers.lasting_failure().filter(|_| follows && self.hears_leader());
+        let one_way = failure.map(|reason| {
+            format!(
+                "this member hears the leader, but cannot connect to it ({reason}), so it serves no write; check the \
+                 leader's peer-advertise and the firewall"
+            )
+        });
+        self.condition().stall.map(|stall| stall.to_string()).into_iter().chain(one_way)
     }
 
     /// Whether a member belongs to the cluster, as far as this member has applied its log.

@@ -54,8 +54,8 @@ impl Consensus {
         }
     }
 
-    /// The voter with the longest log among those that have answered a heartbeat recently, without this member. `None`
-    /// if there is none, or if this member does not lead.
+    /// The voter with the longest log among those that have answered a heartbeat recently, without this member. A
+    /// fit one comes first. `None` if there is none, or if this member does not lead.
     pub fn best_successor(&self) -> Option<u64> {
         // A member that was silent for so long has missed several heartbeats.
         let recent = Duration::from_millis(self.parts.raft.config().election_timeout_min);
@@ -63,9 +63,10 @@ impl Consensus {
         let now = metrics.borrow();
         let replication = now.replication.as_ref()?;
         let others = now.membership_config.voter_ids().filter(|id| *id != self.parts.id.get());
+        let is_fit = |id: u64| self.contacts().progress.of_fit(id, recent).is_some();
         others
             .filter(|id| is_reachable(&now, *id, recent))
-            .max_by_key(|id| replication.get(id).and_then(|matched| matched.as_ref().map(|at| at.index)))
+            .max_by_key(|id| (is_fit(*id), replication.get(id).and_then(|matched| matched.as_ref().map(|at| at.index))))
     }
 
     /// Whether a member answers heartbeats. A new leader has no answers yet, so this waits a moment for one.

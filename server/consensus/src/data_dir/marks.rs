@@ -1,4 +1,4 @@
-//! What a data directory remembers of a recovery: two empty files, and restored data that was set aside.
+//! What a data directory remembers of a recovery: empty files, and restored data that was set aside.
 //!
 //! Invariants:
 //! - Data that is set aside is moved, never deleted. It is a complete data directory afterwards.
@@ -21,6 +21,8 @@ pub enum Mark {
     Restored,
     /// `--force-new-cluster` has had its turn, and the member has not started without the flag since.
     Forced,
+    /// The log lacks entries that this member has acknowledged.
+    Outdated,
 }
 
 impl Mark {
@@ -28,6 +30,7 @@ impl Mark {
         match self {
             Self::Restored => "restored",
             Self::Forced => "forced",
+            Self::Outdated => "outdated",
         }
     }
 
@@ -49,6 +52,11 @@ impl DataDir {
     /// The change is durable when this returns.
     pub fn set(&self, mark: Mark) -> Result<(), DataDirError> {
         replace(&self.path, mark.file(), b"")
+    }
+
+    /// Outdated data may begin a new cluster, but must not vote in its old one.
+    pub(crate) fn refuse_outdated(&self) -> Result<(), DataDirError> {
+        if self.has(Mark::Outdated) { Err(DataDirError::Outdated { path: self.path.clone() }) } else { Ok(()) }
     }
 
     /// The next [`DataDir::open`] moves this member into a subdirectory, and finds the directory empty.

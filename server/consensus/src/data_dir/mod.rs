@@ -8,6 +8,7 @@
 //! founding    this member's answers to members that want to form a cluster; removed after the first start
 //! restored    marks data that comes from a snapshot, and has never been served
 //! forced      marks that `--force-new-cluster` has had its turn
+//! outdated    marks an older copy of the data, which must not vote
 //! log/        Raft log and vote
 //! state/      the state machine
 //! snapshots/  snapshots made, received, and being received
@@ -127,6 +128,12 @@ pub enum DataDirError {
         path.display()
     )]
     Removed { path: PathBuf, id: MemberId },
+    #[error(
+        "{}: this is an older copy of the member's data, without entries that the member has acknowledged; put the \
+         newest data back, or remove the member from the cluster, move the directory aside and start it with --join",
+        path.display()
+    )]
+    Outdated { path: PathBuf },
     /// The first start was with another list of members.
     #[error(
         "{}: this member has agreed to begin a cluster of {names}; start it with these names in --cluster, or choose an \

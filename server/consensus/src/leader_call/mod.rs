@@ -71,6 +71,11 @@ pub trait Peers: Send + Sync + 'static {
     /// Free bytes on the disk of a member. `None` without a recent report.
     fn free_bytes(&self, member: MemberId) -> Option<u64>;
 
+    /// Why this member cannot connect to its leader, if that has lasted for seconds.
+    fn lasting_failure(&self) -> Option<String> {
+        None
+    }
+
     /// Asks a member to describe itself. Members in one process have no peer port, and so no answer.
     fn report<'a>(&'a self, _member: MemberId, _address: &'a str) -> BoxFuture<'a, Result<Bytes, String>> {
         Box::pin(async { Err("the member has no peer port".to_owned()) })

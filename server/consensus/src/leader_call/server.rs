@@ -22,7 +22,7 @@ use super::LeaderCall;
 use super::codec::{decode_call, encode_answer};
 use super::stream::{LeaderStream, UNANSWERED_MAX};
 use crate::Consensus;
-use crate::peers::links::{index, removal};
+use crate::peers::links::{index, note_damage, removal};
 
 /// Calls of one stream that run at a time.
 const RUNNING_MAX: usize = UNANSWERED_MAX;
@@ -106,7 +106,10 @@ impl ForwardSession {
                     }
                     Ok(None) => self.ended = true,
                     // The sender is gone and needs no answers. Commands that are already in a batch are still decided.
-                    Err(_) => return Ok(None),
+                    Err(error) => {
+                        note_damage(self.from.get(), &error);
+                        return Ok(None);
+                    }
                 },
                 _ = self.check.tick() => self.check_sender()?,
                 () = self.consensus.parts.tasks.stopped(), if !self.ended => self.ended = true,

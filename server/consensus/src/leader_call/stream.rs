@@ -8,6 +8,8 @@
 //!   sent did not happen. The caller decides whether to ask the next leader.
 //! - When another member leads, no more calls go to the old stream. It is read a little longer, because the old leader
 //!   may still answer.
+//! - The leader answers each call by its deadline. A stream that stays silent beyond that is given up: after a changed
+//!   byte, one side may wait for the end of a message that was never sent.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -46,6 +48,12 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How often the leader gets a report of this member's free disk space.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The stream may be silent for this long after an answer was due.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// On a thin link, a call of this size may delay all later ones until its own deadline.
+const LARGE_BYTES: usize = 16 << 10;
+/// Attempts to connect that fail for this long are an alarm. A dead leader is replaced earlier.
+const FAILING_MAX: Duration = Duration::from_secs(5);
 
 pub struct LeaderStream {
     calls: Mutex<Calls>,
@@ -65,6 +73,12 @@ struct Calls {
     stream: u64,
     /// Why no stream is open.
     reason: String,
+    /// The leader to which no stream opens, and the time of the first attempt.
+    failing: Option<(u64, Instant)>,
+    /// The earliest deadline of the calls since the last answer.
+    answer_due: Option<Instant>,
+    /// The latest deadline of a large call.
+    large_due: Option<Instant>,
     next_tag: u64,
     unanswered: HashMap<u64, Unanswered>,
 }
@@ -110,6 +124,11 @@ impl Peers for LeaderStream {
 
     fn free_bytes(&self, member: MemberId) -> Option<u64> {
         self.disks.free_bytes(member)
+    }
+
+    fn lasting_failure(&self) -> Option<String> {
+        let calls = self.calls.lock();
+        calls.failing.filter(|(_, since)| since.elapsed() > FAILING_MAX).map(|_| calls.reason.clone())
     }
 
     fn report<'a>(&'a self, member: MemberId, address: &'a str) -> BoxFuture<'a, Result<bytes::Bytes, String>> {
@@ -193,6 +212,8 @@ impl LeaderStream {
         }
         let (sender, answer) = oneshot::channel();
         calls.next_tag += 1;
+        calls.answer_due = Some(calls.answer_due.map_or(deadline, |due| due.min(deadline)));
+        calls.large_due = calls.large_due.max((bytes >= LARGE_BYTES).then_some(deadline));
         let unanswered = Unanswered { stream: calls.stream, answer: sender };
         calls.unanswered.insert(tag, unanswered);
         Ok(Some(SentCall { calls: &self.calls, tag, answer }))
@@ -231,6 +252,7 @@ impl LeaderStream {
                         () = leaders.replaced(leader) => None,
                         reason = self.read(&mut answers) => Some(reason),
                         reason = report_free_bytes(disk, requests) => Some(reason),
+                        () = self.falls_silent() => Some("the leader answers no call".to_owned()),
                     };
                     let Some(reason) = ended else {
                         self.close("another member leads");
@@ -243,13 +265,28 @@ impl LeaderStream {
                     let end = MemberId::new(leader).map(|leader| StreamEnd { leader, address, at: Instant::now() });
                     self.ends.send_replace(end);
                 }
-                Err(reason) => self.close(&reason),
+                Err(reason) => {
+                    self.close(&reason);
+                    let mut calls = self.calls.lock();
+                    calls.failing = calls.failing.filter(|(to, _)| *to == leader).or(Some((leader, Instant::now())));
+                }
             }
             tokio::select! {
                 () = leaders.replaced(leader) => {}
                 () = tokio::time::sleep(pause) => {}
             }
             pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    async fn falls_silent(&self) {
+        loop {
+            tokio::time::sleep(SILENCE_MAX / 2).await;
+            let calls = self.calls.lock();
+            let is_overdue = |due: Instant| due.elapsed() > SILENCE_MAX;
+            if calls.answer_due.is_some_and(is_overdue) && calls.large_due.is_none_or(is_overdue) {
+                return;
+            }
         }
     }
 
@@ -286,6 +323,7 @@ impl LeaderStream {
         let stream = {
             let mut calls = self.calls.lock();
             calls.open = Some((leader, requests));
+            (calls.failing, calls.answer_due, calls.large_due) = (None, None, None);
             calls.stream += 1;
             calls.stream
         };
@@ -316,7 +354,11 @@ impl LeaderStream {
         loop {
             match answers.message().await {
                 Ok(Some(response)) => {
-                    let unanswered = self.calls.lock().unanswered.remove(&response.tag);
+                    let unanswered = {
+                        let mut calls = self.calls.lock();
+                        calls.answer_due = None;
+                        calls.unanswered.remove(&response.tag)
+                    };
                     if let Some(unanswered) = unanswered {
                         // The caller may be gone.
                         let _ = unanswered.answer.send(decode_answer(response));

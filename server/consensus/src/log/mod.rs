@@ -17,6 +17,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -67,6 +68,8 @@ struct Shared {
     tail: Mutex<Tail>,
     tail_bytes_max: u64,
     tasks: Tasks,
+    /// Counts the beginnings and the ends of writes. So it is odd during a write.
+    write_steps: AtomicU64,
     /// Weak, because the writer ends when the store is dropped.
     queue: mpsc::WeakSender<LogJob>,
 }
@@ -93,8 +96,14 @@ impl LogStore {
         let tail = Tail::new(&load, disk.bytes());
         let written_next = tail.next;
         let (sender, receiver) = mpsc::channel(QUEUE_JOBS_MAX);
-        let shared =
-            Arc::new(Shared { disk, tail: Mutex::new(tail), tail_bytes_max, tasks, queue: sender.downgrade() });
+        let shared = Arc::new(Shared {
+            disk,
+            tail: Mutex::new(tail),
+            tail_bytes_max,
+            tasks,
+            write_steps: AtomicU64::new(0),
+            queue: sender.downgrade(),
+        });
         let writer = LogWriter { shared: shared.clone(), queue: receiver, written_next };
         Ok((Self { reader: LogReader { shared }, queue: sender }, writer))
     }
@@ -129,6 +138,16 @@ impl LogReader {
     /// The last entry, also if it is purged.
     pub fn last(&self) -> Option<LogId> {
         self.shared.tail.lock().last
+    }
+
+    /// The term of the stored vote.
+    pub(crate) fn term(&self) -> u64 {
+        self.shared.tail.lock().vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// A number for the write that waits for the disk. Each write has another one.
+    pub(crate) fn write_in_progress(&self) -> Option<u64> {
+        Some(self.shared.write_steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
     /// Lets the writer store the commit index, without a sync.
@@ -236,12 +255,14 @@ impl LogWriter {
         ops.extend(self.shared.tail.lock().take_committed(self.written_next).map(LogOp::Committed));
         let sync = waiting.iter().any(|waiting| !matches!(waiting, WaitingAppend::Nothing));
         let began = tokio::time::Instant::now();
+        self.shared.write_steps.fetch_add(1, Ordering::Relaxed);
         self.shared.tasks.takes(Work::LogWrite).await;
         let result = if ops.is_empty() { Ok(()) } else { self.shared.disk.write(&ops, sync) };
         if sync {
             self.shared.tasks.metrics.log_synced(began);
         }
         self.shared.tasks.takes(Work::LogWritten).await;
+        self.shared.write_steps.fetch_add(1, Ordering::Relaxed);
         if result.is_ok() {
             let mut tail = self.shared.tail.lock();
             for waiting in &waiting {

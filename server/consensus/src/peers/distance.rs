@@ -36,7 +36,7 @@ async fn ask(consensus: &Consensus, links: &Links, member: &MemberRecord) {
         if answer.get_ref().member_id == id { Ok(answer) } else { Err(Status::not_found("another member answers")) }
     };
     let answer =
-        links.call((id, &member.peer_address), Purpose::Append, links.local.hello(), async |mut peer, request| {
+        links.call((id, &member.peer_address), Purpose::Heartbeat, links.local.hello(), async |mut peer, request| {
             peer.hello(request).await.and_then(check)
         });
     let is_answered = matches!(timeout(PATIENCE, answer).await, Ok(Ok(_)));

@@ -96,7 +96,10 @@ impl LeaderEndDetector {
             }
             let_go = Some(suspect.vote);
             self.verdicts.send_modify(|verdicts| verdicts.let_go += 1);
-            self.campaign(&suspect).await;
+            let is_stalled = self.contacts.progress.condition.borrow().stall.is_some();
+            if !is_stalled {
+                self.campaign(&suspect).await;
+            }
         }
         Ok(())
     }

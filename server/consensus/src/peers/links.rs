@@ -50,6 +50,11 @@ pub const WINDOW_BYTES: u32 = 4 << 20;
 /// small frames take more than half of this window. After a pause of a busy leader, many frames are unread.
 pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
+/// A ping has this many election timeouts for its answer.
+const PING_TIMEOUTS: u32 = 2;
+/// The same on a connection with bulk data, where the ping waits behind the bytes on a thin link.
+pub const BULK_PING_TIMEOUTS: u32 = 6;
+
 /// This member's identity towards the others.
 pub struct LocalMember {
     pub id: MemberId,
@@ -65,7 +70,7 @@ pub struct LocalMember {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Purpose {
     Append,
-    /// Heartbeats, which also serve read barriers.
+    /// Heartbeats, which also serve read barriers, and votes.
     Heartbeat,
     Snapshot,
     Forward,
@@ -239,7 +244,8 @@ impl Links {
         if let Some((_, client)) = kept.get(&(target, purpose)).filter(|(kept, _)| kept == address) {
             return Ok(client.clone());
         }
-        let client = self.connect(address)?;
+        let is_bulk = matches!(purpose, Purpose::Append | Purpose::Snapshot | Purpose::Forward);
+        let client = self.connect_with(address, if is_bulk { BULK_PING_TIMEOUTS } else { PING_TIMEOUTS })?;
         kept.insert((target, purpose), (address.to_owned(), client.clone()));
         Ok(client)
     }
@@ -257,11 +263,16 @@ impl Links {
         match call(peer, request).await {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) => {
-                self.kept.lock().remove(&(target, purpose));
+                self.forget(target, purpose);
                 self.local.note_refusal(&status);
                 Err(reason(&status))
             }
         }
+    }
+
+    /// The next call makes a new connection.
+    pub(crate) fn forget(&self, target: u64, purpose: Purpose) {
+        self.kept.lock().remove(&(target, purpose));
     }
 
     /// Logs when a member has stopped answering heartbeats, each new reason, and when it answers again.
@@ -302,13 +313,16 @@ impl Links {
     /// A client on a connection of its own, which is not kept. For a member whose id is unknown, and for calls on
     /// another runtime than Raft's.
     pub fn connect(&self, address: &str) -> Result<Client, Status> {
+        self.connect_with(address, PING_TIMEOUTS)
+    }
+
+    fn connect_with(&self, address: &str, ping_timeouts: u32) -> Result<Client, Status> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| Status::invalid_argument(format!("{address:?} is no peer address; write host:port")))?;
-        // With these settings, a dead peer is noticed within about two election timeouts, even on an idle connection.
+        // The pings find a dead peer, even on an idle connection.
         let endpoint = endpoint
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(self.timing.election_max)
-            .keep_alive_timeout(self.timing.election_max * 2)
+            .keep_alive_timeout(self.timing.election_max * ping_timeouts)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -341,6 +355,13 @@ pub fn reason(status: &Status) -> String {
     }
     let text = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
     if text.contains(NEEDS_TLS) { format!("{NEEDS_TLS}; start this member with tls-dir") } else { text }
+}
+
+/// Logs the error of a stream if the network has changed a message.
+pub(crate) fn note_damage(member: u64, error: &Status) {
+    if error.code() == tonic::Code::DataLoss {
+        tracing::warn!(member = format!("{member:016x}"), "{}", error.message());
+    }
 }
 
 /// The refusal for a member that was removed.

@@ -7,6 +7,7 @@
 //!   is still open.
 //! - An answer is recorded with the time when its own request was sent. Read barriers rely on that.
 //! - Every answer has a deadline. Otherwise one lost answer would stop replication to the follower for good.
+//!   It counts time without progress: an earlier answer, or bytes that arrive at the follower, start it again.
 //! - A stream opens only when there is a request to send, because openraft applies its back-off before the first
 //!   request.
 //! - A pre-vote without an answer is an error, never a grant.
@@ -44,7 +45,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::peers::commit_notice::CommitNotices;
 use crate::peers::contact::Contacts;
 use crate::peers::heartbeats::Heartbeats;
-use crate::peers::links::{Links, Purpose};
+use crate::peers::links::{Links, Purpose, note_damage};
 use crate::peers::{rpc_codec as codec, snapshot_send};
 use crate::propose::rounds;
 use crate::store::snapshotter::PurgeMark;
@@ -56,6 +57,8 @@ type AppendAnswer = Result<AppendResult<TypeConfig>, RpcError>;
 /// Appends in flight to one follower: an entry and a commit notice for each round. The queue before the socket has the
 /// same length.
 const IN_FLIGHT_MAX: usize = 2 * rounds::WEIGHT_MAX;
+/// No further append is sent while this many bytes have no answer. The proposer has the same bound.
+const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// Shortest deadline of the answer to an append or a heartbeat: under load, the follower's disk sync takes long.
 const ANSWER_TTL_MIN: Duration = Duration::from_secs(2);
 
@@ -175,7 +178,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 None => self.open().await?,
             };
             let (input, sent, notices) = (Some(input), VecDeque::new(), CommitNotices::default());
-            let call = AppendCall { network: self, stream, input, notices, sent, answer_ttl };
+            let call = AppendCall { network: self, stream, input, notices, sent, progressed: None, answer_ttl };
             Ok(futures::stream::unfold(Some(call), next_answer).boxed())
         })
     }
@@ -185,8 +188,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let request = Frame { body: codec::encode_vote_request(&rpc) };
-        let answer = self.call(request, option.hard_ttl(), async |mut peer, request| peer.vote(request).await);
+        let request = Frame { body: codec::encode_vote_request(&rpc), vitals: None };
+        let answer = self
+            .call(Purpose::Heartbeat, request, option.hard_ttl(), async |mut peer, request| peer.vote(request).await);
         codec::decode_vote_response(answer.await?.body).map_err(unreachable)
     }
 
@@ -195,8 +199,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let request = Frame { body: codec::encode_vote_request(&rpc) };
-        let answer = self.call(request, option.hard_ttl(), async |mut peer, request| peer.pre_vote(request).await);
+        let request = Frame { body: codec::encode_vote_request(&rpc), vitals: None };
+        let answer = self.call(Purpose::Heartbeat, request, option.hard_ttl(), async |mut peer, request| {
+            peer.pre_vote(request).await
+        });
         let answer = answer.await.inspect_err(|failure| {
             // This may be why there is no quorum. The log drops repeated lines.
             tracing::warn!(member = format!("{:016x}", self.target), %failure, "a member does not answer");
@@ -230,8 +236,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         // The receiver first flushes its log. If this call gave up earlier, the receiver would drop the request.
         let ttl = option.hard_ttl().max(TRANSFER_TTL_MIN);
-        let request = Frame { body: codec::encode_transfer(&request) };
-        let answer = self.call(request, ttl, async |mut peer, request| peer.transfer_leader(request).await);
+        let request = Frame { body: codec::encode_transfer(&request), vitals: None };
+        let answer =
+            self.call(Purpose::Heartbeat, request, ttl, async |mut peer, request| peer.transfer_leader(request).await);
         codec::decode_transferred(answer.await?.body).map_err(unreachable)
     }
 
@@ -244,11 +251,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
 impl PeerNetwork {
     async fn call<Q, A>(
         &self,
+        purpose: Purpose,
         message: Q,
         ttl: Duration,
         call: impl AsyncFnOnce(PeerClient<Channel>, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<A, RpcError> {
-        let answer = self.links.call((self.target, &self.address), self.purpose, message, call);
+        let answer = self.links.call((self.target, &self.address), purpose, message, call);
         match tokio::time::timeout(ttl, answer).await {
             Ok(answer) => answer.map_err(unreachable),
             Err(_) => Err(unreachable(format!("no answer within {} ms", ttl.as_millis()))),
@@ -258,8 +266,9 @@ impl PeerNetwork {
     async fn open(&self) -> Result<AppendStream, RpcError> {
         let (requests, queue) = mpsc::channel(IN_FLIGHT_MAX);
         let ttl = self.links.timing.election_max;
-        let answers =
-            self.call(ReceiverStream::new(queue), ttl, async |mut peer, request| peer.append(request).await).await;
+        let answers = self
+            .call(self.purpose, ReceiverStream::new(queue), ttl, async |mut peer, request| peer.append(request).await)
+            .await;
         if self.purpose == Purpose::Heartbeat {
             self.links.note_heartbeats(self.target, answers.as_ref().err().map(|error| error as _));
         }
@@ -274,8 +283,10 @@ struct AppendCall<'s, S> {
     /// `None` once the input has ended.
     input: Option<S>,
     notices: CommitNotices,
-    /// Sending times of the requests that have no answer yet.
-    sent: VecDeque<Instant>,
+    /// The sending time and the bytes of each request that has no answer yet.
+    sent: VecDeque<(Instant, usize)>,
+    /// When the last answer came.
+    progressed: Option<Instant>,
     answer_ttl: Duration,
 }
 
@@ -286,7 +297,7 @@ where
 {
     let mut call = call?;
     while call.input.is_some() || !call.sent.is_empty() {
-        let late = call.sent.front().map(|sent| *sent + call.answer_ttl);
+        let (late, bytes) = (call.deadline(), call.sent.iter().map(|(_, bytes)| bytes).sum::<usize>());
         let notice = call.notices.due();
         let request = OptionFuture::from(call.input.as_mut().map(StreamExt::next));
         let request = tokio::select! {
@@ -296,7 +307,7 @@ where
                 let goes_on = matches!(answer, Ok(Ok(_)));
                 return Some((answer, goes_on.then_some(call)));
             }
-            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX => {
+            Some(request) = request, if call.sent.len() < IN_FLIGHT_MAX && bytes < IN_FLIGHT_BYTES_MAX => {
                 if let Some(request) = request {
                     call.pace(request)
                 } else {
@@ -306,6 +317,11 @@ where
             }
             () = due::at(notice) => call.notices.release(),
             () = due::at(late) => {
+                if call.deadline() > late {
+                    continue;
+                }
+                // TCP may wait long before it repeats the lost packets of this connection.
+                call.network.links.forget(call.network.target, call.network.purpose);
                 let error = network(format!("no answer to an append within {} ms", call.answer_ttl.as_millis()));
                 return Some((Err(error), None));
             }
@@ -321,25 +337,36 @@ where
 }
 
 impl<S> AppendCall<'_, S> {
+    fn deadline(&self) -> Option<Instant> {
+        let PeerNetwork { contacts, target, purpose, .. } = &*self.network;
+        let arrival = contacts.progress.arrival_at(*target).filter(|_| *purpose == Purpose::Append);
+        Some(self.progressed.max(arrival).max(Some(self.sent.front()?.0))? + self.answer_ttl)
+    }
+
     /// Returns what to send now. A follower with readers gets everything at once.
     fn pace(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
         self.notices.next(request, !self.network.contacts.has_readers(self.network.target))
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RpcError> {
-        let frame = Frame { body: codec::encode_append(request) };
-        self.network.metrics.sent_bytes.inc_by(frame.body.len() as u64);
-        let now = Instant::now();
+        let vitals = (self.network.purpose == Purpose::Heartbeat).then(|| self.network.contacts.progress.own());
+        let frame = Frame { body: codec::encode_append(request), vitals };
+        let (now, bytes) = (Instant::now(), frame.body.len());
+        self.network.metrics.sent_bytes.inc_by(bytes as u64);
         // The queue is as long as the number of appends in flight, so it is full only when the stream is dead.
         self.stream.requests.try_send(frame).map_err(|_| network("the stream of appends has ended"))?;
-        self.sent.push_back(now);
+        self.sent.push_back((now, bytes));
         Ok(())
     }
 
     fn answer(&mut self, answer: Result<Option<Frame>, Status>) -> AppendAnswer {
         match answer {
             Ok(Some(frame)) => {
-                let Some(sent) = self.sent.pop_front() else { return Err(network("an answer to no append")) };
+                let Some((sent, _)) = self.sent.pop_front() else { return Err(network("an answer to no append")) };
+                self.progressed = Some(Instant::now());
+                if let Some(vitals) = frame.vitals {
+                    self.network.contacts.progress.note(self.network.target, vitals);
+                }
                 // When the two programs do not understand each other, an immediate retry cannot help.
                 let answer = codec::decode_appended(frame.body).map_err(unreachable)?;
                 if self.network.purpose == Purpose::Heartbeat {
@@ -353,6 +380,7 @@ impl<S> AppendCall<'_, S> {
             Ok(None) => Err(network("the other side ended the stream of appends")),
             Err(status) => {
                 self.network.links.local.note_refusal(&status);
+                note_damage(self.network.target, &status);
                 match status.code() {
                     Code::InvalidArgument => Err(unreachable(status.message())),
                     _ => Err(network(status.message())),

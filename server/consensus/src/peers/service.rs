@@ -11,7 +11,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt, TryStreamExt as _};
+use futures::{Stream, StreamExt};
 use openraft::raft::SnapshotResponse;
 use quorate_base::inbound::{GuardedPeers, has_greeted};
 use quorate_base::net::open_files::{Caller, has_room};
@@ -38,9 +38,12 @@ use crate::data_dir::{DataDir, Mark};
 use crate::leader_call::server;
 use crate::leader_call::stream::LeaderStream;
 use crate::log::codec::encode_vote;
-use crate::peers::links::{CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES};
-use crate::peers::rpc_codec as codec;
+use crate::peers::contact::Contacts;
+use crate::peers::links::{
+    BULK_PING_TIMEOUTS, CONNECTION_WINDOW_BYTES, Links, LocalMember, MESSAGE_BYTES_MAX, WINDOW_BYTES,
+};
 use crate::peers::snapshot_send::{Received, SnapshotReceiver, invalid};
+use crate::peers::{appends, rpc_codec as codec};
 use crate::types::TypeConfig;
 
 /// This many connections complete their TLS handshake at the same time. Others wait.
@@ -80,7 +83,7 @@ impl PeerService {
     }
 
     /// Serves until the member stops.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> io::Result<()> {
+    pub async fn serve(self: Arc<Self>, listener: TcpListener, contacts: Arc<Contacts>) -> io::Result<()> {
         let (timing, tls) = (self.links.timing, self.links.tls.peers.clone());
         let tasks = self.tasks.clone();
         let service = PeerServer::from_arc(self)
@@ -88,10 +91,10 @@ impl PeerService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let serving = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(timing.election_max))
-            .http2_keepalive_timeout(Some(timing.election_max * 2))
+            .http2_keepalive_timeout(Some(timing.election_max * BULK_PING_TIMEOUTS))
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .add_service(GuardedPeers(service))
+            .add_service(GuardedPeers { service, arrived_bytes: contacts.progress.arrived_bytes.clone() })
             .serve_with_incoming_shutdown(incoming(listener, tls), tasks.stopped());
         serving.await.map_err(io::Error::other)
     }
@@ -195,36 +198,8 @@ impl Peer for PeerService {
 
     async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::AppendStream>, Status> {
         let (from, consensus, frames) = self.take(request)?;
-        let heard = consensus.contacts().open(from);
-        // The refusal reaches the sender, so that it backs off.
-        let (unread, refusal) = oneshot::channel();
-        let mut unread = Some(unread);
-        let received = self.tasks.metrics.received_from(from.get());
-        let frames = frames.inspect_ok(move |frame| received.inc_by(frame.body.len() as u64));
-        let decode = move |frame: Result<Frame, Status>| match codec::decode_append(frame.ok()?.body) {
-            Ok(request) => {
-                heard.arrived();
-                Some(request)
-            }
-            Err(error) => {
-                tracing::error!(%from, %error, "an append cannot be read");
-                if let Some(unread) = unread.take() {
-                    // The sender may be gone.
-                    let _ = unread.send(invalid(error));
-                }
-                None
-            }
-        };
-        let requests = frames.map(decode).take_while(|request| std::future::ready(request.is_some()));
-        let requests = requests.filter_map(std::future::ready);
-        let answers = consensus.raft().stream_append(self.until_stopped(requests)).map(|answer| match answer {
-            Ok(answer) => Ok(Frame { body: codec::encode_appended(&answer) }),
-            Err(fatal) => Err(failed(fatal)),
-        });
-        // Resolves when the appends have ended, because `decode` is dropped then. It gives the refusal, if there is
-        // one.
-        let refusal = futures::stream::once(refusal).filter_map(|refusal| std::future::ready(refusal.ok().map(Err)));
-        Ok(Response::new(self.until_stopped(answers.chain(refusal)).boxed()))
+        let answers = appends::serve(consensus, self.data_dir.clone(), from, self.until_stopped(frames));
+        Ok(Response::new(self.until_stopped(answers).boxed()))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
@@ -232,28 +207,34 @@ impl Peer for PeerService {
         let own = consensus.raft().server_metrics().borrow().vote;
         let request = codec::decode_vote_request(frame.body, own).map_err(invalid)?;
         let response = consensus.raft().vote(request).await.map_err(failed)?;
-        Ok(Response::new(Frame { body: codec::encode_vote_response(&response) }))
+        Ok(Response::new(Frame { body: codec::encode_vote_response(&response), vitals: None }))
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, consensus, frame) = self.take(request)?;
         let own = consensus.raft().server_metrics().borrow().vote;
         let request = codec::decode_vote_request(frame.body, own).map_err(invalid)?;
-        let response = consensus.raft().pre_vote(request).await.map_err(failed)?;
-        Ok(Response::new(Frame { body: codec::encode_vote_response(&response) }))
+        let mut response = consensus.raft().pre_vote(request).await.map_err(failed)?;
+        // A full link loses heartbeats. The bytes that fill it show as well that the leader lives.
+        let contacts = consensus.contacts();
+        let is_receiving =
+            contacts.progress.arrival_here().is_some_and(|at| at.elapsed() < self.links.timing.election_max);
+        let is_connected = MemberId::new(own.leader_id.voted_for).is_some_and(|leader| contacts.is_open(leader));
+        response.vote_granted &= !(is_receiving && is_connected);
+        Ok(Response::new(Frame { body: codec::encode_vote_response(&response), vitals: None }))
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, consensus, frame) = self.take(request)?;
         let request = codec::decode_transfer(frame.body).map_err(invalid)?;
         let response = consensus.raft().handle_transfer_leader(request).await.map_err(failed)?;
-        Ok(Response::new(Frame { body: codec::encode_transferred(&response) }))
+        Ok(Response::new(Frame { body: codec::encode_transferred(&response), vitals: None }))
     }
 
     async fn snapshot_offer(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (from, _, frame) = self.take(request)?;
         let body = self.receiver.offer(from, frame.body).await?;
-        Ok(Response::new(Frame { body }))
+        Ok(Response::new(Frame { body, vitals: None }))
     }
 
     async fn snapshot_send(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
@@ -262,7 +243,7 @@ impl Peer for PeerService {
         tracing::info!(%from, meta = %received.snapshot.meta, "a snapshot has arrived");
         let response = self.install(consensus.raft().clone(), received).await;
         let response = response.map_err(Status::unavailable)?;
-        Ok(Response::new(Frame { body: encode_vote(&response.vote) }))
+        Ok(Response::new(Frame { body: encode_vote(&response.vote), vitals: None }))
     }
 
     async fn digests(&self, request: Request<DigestsRequest>) -> Result<Response<DigestsResponse>, Status> {
@@ -273,7 +254,8 @@ impl Peer for PeerService {
     async fn report(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (_, consensus, _) = self.take(request)?;
         let body = consensus.parts.reporter.get().and_then(|report| report());
-        body.map(|body| Response::new(Frame { body })).ok_or_else(|| Status::unavailable("the member is starting"))
+        body.map(|body| Response::new(Frame { body, vitals: None }))
+            .ok_or_else(|| Status::unavailable("the member is starting"))
     }
 
     async fn forward(

@@ -50,7 +50,7 @@ pub async fn send(
 ) -> Result<Vote, String> {
     let files = snapshot.snapshot.files().to_vec();
     let offer = SnapshotOffer { vote, meta: snapshot.meta.clone(), files };
-    let offered = Frame { body: encode_offer(&offer) };
+    let offered = Frame { body: encode_offer(&offer), vitals: None };
     let answer = links
         .call(target, Purpose::Snapshot, offered.clone(), async |mut peer, request| peer.snapshot_offer(request).await);
     let have = decode_have(unless_it_hangs(PART_MAX, answer).await?.body).map_err(|error| error.to_string())?;
@@ -115,13 +115,13 @@ async fn send_frames(
             hash.update(&chunk);
             let end = offset + chunk.len() as u64;
             let part = SnapshotPart::Chunk { file: number, offset, bytes: chunk.into() };
-            send(Frame { body: encode_part(&part) }).await?;
+            send(Frame { body: encode_part(&part), vitals: None }).await?;
             offset = end;
         }
         let part = SnapshotPart::FileEnd { file: number, checksum: hash.digest() };
-        send(Frame { body: encode_part(&part) }).await?;
+        send(Frame { body: encode_part(&part), vitals: None }).await?;
     }
-    send(Frame { body: encode_part(&SnapshotPart::End) }).await
+    send(Frame { body: encode_part(&SnapshotPart::End), vitals: None }).await
 }
 
 /// Hashes the first `bytes` of a file, and leaves the position after them.

@@ -4,6 +4,8 @@
 //! Invariants:
 //! - `rounds.rs` says when a batch may start. It holds the commands that were queued until then. It waits for further
 //!   commands only while all of its commands allow that: see [`EncodedCommand::may_wait`].
+//! - No batch starts while most voters are far behind in applying. A commit needs only their logs, so nothing else
+//!   would slow the writers down.
 //! - Commands reach the log in the order of the queue.
 //! - A run is one item of the queue, and a single command is a run of one. The commands of a run are adjacent in one
 //!   batch, or all are refused. If only some were refused, a late copy of the run could apply them after the others.
@@ -35,8 +37,9 @@ use tokio::time::Instant;
 use crate::apply::applier::{AppliedMark, Raft};
 use crate::bounded_queue::{QueueReceiver, QueueSender, bounded_queue};
 use crate::cluster::disk_space::DiskSpace;
-use crate::errors::{failed, no_quorum, unconfirmed};
+use crate::errors::{LEFT_BEHIND, failed, no_quorum, unconfirmed};
 use crate::leader_call::{EncodedCommand, Peers};
+use crate::peers::contact::Contacts;
 use crate::propose::rounds::Rounds;
 use crate::types::{EncodedBatch, TypeConfig};
 use crate::{Committed, CommittedRun, Leadership, flaws};
@@ -102,6 +105,23 @@ pub struct ProposerContext {
     pub applied: latest::Receiver<AppliedMark>,
     pub disk: Arc<DiskSpace>,
     pub peers: Arc<dyn Peers>,
+    pub contacts: Arc<Contacts>,
+}
+
+impl ProposerContext {
+    async fn wait_for_backlog(&self) {
+        let progress = &self.contacts.progress;
+        let recent = Duration::from_millis(self.raft.config().election_timeout_max);
+        let (mut reports, metrics) = (progress.others.subscribe(), self.raft.server_metrics());
+        let has_backlog = || {
+            let applied_next = self.applied.borrow().next_index;
+            progress.has_backlog(metrics.borrow().membership_config.membership(), applied_next, recent)
+        };
+        while has_backlog() {
+            // Without new reports, the old ones stop counting.
+            let _ = tokio::time::timeout(recent, reports.changed()).await;
+        }
+    }
 }
 
 impl ProposerHandle {
@@ -177,6 +197,7 @@ impl Proposer {
         let mut rounds = Rounds::default();
         while let Some(first) = rounds.during(self.queue.recv_unless_stopped(&tasks)).await {
             rounds.wait_for_turn().await;
+            rounds.during(self.context.wait_for_backlog()).await;
             let batch = rounds.during(fill_batch(first, &mut self.queue)).await;
             self.run_batch(batch, &mut rounds, &tasks).await;
         }
@@ -201,10 +222,15 @@ impl Proposer {
         let ((responder, answered), proposed) = (ProgressResponder::complete_only(), Instant::now());
         let write = self.context.raft.write(data).responder(responder).with_leader(term);
         let sent = rounds.during(write.into_future()).await;
+        let contacts = Arc::clone(&self.context.contacts);
         rounds.start(weight, async move {
             let result = match sent {
-                Ok(()) => answered.await.map_err(|_| "it lost track of the write".to_owned()),
-                Err(fatal) => Err(fatal.to_string()),
+                Ok(()) => tokio::select! {
+                    biased;
+                    result = answered => result.map_err(|_| failed("it lost track of the write")),
+                    () = contacts.progress.left_behind() => Err(unconfirmed(LEFT_BEHIND)),
+                },
+                Err(fatal) => Err(failed(fatal.to_string())),
             };
             answer_callers(term, tasks.metrics.stages_since(proposed), result, answers);
         });
@@ -269,7 +295,12 @@ async fn fill_batch(first: Waiting, queue: &mut QueueReceiver<Waiting>) -> Vec<W
 }
 
 /// Sends the outcome of a log entry to the callers of its commands.
-fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, String>, answers: Vec<WriteAnswer>) {
+fn answer_callers(
+    term: u64,
+    stages: WriteStages,
+    result: Result<WriteResult, ConsensusError>,
+    answers: Vec<WriteAnswer>,
+) {
     let error = match result {
         Ok(Ok(_)) if answers.is_empty() => return,
         Ok(Ok(done)) if done.data.len() == answers.iter().map(|answer| answer.commands).sum::<usize>() => {
@@ -295,7 +326,7 @@ fn answer_callers(term: u64, stages: WriteStages, result: Result<WriteResult, St
             unconfirmed("leadership changed while the write was under way")
         }
         Ok(Err(other)) => failed(other.to_string()),
-        Err(reason) => failed(reason),
+        Err(error) => error,
     };
     for answer in answers {
         let _ = answer.caller.send(Err(error.clone()));

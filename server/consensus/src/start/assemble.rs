@@ -76,6 +76,7 @@ impl Assembly {
     /// Starts all parts. Clients may be served before or after [`Bootstrap::run`] returns.
     pub async fn start(self) -> Result<Assembled, ConsensusStartError> {
         let (tasks, runtime) = (self.tasks.clone(), self.runtime.clone());
+        self.data_dir.refuse_outdated()?;
         let identity = self.data_dir.identity();
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
         local.versions = AllowedVersions { max: self.state_version_max, unasked_max: self.state_version_unasked_max };
@@ -89,10 +90,9 @@ impl Assembly {
         let (receiver, dir) = (SnapshotReceiver::new(self.data_dir.snapshots()), self.data_dir.clone());
         let service =
             PeerService::new(links.clone(), leader_stream.clone(), receiver, acceptor.clone(), dir, tasks.clone());
-        let service = Arc::new(service);
-        tasks.spawn(Task::PeerPort, &runtime, service.clone().serve(self.peer_listener));
+        let (service, contacts) = (Arc::new(service), Arc::<Contacts>::default());
+        tasks.spawn(Task::PeerPort, &runtime, service.clone().serve(self.peer_listener, contacts.clone()));
 
-        let contacts = Arc::<Contacts>::default();
         let consensus = Consensus::start(Params {
             id: identity.member,
             state: self.data_dir.state(),

@@ -116,6 +116,7 @@ impl Consensus {
             applied: applied.mark.subscribe(),
             disk: params.disk.clone(),
             peers: params.peers.clone(),
+            contacts: params.contacts.clone(),
         });
         let barrier = || BarrierHandle::new(raft.clone(), params.contacts.clone(), params.peers.clone());
         let (barrier_here, barrier_here_task) = barrier();
@@ -150,8 +151,8 @@ impl Consensus {
         Ok(this)
     }
 
-    /// Starts the tasks that take snapshots, purge old history, watch and free the disk, and finish changes of the
-    /// membership.
+    /// Starts the tasks that take snapshots, purge old history, watch and free the disk, finish changes of the
+    /// membership, and notice stalls.
     fn start_upkeep(&self, rules: SnapshotRules) {
         let Parts { raft, log, applied, snapshots, disk, tasks, runtime, .. } = &*self.parts;
         let store = &applied.store;
@@ -164,6 +165,7 @@ impl Consensus {
         tasks.spawn(Task::DiskWatch, runtime, disk.clone().watch(tasks.clone()));
         tasks.spawn(Task::Purger, runtime, purge(store.clone(), disk.clone(), tasks.clone()));
         tasks.spawn_until_stopped(Task::MembershipWatch, runtime, self.clone().watch_membership());
+        tasks.spawn_until_stopped(Task::StallWatch, runtime, self.clone().watch_for_stalls());
     }
 
     /// Takes part in the cluster from now on. Call this once the peer service can pass messages to [`Consensus::raft`].
@@ -236,6 +238,8 @@ fn config(timing: &Timing) -> Config {
         replication_lag_threshold: u64::MAX >> 1,
         purge_batch_size: 1,
         max_payload_entries: ENTRIES_MAX as u64,
+        // While this queue is full, the member answers no heartbeat. Each commit during a long command takes a place.
+        state_machine_channel_size: Some(1 << 16),
         install_snapshot_timeout: 600_000,
         backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..Config::default()

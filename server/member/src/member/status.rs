@@ -79,6 +79,11 @@ impl Member {
         }
     }
 
+    /// Why this member makes no progress, if it has stalled.
+    pub fn stall(&self) -> Option<String> {
+        self.consensus.condition().stall.map(|stall| stall.to_string())
+    }
+
     fn alarms(&self) -> Vec<Alarm> {
         let disk = self.consensus.disk();
         let mut alarms = Vec::from_iter((*self.contact_lost().borrow()).then_some(Alarm::NoLeader));
@@ -87,6 +92,7 @@ impl Member {
         let mut warnings = Vec::from_iter(self.operations.backup_failure.lock().clone());
         warnings.extend(self.consensus.distance_alarms());
         warnings.extend(self.tls.alarms());
+        warnings.extend(self.consensus.progress_alarms());
         if !self.has_access_control() {
             warnings.extend(self.tls.without_users());
         } else if !self.tls.peers.is_required() {

@@ -174,7 +174,8 @@ async fn a_follower_with_readers_gets_every_notice_at_once() {
     test.call(0..1).await;
     let stream = test.network.kept.take().unwrap();
     let (network, sent, notices) = (&mut test.network, VecDeque::new(), CommitNotices::default());
-    let mut call = AppendCall { network, stream, input: Some(()), notices, sent, answer_ttl: ANSWER_TTL_MIN };
+    let mut call =
+        AppendCall { network, stream, input: Some(()), notices, sent, progressed: None, answer_ttl: ANSWER_TTL_MIN };
     let notice = || AppendEntriesRequest { leader_commit: Some(log_id(1, 2)), entries: Vec::new(), ..append(2) };
     let entries = vec![Entry { log_id: log_id(1, 3), payload: EntryPayload::Blank }];
     let mut holds_a_notice = || {
@@ -307,7 +308,7 @@ impl Peer for FakePeer {
                     _ => Ok(at),
                 };
                 let ended = matches!(manner, Manner::Conflicts | Manner::Leaves);
-                Some((Ok(Frame { body: codec::encode_appended(&answer) }), (frames, due, ended)))
+                Some((Ok(Frame { body: codec::encode_appended(&answer), vitals: None }), (frames, due, ended)))
             });
         Ok(Response::new(answers.boxed()))
     }

@@ -45,7 +45,7 @@ async fn have(receiver: &SnapshotReceiver, sent: &Sent, term: u64) -> Vec<u64> {
 
 async fn frames(sent: &Sent, term: u64, have: Vec<u64>) -> Vec<Frame> {
     let (frames, queue) = mpsc::channel(1);
-    let offered = Frame { body: offer(sent, term) };
+    let offered = Frame { body: offer(sent, term), vitals: None };
     let sending = send_frames(frames, offered, &sent.snapshot.snapshot, &have);
     let (sent, frames) = futures::join!(sending, ReceiverStream::new(queue).collect());
     sent.unwrap();

@@ -49,6 +49,7 @@ impl ProbeCheck {
                 member.tasks().failed().borrow().clone().map_or(Ok(()), Err)
             }
             Self::LinearizableRead => {
+                member.stall().map_or(Ok(()), Err)?;
                 fails_if(!member.has_leader(), "etcdserver: no leader")?;
                 call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }

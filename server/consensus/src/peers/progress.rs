@@ -1,0 +1,114 @@
+//! The progress of this member, and what the others have reported of theirs. Heartbeats and the answers to appends carry
+//! these vitals. `cluster/stall.rs` judges them.
+//!
+//! Invariants:
+//! - Vitals decide only who leads and how long a member waits. No promise about data depends on them.
+//! - A member without recent vitals, such as one of an older release, is neither fit to take over nor waited for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_base::runtime::latest;
+use quorate_proto::peer::Vitals;
+use tokio::time::Instant;
+
+use crate::cluster::stall::Condition;
+use crate::propose::rounds;
+use crate::types::Membership;
+
+/// The leader waits while most voters have applied this many entries fewer than it has. The reports of distant members
+/// are older by the rounds in flight, so it is twice their number.
+const BACKLOG_ENTRIES_MAX: u64 = 2 * rounds::WEIGHT_MAX as u64;
+
+#[derive(Default)]
+pub struct Progress {
+    /// The peer port counts here.
+    pub(crate) arrived_bytes: Arc<AtomicU64>,
+    pub(crate) condition: latest::Sender<Condition>,
+    own: Mutex<Option<Reported>>,
+    pub(crate) others: latest::Sender<BTreeMap<u64, Reported>>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Reported {
+    vitals: Vitals,
+    at: Instant,
+    /// When `arrived_bytes` last changed.
+    arrival: Option<Instant>,
+}
+
+impl Reported {
+    fn after(before: Option<Self>, vitals: Vitals) -> Self {
+        let at = Instant::now();
+        let has_changed = before.is_some_and(|before| before.vitals.arrived_bytes != vitals.arrived_bytes);
+        Self { vitals, at, arrival: if has_changed { Some(at) } else { before.and_then(|before| before.arrival) } }
+    }
+}
+
+impl Progress {
+    /// The vitals of this member at the last look of its watch.
+    pub fn own(&self) -> Vitals {
+        self.own.lock().map(|own| own.vitals).unwrap_or_default()
+    }
+
+    pub(crate) fn note_own(&self, applied_next: u64, is_unfit: bool) {
+        let vitals = Vitals { applied_next, arrived_bytes: self.arrived_bytes.load(Ordering::Relaxed), is_unfit };
+        let mut own = self.own.lock();
+        *own = Some(Reported::after(*own, vitals));
+    }
+
+    pub fn note(&self, member: u64, vitals: Vitals) {
+        self.others.send_modify(|others| {
+            others.insert(member, Reported::after(others.get(&member).copied(), vitals));
+        });
+    }
+
+    /// When a part of a large message last arrived at this member.
+    pub(crate) fn arrival_here(&self) -> Option<Instant> {
+        self.own.lock().and_then(|own| own.arrival)
+    }
+
+    /// The same for another member.
+    pub(crate) fn arrival_at(&self, member: u64) -> Option<Instant> {
+        self.others.borrow().get(&member)?.arrival
+    }
+
+    /// The vitals of a member, if it is fit and has said so within this time.
+    pub(crate) fn of_fit(&self, member: u64, recent: Duration) -> Option<Vitals> {
+        let reported = *self.others.borrow().get(&member)?;
+        (reported.at.elapsed() < recent && !reported.vitals.is_unfit).then_some(reported.vitals)
+    }
+
+    /// The highest `applied_next` that was reported within this time.
+    pub(crate) fn applied_elsewhere(&self, recent: Duration) -> u64 {
+        let others = self.others.borrow();
+        let recent = others.values().filter(|reported| reported.at.elapsed() < recent);
+        recent.map(|reported| reported.vitals.applied_next).max().unwrap_or_default()
+    }
+
+    /// Whether the fit members are a quorum without this one.
+    pub(crate) fn others_can_lead(&self, membership: &Membership, recent: Duration) -> bool {
+        is_majority(membership, |voter| self.of_fit(voter, recent).is_some())
+    }
+
+    /// Whether most voters work, but apply more slowly than this leader. A minority never holds the leader back.
+    pub(crate) fn has_backlog(&self, membership: &Membership, applied_next: u64, recent: Duration) -> bool {
+        let lags = |vitals: Vitals| vitals.applied_next < applied_next.saturating_sub(BACKLOG_ENTRIES_MAX);
+        is_majority(membership, |voter| self.of_fit(voter, recent).is_some_and(lags))
+    }
+
+    /// Completes when this member has stalled, and the others have gone on without it.
+    pub(crate) async fn left_behind(&self) {
+        // This never fails: the sender lives as long as `self`.
+        let _ = self.condition.subscribe().wait_for(|now| now.is_left_behind).await;
+    }
+}
+
+fn is_majority(membership: &Membership, counts: impl Fn(u64) -> bool) -> bool {
+    let is_most = |voters: &BTreeSet<u64>| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2;
+    let sets = membership.get_joint_config();
+    !sets.is_empty() && sets.iter().all(is_most)
+}
