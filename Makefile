@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential fuzz simulate soak pauses verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential fuzz simulate soak pauses busy verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -36,6 +36,7 @@ help:
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
 	@echo "make soak HOURS=8  real members under load and faults, checked minute by minute (MINUTES=5 for less)"
 	@echo "make pauses MINUTES=60  pause the leader every second under clients that repeat calls; fails on a double write or stale read"
+	@echo "make busy MINUTES=10  512 sessions write without a pause; fails on an election, an ended session or an alarm"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
 	@echo "make fix     format the code, and apply the corrections that clippy suggests"
 	@echo "make restart measure restarts of one and of three members with a million keys"
@@ -213,7 +214,7 @@ flaws: setup
 	@scripts/announce-build
 	QUORATE_BUGS=$(SEEDS) $(CARGO) test --locked --workspace --test simulation -- --include-ignored --nocapture every_planted_bug
 
-# These two run for hours, and not in CI: docs/reliability.md.
+# These three run for hours, and not in CI: docs/reliability.md.
 HOURS ?= 1
 MINUTES ?= $(shell expr $(HOURS) \* 60)
 soak: build
@@ -223,6 +224,9 @@ soak: build
 pauses: build foreign
 	$(CARGO) build --locked --workspace --examples
 	$(CARGO_TARGET_DIR)/debug/examples/pauses $(MINUTES)
+
+busy: build
+	QUORATE_MINUTES=$(MINUTES) $(TEST) --test faults -- --ignored --nocapture full_load
 
 verify: setup
 	@scripts/announce-build

@@ -7,11 +7,13 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod busy;
 mod clients;
 mod cluster;
 mod cut;
 mod disks;
 mod dropped;
+mod grey;
 mod histories;
 mod killed;
 mod leader_end;
