@@ -1,21 +1,34 @@
-//! The queue between callers and the one task that works for them, bounded by count and by bytes.
+//! The queue between callers and the one task that works for them, bounded by count and by bytes. Parties take turns.
+//!
+//! Each item gets a turn: its cost, added to the turn of its party's previous item. For a party without items, the cost
+//! is added to the turn that was served last. The lowest turn leaves first ("self-clocked fair queueing"). So a put of
+//! 100 bytes passes all puts of 1 MB that other parties have queued.
 //!
 //! Invariants:
-//! - A full queue refuses at once. No caller waits for room, and a slow task costs only a bounded amount of memory.
-//! - The bytes of an item count from when it is queued until the task takes it.
+//! - The items of one party keep their order.
+//! - A party that has used up its share is refused at once. No caller waits for room, and a slow task costs only a
+//!   bounded amount of memory.
+//! - An item counts from when it is queued until the task takes it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::Stream;
+use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-/// A queue with more bytes than this takes nothing. The item that crosses the limit is still taken.
+use crate::shares::{Party, Shares};
+
+/// The bytes of one party. All clients together have twice as many.
 const BYTES_MAX: usize = 64 << 20;
+/// Only their number bounds items up to this size, such as the release of a lock.
+const SMALL_BYTES: usize = 4 << 10;
+/// The cost of a client's item beside its bytes. A batch is full with 1 MiB, or with 512 commands.
+const ITEM_COST_BYTES: usize = 2 << 10;
 /// When a refused caller should try again.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -23,50 +36,94 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(crate) struct QueueSender<T> {
     /// Names the queue in the error of a refused caller.
     name: &'static str,
-    items: mpsc::Sender<(usize, T)>,
-    queued_bytes: Arc<AtomicUsize>,
+    /// Has one message for each item, so the shares bound it.
+    arrivals: mpsc::UnboundedSender<()>,
+    turns: Arc<Mutex<Turns<T>>>,
 }
 
 /// The task's end.
 pub(crate) struct QueueReceiver<T> {
-    items: mpsc::Receiver<(usize, T)>,
-    queued_bytes: Arc<AtomicUsize>,
+    arrivals: mpsc::UnboundedReceiver<()>,
+    turns: Arc<Mutex<Turns<T>>>,
 }
 
+struct Turns<T> {
+    /// Each item with its bytes, by its turn.
+    waiting: BTreeMap<(u64, Party), (usize, T)>,
+    /// The turn of the newest item of each party that has items.
+    newest: BTreeMap<Party, u64>,
+    served: u64,
+    items: Shares,
+    bytes: Shares,
+}
+
+/// One party may queue `items_max` items.
 pub(crate) fn bounded_queue<T>(name: &'static str, items_max: usize) -> (QueueSender<T>, QueueReceiver<T>) {
-    let (sender, receiver) = mpsc::channel(items_max);
-    let queued_bytes = Arc::new(AtomicUsize::new(0));
-    let sender = QueueSender { name, items: sender, queued_bytes: queued_bytes.clone() };
-    (sender, QueueReceiver { items: receiver, queued_bytes })
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let (items, bytes) = (Shares::new(items_max), Shares::new(BYTES_MAX));
+    let turns = Turns { waiting: BTreeMap::new(), newest: BTreeMap::new(), served: 0, items, bytes };
+    let turns = Arc::new(Mutex::new(turns));
+    (QueueSender { name, arrivals: sender, turns: Arc::clone(&turns) }, QueueReceiver { arrivals: receiver, turns })
+}
+
+impl<T> Turns<T> {
+    fn has_room(&self, party: Party, bytes: usize) -> bool {
+        self.items.has_room(party) && (bytes <= SMALL_BYTES || self.bytes.has_room(party))
+    }
+
+    fn push(&mut self, party: Party, item: T, bytes: usize) {
+        // The renewals of all clients share the cluster's party, so its items are cheaper.
+        let cost = bytes + if party == Party::CLUSTER { 1 } else { ITEM_COST_BYTES };
+        let turn = self.newest.entry(party).or_insert(self.served);
+        *turn += cost as u64;
+        self.waiting.insert((*turn, party), (bytes, item));
+        self.items.take(party, 1);
+        self.bytes.take(party, bytes);
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        let ((turn, party), (bytes, item)) = self.waiting.pop_first()?;
+        self.served = turn;
+        self.items.give_back(party, 1);
+        self.bytes.give_back(party, bytes);
+        if self.items.held(party) == 0 {
+            self.newest.remove(&party);
+        }
+        Some(item)
+    }
 }
 
 impl<T> Clone for QueueSender<T> {
     fn clone(&self) -> Self {
-        Self { name: self.name, items: self.items.clone(), queued_bytes: self.queued_bytes.clone() }
+        Self { name: self.name, arrivals: self.arrivals.clone(), turns: Arc::clone(&self.turns) }
     }
 }
 
 impl<T> QueueSender<T> {
-    /// Fails with `Overloaded` when the queue is full, and with `ShuttingDown` when the task has ended.
+    /// Queues an item of the cluster itself.
     pub(crate) fn try_send(&self, item: T, bytes: usize) -> Result<(), ConsensusError> {
-        let before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let sent = if before > BYTES_MAX {
-            Err(self.overloaded())
-        } else {
-            self.items.try_send((bytes, item)).map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => self.overloaded(),
-                mpsc::error::TrySendError::Closed(_) => ConsensusError::ShuttingDown { happened: Happened::No },
-            })
-        };
-        if sent.is_err() {
-            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.try_send_as(Party::CLUSTER, item, bytes)
+    }
+
+    /// Fails with `Overloaded` when the party has used up its share, and with `ShuttingDown` when the task has ended.
+    pub(crate) fn try_send_as(&self, party: Party, item: T, bytes: usize) -> Result<(), ConsensusError> {
+        let mut turns = self.turns.lock();
+        if self.arrivals.is_closed() {
+            return Err(ConsensusError::ShuttingDown { happened: Happened::No });
         }
-        sent
+        if !turns.has_room(party, bytes) {
+            return Err(self.overloaded());
+        }
+        turns.push(party, item, bytes);
+        drop(turns);
+        // If the task has ended meanwhile, it has dropped the item like all others.
+        let _ = self.arrivals.send(());
+        Ok(())
     }
 
     /// The items that wait.
     pub(crate) fn len(&self) -> usize {
-        self.items.max_capacity() - self.items.capacity()
+        self.turns.lock().waiting.len()
     }
 
     /// The error of a caller that a full queue refuses.
@@ -78,9 +135,8 @@ impl<T> QueueSender<T> {
 impl<T: Send + 'static> QueueReceiver<T> {
     /// The next item. `None` when all senders are gone.
     pub(crate) async fn recv(&mut self) -> Option<T> {
-        let (bytes, item) = self.items.recv().await?;
-        self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Some(item)
+        self.arrivals.recv().await?;
+        self.turns.lock().pop()
     }
 
     /// The next item. `None` also when the member stops, and no item is left.
@@ -94,9 +150,8 @@ impl<T: Send + 'static> QueueReceiver<T> {
 
     /// An item that is already queued.
     pub(crate) fn try_recv(&mut self) -> Option<T> {
-        let (bytes, item) = self.items.try_recv().ok()?;
-        self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Some(item)
+        self.arrivals.try_recv().ok()?;
+        self.turns.lock().pop()
     }
 
     /// An item that is already queued, or that comes until this time.
@@ -109,6 +164,15 @@ impl<T: Send + 'static> QueueReceiver<T> {
 
     pub(crate) fn into_stream(self) -> impl Stream<Item = T> + Send + 'static {
         futures::stream::unfold(self, async |mut queue| Some((queue.recv().await?, queue)))
+    }
+}
+
+impl<T> Drop for QueueReceiver<T> {
+    fn drop(&mut self) {
+        self.arrivals.close();
+        // The callers learn of the end when their items are dropped.
+        let waiting = std::mem::take(&mut self.turns.lock().waiting);
+        drop(waiting);
     }
 }
 
@@ -126,8 +190,8 @@ mod tests {
     async fn a_task_that_takes_nothing_fills_the_queue_by_bytes() {
         let (sender, mut receiver) = bounded_queue("the queue", 1000);
         let accepted = (0..1000).take_while(|n| sender.try_send(*n, 1 << 20).is_ok()).count();
-        assert_eq!(accepted, 65, "64 MiB, and the one that goes over");
-        assert!(is_full(&sender.try_send(0, 0)));
+        assert_eq!(accepted, 64);
+        assert!(is_full(&sender.try_send(0, SMALL_BYTES + 1)));
         assert_eq!(receiver.recv().await, Some(0));
         assert_eq!(receiver.try_recv(), Some(1));
         assert!(sender.try_send(0, 1 << 20).is_ok(), "what the task took counts no more");
@@ -136,6 +200,29 @@ mod tests {
         assert!(sender.try_send(0, 1 << 20).is_ok());
         assert!(sender.try_send(0, 1 << 20).is_ok());
         assert!(is_full(&sender.try_send(0, 1 << 20)));
+    }
+
+    #[test]
+    fn a_flood_neither_refuses_nor_delays_a_small_write_or_a_renewal() {
+        for (floods, bytes) in [(1, 1 << 20), (3, 1 << 20), (200, 1 << 20), (1, 100), (20, 100)] {
+            let (sender, mut receiver) = bounded_queue("the queue", 1000);
+            let flood = |party: &u64| sender.try_send_as(Party(*party), "flood", bytes).is_ok();
+            while (1..=floods).filter(flood).count() > 0 {}
+            assert!(sender.len() <= 2000 && sender.len() * bytes <= 2 * BYTES_MAX);
+            sender.try_send_as(Party(999), "release", 50).unwrap();
+            sender.try_send("renewal", 0).unwrap();
+            assert_eq!([receiver.try_recv(), receiver.try_recv()], [Some("renewal"), Some("release")]);
+        }
+    }
+
+    #[test]
+    fn parties_get_equal_bytes_and_keep_their_order() {
+        let (sender, mut receiver) = bounded_queue("the queue", 1000);
+        (0..64).for_each(|n| sender.try_send_as(Party(1), n, 1 << 20).unwrap());
+        (100..104).for_each(|n| sender.try_send_as(Party(2), n, 500_000).unwrap());
+        let served: Vec<_> = std::iter::from_fn(|| receiver.try_recv()).collect();
+        assert_eq!(served[..7], [100, 101, 0, 102, 103, 1, 2]);
+        assert!(sender.turns.lock().newest.is_empty());
     }
 
     #[tokio::test]

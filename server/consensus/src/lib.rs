@@ -21,6 +21,7 @@ pub mod leader_call;
 pub mod log;
 pub mod peers;
 pub mod propose;
+pub mod shares;
 pub mod start;
 pub mod store;
 pub mod types;

@@ -19,6 +19,7 @@ pub mod port;
 pub mod watch;
 
 pub use call::Call;
+pub use call::answer::AnswerRoom;
 pub use call::changes::ChangeWait;
 pub use call::connection::{Connection, RefusedCall};
 pub use call::method::{KnownMethod, Login, Method};

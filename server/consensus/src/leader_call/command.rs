@@ -12,6 +12,8 @@ use quorate_state::command::{Command, Envelope, TxnOp};
 use quorate_state::nodes::Step;
 use quorate_state::versions::since;
 
+use crate::shares::Party;
+
 /// A command in the encoding of the log. Cheap to clone.
 #[derive(Clone)]
 pub struct EncodedCommand {
@@ -27,6 +29,8 @@ pub struct EncodedCommand {
     /// After a client has released a lock, it often writes a new contender key. That contender cannot hold before the
     /// next release, and its own entry would delay the release by a whole round. So a hand-over costs one sync, not two.
     pub may_wait: bool,
+    /// Whose share of each queue the command takes.
+    pub party: Party,
 }
 
 /// Without the encoded values, which must not get into logs.
@@ -59,6 +63,7 @@ impl EncodedCommand {
             state_version: since(&decoded.command),
             has_request_id: decoded.request.is_some(),
             may_wait: false,
+            party: Party::of(&decoded.principal, None),
         }
     }
 }

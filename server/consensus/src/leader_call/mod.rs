@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::cluster::state_version::AllowedVersions;
 use crate::errors::unconfirmed;
+use crate::shares::Party;
 use crate::{Committed, CommittedRun};
 pub use command::EncodedCommand;
 
@@ -92,6 +93,23 @@ pub trait Peers: Send + Sync + 'static {
 }
 
 impl LeaderCall {
+    /// Whose share of each queue the call takes.
+    pub(crate) fn party(&self) -> Party {
+        match self {
+            Self::Write(command) => command.party,
+            Self::WriteAll(commands) => commands.first().map_or(Party::CLUSTER, |first| first.party),
+            _ => Party::CLUSTER,
+        }
+    }
+
+    pub(crate) fn set_party(&mut self, party: Party) {
+        match self {
+            Self::Write(command) => command.party = party,
+            Self::WriteAll(commands) => commands.iter_mut().for_each(|command| command.party = party),
+            _ => {}
+        }
+    }
+
     /// Whether the call does no harm when the leader executes it twice.
     pub fn is_repeatable(&self) -> bool {
         match self {

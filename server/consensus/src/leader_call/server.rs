@@ -23,9 +23,10 @@ use super::codec::{decode_call, encode_answer};
 use super::stream::{LeaderStream, UNANSWERED_MAX};
 use crate::Consensus;
 use crate::peers::links::{index, note_damage, removal};
+use crate::shares::Party;
 
-/// Calls of one stream that run at a time.
-const RUNNING_MAX: usize = UNANSWERED_MAX;
+/// Calls of one stream that run at a time: two shares of clients, and that of the cluster.
+const RUNNING_MAX: usize = 3 * UNANSWERED_MAX;
 /// A call runs no longer than this, whatever deadline the sender asks for.
 const TIMEOUT_MAX: Duration = Duration::from_mins(10);
 /// How often the stream checks that the sender is still a member.
@@ -74,6 +75,9 @@ async fn answer(consensus: Consensus, request: ForwardRequest) -> ForwardRespons
         Ok(mut call) => {
             if let LeaderCall::Write(command) = &mut call {
                 command.may_wait = request.with_others;
+            }
+            if request.party != 0 {
+                call.set_party(Party(request.party));
             }
             consensus.answer(call, deadline).await
         }

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A call is sent at once, without waiting for earlier ones. Answers come in any order, with the tag of their call.
-//! - At most [`UNANSWERED_MAX`] calls wait for answers, and a bounded number of bytes waits to be sent. Further calls
-//!   are refused as overload.
+//! - At most [`UNANSWERED_MAX`] calls of a party wait for answers, and a bounded number of its bytes waits to be sent.
+//!   Its further calls are refused as overload.
 //! - When the stream ends, each unanswered call fails with `LeaderCall::happened_if_unanswered`. A call that was never
 //!   sent did not happen. The caller decides whether to ask the next leader.
 //! - When another member leads, no more calls go to the old stream. It is read a little longer, because the old leader
@@ -39,9 +39,10 @@ use crate::cluster::state_version::AllowedVersions;
 use crate::errors::no_quorum;
 use crate::peers::leader_end::StreamEnd;
 use crate::peers::links::{Links, Purpose};
+use crate::shares::{Party, Shares};
 use crate::types::TypeConfig;
 
-/// Calls that wait for the leader's answer.
+/// Calls of one party that wait for the leader's answer.
 pub const UNANSWERED_MAX: usize = 16 * 1024;
 /// Pause between two attempts to reach the leader. It doubles from the first value to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -57,6 +58,8 @@ const FAILING_MAX: Duration = Duration::from_secs(5);
 
 pub struct LeaderStream {
     calls: Mutex<Calls>,
+    /// Counts the calls whose callers wait for an answer.
+    waiting: Mutex<Shares>,
     /// Changes whenever a stream opens, ends or cannot be opened.
     changed: latest::Sender<()>,
     /// The last stream that ended although no other leader was known.
@@ -91,6 +94,8 @@ struct Unanswered {
 /// A call that was sent. Dropping it gives up on the answer.
 struct SentCall<'a> {
     calls: &'a Mutex<Calls>,
+    waiting: &'a Mutex<Shares>,
+    party: Party,
     tag: u64,
     answer: oneshot::Receiver<Result<LeaderAnswer, ConsensusError>>,
 }
@@ -98,6 +103,7 @@ struct SentCall<'a> {
 impl Drop for SentCall<'_> {
     fn drop(&mut self) {
         self.calls.lock().unanswered.remove(&self.tag);
+        self.waiting.lock().give_back(self.party, 1);
     }
 }
 
@@ -152,7 +158,14 @@ impl LeaderStream {
     pub fn new(links: Arc<Links>) -> Self {
         let calls = Mutex::new(Calls { reason: "no leader is known".to_owned(), ..Calls::default() });
         let (changed, ends) = (latest::Sender::new(()), latest::Sender::new(None));
-        Self { calls, changed, ends, links, disks: DiskReports::default() }
+        Self {
+            calls,
+            waiting: Mutex::new(Shares::new(UNANSWERED_MAX)),
+            changed,
+            ends,
+            links,
+            disks: DiskReports::default(),
+        }
     }
 
     /// The last stream that ended although no other leader was known.
@@ -194,7 +207,8 @@ impl LeaderStream {
             Some((target, requests)) if *target == leader.get() => requests.clone(),
             _ => return Ok(None),
         };
-        if calls.unanswered.len() >= UNANSWERED_MAX {
+        let party = call.party();
+        if !self.waiting.lock().has_room(party) {
             return Err(requests.overloaded());
         }
         let bytes = match &request {
@@ -205,7 +219,8 @@ impl LeaderStream {
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
         let tag = calls.next_tag;
-        match requests.try_send(ForwardRequest { tag, timeout_ms, with_others, request: Some(request) }, bytes) {
+        let request = ForwardRequest { tag, timeout_ms, with_others, party: party.0, request: Some(request) };
+        match requests.try_send_as(party, request, bytes) {
             Ok(()) => {}
             Err(ConsensusError::ShuttingDown { .. }) => return Ok(None),
             Err(overloaded) => return Err(overloaded),
@@ -216,7 +231,8 @@ impl LeaderStream {
         calls.large_due = calls.large_due.max((bytes >= LARGE_BYTES).then_some(deadline));
         let unanswered = Unanswered { stream: calls.stream, answer: sender };
         calls.unanswered.insert(tag, unanswered);
-        Ok(Some(SentCall { calls: &self.calls, tag, answer }))
+        self.waiting.lock().take(party, 1);
+        Ok(Some(SentCall { calls: &self.calls, waiting: &self.waiting, party, tag, answer }))
     }
 
     /// Keeps a stream to the leader until the member stops. Reports to the leader how much of `disk` is free.

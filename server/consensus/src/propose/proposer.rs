@@ -6,7 +6,7 @@
 //!   commands only while all of its commands allow that: see [`EncodedCommand::may_wait`].
 //! - No batch starts while most voters are far behind in applying. A commit needs only their logs, so nothing else
 //!   would slow the writers down.
-//! - Commands reach the log in the order of the queue.
+//! - Commands reach the log in the order of the queue, in which parties take turns.
 //! - A run is one item of the queue, and a single command is a run of one. The commands of a run are adjacent in one
 //!   batch, or all are refused. If only some were refused, a late copy of the run could apply them after the others.
 //! - Either the proposer or the caller claims a waiting command. The proposer then proposes it, and the caller gets the
@@ -58,7 +58,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const BYTES_PER_WEIGHT: usize = 256 << 10;
 /// Encoded bytes of one command, or of one run.
 const COMMAND_BYTES_MAX: usize = 17 << 20;
-/// Commands or runs that wait for the proposer.
+/// Commands or runs of one party that wait for the proposer.
 const QUEUE_COMMANDS_MAX: usize = 8192;
 
 /// Hands commands to the proposer. Cheap to clone.
@@ -175,9 +175,10 @@ impl ProposerHandle {
         let answer = WriteAnswer { commands: count, caller };
         let grows = commands.iter().any(|command| command.grows);
         let until = commands.iter().all(|command| command.may_wait).then(|| Instant::now() + UNHURRIED_MAX);
+        let party = commands[0].party;
         let envelopes = commands.into_iter().map(|command| command.envelope).collect();
         let waiting = Waiting { envelopes, bytes, grows, term, until, claimed: claimed.clone(), answer };
-        self.queue.try_send(waiting, bytes)?;
+        self.queue.try_send_as(party, waiting, bytes)?;
         let result = tokio::time::timeout_at(deadline, answered).await;
         if let Ok(Ok(result)) = result {
             return result;

@@ -75,7 +75,11 @@ impl AgentConnection {
             let body = read_body(&call, body).await?;
             let request = ConsulRequest::new(&self.door, call.clone(), &route, head, (rest, query), body)?;
             let reply = (route.handler)(&request).await?;
-            Ok::<_, ConsulError>(reply.into_response(&request))
+            let mut response = reply.into_response(&request);
+            if let Some(room) = call.meter().and_then(|meter| meter.take_answer_room()) {
+                response = response.map(|body| room.until_sent(body));
+            }
+            Ok::<_, ConsulError>(response)
         };
         let answered = answered.await.map_err(|error| if route.is_repeatable() { error.repeatable() } else { error });
         match &answered {

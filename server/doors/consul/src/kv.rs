@@ -74,7 +74,10 @@ async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -
             None => reads::entries(view, &prefix),
         };
         async move {
-            let Indexed { value, index, revision } = call.read(fresh, needs, Weight::Heavy, listed).await?;
+            let read = call.read_answer(fresh, needs, Weight::Heavy, listed, |found| {
+                found.value.iter().flatten().map(Vec::len).sum()
+            });
+            let Indexed { value, index, revision } = read.await?;
             Ok(Indexed { value: value?, index, revision })
         }
     };

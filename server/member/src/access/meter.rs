@@ -7,6 +7,7 @@
 
 mod claim;
 mod step;
+mod watches;
 mod write;
 
 use std::io;
@@ -20,18 +21,26 @@ use quorate_base::error::{LimitReached, RequestError};
 use quorate_base::telemetry::metrics::Metrics;
 use quorate_base::telemetry::requests::{Measurement, Requests};
 use quorate_base::tls::certificates::{Facts, user_name};
+use quorate_consensus::shares::Party;
 use quorate_proto::MemberId;
 use quorate_state::command::{Principal, Span};
-use quorate_state::outcome::{AccessError, Rejection};
+use quorate_state::outcome::Rejection;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
 
 use super::audit::{AuditLog, Event, KeyNames, Origin};
+use super::budget::{Budget, Portion};
 use super::lease_counts::LeaseCounts;
 use super::limits::{RequestSource, Resource, Usage, Users};
 use crate::{KnownMethod, Login, Method};
 pub(crate) use step::OpenStep;
+pub(crate) use watches::OpenWatches;
 pub(crate) use write::PendingWrite;
+
+/// The bytes of large answers that one party may have in progress.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The long reads of one party that run at a time, for each client runtime. That is half of its blocking threads.
+const LONG_READS_MAX: usize = 4;
 
 /// What the calls of one member share. The default has no limits and no audit log.
 #[derive(Default)]
@@ -42,6 +51,8 @@ pub struct Meters {
     audit: Option<AuditLog>,
     audit_reads: bool,
     pub(crate) requests: Requests,
+    pub(crate) answer_bytes: Budget,
+    pub(crate) long_reads: Budget,
 }
 
 /// A connection of a client.
@@ -86,6 +97,8 @@ pub struct Meter {
     has_result: AtomicBool,
     /// The first right that the call would lack with access control. It would not reach its later steps.
     pub(super) would_lack: OnceLock<String>,
+    /// The room for a large answer, until the door takes it.
+    pub(crate) answer_room: Mutex<Option<Portion>>,
 }
 
 impl Meters {
@@ -98,6 +111,8 @@ impl Meters {
             audit: AuditLog::open(&config.audit_log)?,
             audit_reads: config.audit_reads,
             requests: Requests::new(metrics),
+            answer_bytes: Budget::new(ANSWER_BYTES_MAX),
+            long_reads: Budget::new(LONG_READS_MAX * config.door_threads.max(1)),
         }))
     }
 
@@ -200,6 +215,7 @@ impl Meter {
             refusal: OnceLock::new(),
             has_result: AtomicBool::default(),
             would_lack: OnceLock::new(),
+            answer_room: Mutex::default(),
         })
     }
 
@@ -274,6 +290,11 @@ impl Meter {
     /// Where the call came from. `None`: the connection had ended already.
     pub fn address(&self) -> Option<SocketAddr> {
         self.client.address
+    }
+
+    /// Whose share of each queue and budget the call takes.
+    pub(crate) fn party(&self) -> Party {
+        Party::of(self.who.get().map_or(&Principal::Nobody, |who| who), self.address().map(|address| address.ip()))
     }
 
     /// Counts the call for its connection.
@@ -406,74 +427,6 @@ impl Drop for Meter {
         if let Some((code, reason)) = self.refusal.get().filter(|_| !self.has_result.load(Ordering::Relaxed)) {
             self.failed(*code, reason);
             self.ended(*code);
-        }
-    }
-}
-
-/// The open watches of one stream.
-#[derive(Default)]
-pub(crate) struct OpenWatches {
-    call: Option<Arc<Meter>>,
-    count: u64,
-}
-
-impl OpenWatches {
-    /// The watches of the stream that this call opens.
-    pub fn new(call: Option<Arc<Meter>>) -> Self {
-        Self { call, count: 0 }
-    }
-
-    /// Counts a new watch, and notes in the audit log what it watches.
-    pub fn add(&mut self, watched: impl FnOnce() -> Vec<Span>) -> Result<(), LimitReached> {
-        let Some(call) = &self.call else { return Ok(()) };
-        let request = call.request();
-        if request.is_audited() {
-            let mut reads = request.reads.lock();
-            for span in &watched() {
-                reads.add(span);
-            }
-        }
-        let counted = request.begin_request(0).and_then(|()| call.sender.take(Resource::Watches, 0, 1));
-        match &counted {
-            Ok(()) => {
-                self.count += 1;
-                request.succeeded();
-            }
-            Err(reached) => request.refused(&reached.to_string()),
-        }
-        counted
-    }
-
-    /// Counts a new watch whose request has a call of its own, for its rate and for the audit log.
-    pub fn add_unrecorded(&mut self) -> Result<(), LimitReached> {
-        let Some(call) = &self.call else { return Ok(()) };
-        call.sender.take(Resource::Watches, 0, 1)?;
-        self.count += 1;
-        Ok(())
-    }
-
-    /// A watch has ended.
-    pub fn remove(&mut self) {
-        if let Some(call) = self.call.as_ref().filter(|_| self.count > 0) {
-            self.count -= 1;
-            call.sender.give_back(Resource::Watches, 1);
-        }
-    }
-
-    /// Notes that a watch was refused, or has ended, because a right is missing.
-    pub fn refused(&self, error: &AccessError) {
-        if let Some(call) = &self.call {
-            call.request().refused(&error.to_string());
-            // Such a refusal ends the stream too, which needs no second line.
-            call.is_refused.fetch_or(error.asks_for_login(), Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for OpenWatches {
-    fn drop(&mut self) {
-        if let Some(call) = &self.call {
-            call.sender.give_back(Resource::Watches, self.count);
         }
     }
 }

@@ -34,6 +34,8 @@ impl ChangeWait {
     /// Waits for a change in `scope` after `revision`, or for a change of accounts. Returns the revision that the next
     /// read must have. Fails when the credentials of the caller end. Safe to drop.
     pub async fn after(&mut self, scope: Scope, revision: Revision) -> Result<Revision, RequestError> {
+        // The call has dropped the answer of its last read.
+        drop(self.call.meter().and_then(|meter| meter.take_answer_room()));
         let is_first = self.counted.is_none();
         if is_first {
             let mut counted = OpenWatches::new(self.call.meter.clone());

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `method`, `connection` | begins: it is counted, and its sender is recognised |
 //! | `needs` | states what it needs. All guards of a read follow from that |
-//! | `write`, `read`, `watches`, `changes` | uses keys |
+//! | `write`, `read`, `answer`, `watches`, `changes` | uses keys |
 //! | `run`, `nodes`, `position` | serves a session whose writes, reads and events keep their order |
 //! | `rights`, `login` | checks rights, renews leases, and logs users in |
 //! | `operator` | changes members, saves snapshots, and reloads settings |
@@ -15,6 +15,7 @@
 //! - A door gets a call only from a [`Connection`], or from another call. So each call of a door has a meter.
 //! - The timer, the keys for the audit log and the dry run are private to this module. So no caller can forget one.
 
+pub(crate) mod answer;
 pub(crate) mod changes;
 pub(crate) mod connection;
 mod login;

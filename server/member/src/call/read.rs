@@ -5,7 +5,7 @@
 //! - A linearizable read takes its view of the store after the read barrier, a serializable one at once. Both wait for
 //!   `min_revision`.
 //! - A read and the check of its right use the same view. So a read never shows what was written after the right ended.
-//! - Reads that may take long run on blocking threads.
+//! - Reads that may take long run on blocking threads. Users, and addresses without a user, take turns at these.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,9 @@ use quorate_state::command::{Command, Txn};
 use quorate_state::outcome::TxnDone;
 use quorate_state::store::Pinned;
 use quorate_state::view::{ReadError, View};
+use tokio::task::JoinError;
 use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Call, Member, Needs};
 
@@ -228,13 +230,28 @@ impl Call {
         let _step = self.step("read from the store");
         let done = match weight {
             Weight::Light => read(),
-            Weight::Heavy => match self.member.tasks.blocking(Work::Read, read).await {
+            Weight::Heavy => match self.in_turn(read).await {
                 Ok(done) => done,
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => return Err(ConsensusError::ShuttingDown { happened: Happened::No }.into()),
             },
         };
         Ok(done?)
+    }
+
+    /// Runs a long read on a blocking thread, as soon as the party of this call may have one.
+    async fn in_turn<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+        let Some(meter) = self.meter() else { return self.member.tasks.blocking(Work::Read, read).await };
+        let (member, party) = (Arc::clone(&self.member), meter.party());
+        if let Some(turn) = member.meters.long_reads.try_take(party, 1) {
+            return member.tasks.blocking(Work::Read, move || (turn, read()).1).await;
+        }
+        // A stream is not polled while its client does not read. Without a task of its own, it would keep its turn.
+        let waiting = tokio::spawn(async move {
+            let turn = member.meters.long_reads.take(party, 1).await;
+            member.tasks.blocking(Work::Read, move || (turn, read()).1).await
+        });
+        AbortOnDropHandle::new(waiting).await?
     }
 }
 

@@ -122,7 +122,7 @@ impl Run {
             call.end_write(pending, Err(&error));
             return Err(error);
         }
-        Ok(RunWrite { offset, call, encoded: EncodedCommand::new(&envelope), envelope, pending })
+        Ok(RunWrite { offset, encoded: call.encode(&envelope), call, envelope, pending })
     }
 
     /// Submits a part until its outcome is known, and notes the results.
@@ -207,7 +207,7 @@ fn set_sender(part: &mut [RunWrite], who: &Principal) -> bool {
     let mut has_changed = false;
     for write in part.iter_mut().filter(|write| write.envelope.principal != *who) {
         write.envelope.principal = who.clone();
-        write.encoded = EncodedCommand::new(&write.envelope);
+        write.encoded = write.call.encode(&write.envelope);
         has_changed = true;
     }
     has_changed

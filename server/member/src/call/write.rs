@@ -171,13 +171,23 @@ impl Call {
     pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {
         let member = &self.member;
         let (step, _measured) = self.measure_write();
-        let command = EncodedCommand { may_wait: self.may_wait, ..EncodedCommand::new(&envelope) };
+        let command = EncodedCommand { may_wait: self.may_wait, ..self.encode(&envelope) };
         drop(envelope);
         let submitted =
             member.consensus.submit_encoded(command, self.deadline).await.map_err(|error| member.explain(error));
         let submitted = submitted.inspect_err(|_| member.tasks.metrics.writes_failed.inc())?;
         step.written(submitted.stages);
         self.written(submitted.outcome, submitted.term, submitted.log_index)
+    }
+
+    /// Encodes a command for the queues of this call's client. A clean-up with the member's rights keeps its place behind
+    /// the client's own writes.
+    pub(super) fn encode(&self, envelope: &Envelope) -> EncodedCommand {
+        let mut command = EncodedCommand::new(envelope);
+        if let Some(meter) = self.meter() {
+            command.party = meter.party();
+        }
+        command
     }
 
     /// Measures the wait for the leader, until both results are dropped.

@@ -2,3 +2,4 @@
 
 pub mod convert;
 pub mod errors;
+pub mod sizes;

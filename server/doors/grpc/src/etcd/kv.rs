@@ -5,7 +5,7 @@
 //! - If a retry has lost the values that the client asked for, the response is an error.
 
 use quorate_base::error::RequestError;
-use quorate_member::{Call, Freshness, Needs, Weight, Written};
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight, Written};
 use quorate_proto::Revision;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::kv_server::Kv;
@@ -16,6 +16,7 @@ use tonic::Request;
 use super::errors::{self, Result};
 use super::{answers, etcd_header, header, range_stream, requests, unary};
 use crate::answers::errors::unexpected_outcome;
+use crate::answers::sizes;
 use crate::{Reply, ReplyStream};
 
 /// Reads of at most this many keys and bytes are tried on the client runtime first.
@@ -49,8 +50,11 @@ pub async fn read(call: &Call, query: RangeQuery) -> Result<(RangeDone, Revision
             return Ok((done, revision));
         }
     }
-    let weight = if one_key { Weight::Light } else { Weight::Heavy };
-    call.read(Freshness::LOCAL, needs, weight, move |view| Ok((view.range(&query)?, view.revision()))).await
+    let read = move |view: &StoreView<'_>| Ok((view.range(&query)?, view.revision()));
+    if one_key {
+        return call.read(Freshness::LOCAL, needs, Weight::Light, read).await;
+    }
+    call.read_answer(Freshness::LOCAL, needs, Weight::Heavy, read, |(done, _)| sizes::of_range(done)).await
 }
 
 async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
@@ -76,7 +80,12 @@ async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
     let txn = requests::txn(request, call.member().limits())?;
     if requests::only_reads(&txn) {
         let weight = if requests::reads_keys(&txn) { Weight::Light } else { Weight::Heavy };
-        let (done, revision) = call.read_txn(Freshness::linearizable_if(!serializable), txn, weight).await?;
+        let (fresh, needs) =
+            (Freshness::linearizable_if(!serializable), Needs::Command(Box::new(Command::Txn(txn.clone()))));
+        let read = move |view: &StoreView<'_>| Ok((view.txn(&txn)?, view.revision()));
+        let (done, revision) =
+            call.read_answer(fresh, needs, weight, read, |(done, _)| done.as_ref().map_or(0, sizes::of_txn)).await?;
+        let done = done.map_err(RequestError::from)?;
         return Ok(answers::txn(done, header(call.member(), revision)));
     }
     let gives_values = requests::gives_values(&txn);

@@ -25,7 +25,7 @@ mod status;
 mod targets;
 mod transcoder;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
@@ -34,7 +34,7 @@ use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use quorate_base::config::HttpAccess;
 use quorate_member::port::http::{WebRefusal, WebRules, guard_response};
-use quorate_member::{Connection, Login};
+use quorate_member::{AnswerRoom, Connection, Login};
 use serde_json::Value as Json;
 use tonic::body::Body;
 
@@ -48,6 +48,9 @@ const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The gRPC services of one connection, with all layers around them.
 pub type GrpcServices = CompatibleErrors<Admitted>;
+
+/// In the extensions of a request. It gets the room of a large answer from the gRPC call.
+type RoomSlot = Arc<OnceLock<AnswerRoom>>;
 
 /// Serves the requests of one connection that are not gRPC.
 #[derive(Clone)]
@@ -70,13 +73,17 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 
 impl Gateway {
     pub async fn serve(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
-        let (head, body) = request.into_parts();
+        let ((mut head, body), slot) = (request.into_parts(), RoomSlot::default());
+        head.extensions.insert(Arc::clone(&slot));
         let is_foreign = |origin: &&HeaderValue| !self.is_of_console(origin.to_str().unwrap_or_default(), &head);
         let origin = head.headers.get(header::ORIGIN).filter(is_foreign);
         if let Err(refusal) = self.web_rules().check_origin(&head, origin) {
             return refused(refusal);
         }
         let mut response = self.route(&head, body).await;
+        if let Some(room) = slot.get() {
+            response = response.map(|body| room.clone().until_sent(body));
+        }
         guard_response(&mut response, &head, origin, "accept, authorization, content-type, grpc-timeout, traceparent");
         response
     }

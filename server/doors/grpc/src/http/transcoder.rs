@@ -21,6 +21,7 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
 use quorate_base::error::Happened;
 use quorate_base::inbound::{SMALL_BYTES, descriptors};
+use quorate_member::AnswerRoom;
 use quorate_member::port::http::{BodyReader, basic_credentials};
 use quorate_proto::v1::ErrorDetail;
 use quorate_proto::v1::auth_client::AuthClient;
@@ -33,7 +34,7 @@ use tonic::{Extensions, Request, Status};
 
 use super::json::{self, Style};
 use super::status::{error_body, failure, failure_with};
-use super::{Gateway, GrpcServices, JSON, response};
+use super::{Gateway, GrpcServices, JSON, RoomSlot, response};
 use crate::answers::errors::Refusal;
 use crate::port::token::token;
 use crate::requests::limits::MESSAGE_EXTRA_BYTES;
@@ -138,7 +139,13 @@ impl Gateway {
         let mut grpc = tonic::client::Grpc::new(self.services()?).max_decoding_message_size(usize::MAX);
         grpc.ready().await.unwrap_or_else(|never: Infallible| match never {});
         let request = Request::from_parts(metadata, Extensions::new(), requests.boxed());
-        Ok(grpc.streaming(request, path, DynamicCodec(method.output())).await?.into_inner().boxed())
+        let mut response = grpc.streaming(request, path, DynamicCodec(method.output())).await?;
+        // The lines of a stream must stay whole chunks, and its gRPC body keeps the room anyway.
+        let room = response.extensions_mut().remove::<AnswerRoom>().filter(|_| !method.is_server_streaming());
+        if let (Some(room), Some(slot)) = (room, head.extensions.get::<RoomSlot>()) {
+            slot.get_or_init(|| room);
+        }
+        Ok(response.into_inner().boxed())
     }
 
     /// The headers of the gRPC call. A name and a password, as `curl -u` sends them, become the token of a session.

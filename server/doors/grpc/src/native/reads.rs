@@ -6,13 +6,14 @@
 //!   is refused as compacted.
 
 use bytes::Bytes;
+use prost::Message as _;
 use quorate_member::{Call, Needs, StoreView, Weight};
 use quorate_proto::{Key, Path, Revision, v1};
 use quorate_state::command::Span;
 use quorate_state::view::{Child, ListQuery, ReadError};
 
-use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result};
+use crate::answers::{convert, sizes};
 use crate::requests::cursor::Cursor;
 use crate::requests::limits::ANSWER_BYTES_MAX;
 use crate::requests::validate;
@@ -36,10 +37,9 @@ pub async fn range(call: Call, request: v1::RangeRequest) -> Result<v1::RangeRes
     let fresh = request.read.into();
     let query = validate::range(request)?;
     let weight = if query.limit.is_some_and(|limit| limit <= LIGHT_MAX) { Weight::Light } else { Weight::Heavy };
-    let read = call.read(fresh, Needs::Keys(query.span.clone()), weight, move |view| {
-        Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())))
-    });
-    let (done, revision) = read.await?;
+    let needs = Needs::Keys(query.span.clone());
+    let read = move |view: &StoreView<'_>| Ok((view.range(&query)?, query.revision.unwrap_or_else(|| view.revision())));
+    let (done, revision) = call.read_answer(fresh, needs, weight, read, |(done, _)| sizes::of_range(done)).await?;
     Ok(convert::range(done, Some(call.header(revision))))
 }
 
@@ -71,9 +71,9 @@ pub async fn list(call: Call, request: v1::ListRequest) -> Result<v1::ListRespon
     };
     let with_values = request.with_values;
     let span = Span::below(&directory);
-    let page = call
-        .read(request.read.into(), Needs::Keys(span), weight, move |view| page(view, query.clone(), with_values))
-        .await?;
+    let read = move |view: &StoreView<'_>| page(view, query.clone(), with_values);
+    let bytes_of = |page: &Page| page.children.iter().map(sizes::of_child).sum();
+    let page = call.read_answer(request.read.into(), Needs::Keys(span), weight, read, bytes_of).await?;
     let next_cursor = match page.children.last() {
         Some(last) if page.more => {
             Cursor { revision: page.revision, after: last.name.clone().into_bytes().into() }.encode(&directory)
@@ -163,7 +163,8 @@ pub async fn stat(call: Call, request: v1::StatRequest) -> Result<v1::StatRespon
 pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::HistoryResponse> {
     let key = Key::new(request.key)?;
     let (before, limit) = (validate::at_revision(request.before_revision)?, validate::page(request.limit)?);
-    let read = call.read(request.read.into(), Needs::Keys(Span::Key(key.clone())), Weight::Heavy, move |view| {
+    let needs = Needs::Keys(Span::Key(key.clone()));
+    let read = move |view: &StoreView<'_>| {
         let mut page = v1::HistoryResponse { compact_revision: view.compact_revision().get(), ..Default::default() };
         let mut bytes = 0;
         view.versions(&key, before, |revision, kv| {
@@ -187,7 +188,8 @@ pub async fn history(call: Call, request: v1::HistoryRequest) -> Result<v1::Hist
             true
         })?;
         Ok((page, view.revision()))
-    });
-    let (page, revision) = read.await?;
+    };
+    let (page, revision) =
+        call.read_answer(request.read.into(), needs, Weight::Heavy, read, |(page, _)| page.encoded_len()).await?;
     Ok(v1::HistoryResponse { header: Some(call.header(revision)), ..page })
 }

@@ -88,8 +88,13 @@ where
             head.extensions.insert(call.clone());
             let rules = ClientRules { call, meter: Arc::clone(&meter), buffer: OnceLock::new() };
             // The routes are always ready.
-            let response = routes.call(GuardedBody::around(Request::from_parts(head, body), rules)).await?;
+            let mut response = routes.call(GuardedBody::around(Request::from_parts(head, body), rules)).await?;
             meter.answered();
+            if let Some(room) = meter.take_answer_room() {
+                // The JSON gateway makes another body of this one.
+                response.extensions_mut().insert(room.clone());
+                response = response.map(|body| room.until_sent(body));
+            }
             Ok(noted(meter, response).map(|body| match idle_max {
                 Some(idle_max) => NeverSilent::around(body, idle_max),
                 None => body,
