@@ -26,6 +26,7 @@ use crate::access::authenticator::Authenticator;
 use crate::call::request_ids::RequestIds;
 use crate::discovery::Discovery;
 use crate::locks::FollowedQueues;
+use crate::port::seats::Seats;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
 use crate::{KnownMethod, Method};
@@ -47,6 +48,7 @@ pub struct Member {
     pub(crate) tls: MemberTls,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) meters: Arc<Meters>,
+    pub(crate) seats: Seats,
     pub(crate) tasks: Tasks,
     pub(crate) operations: Operations,
     pub(crate) lock_queues: Arc<FollowedQueues>,

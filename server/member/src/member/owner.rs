@@ -22,6 +22,7 @@ use crate::access::sessions::SessionKey;
 use crate::call::request_ids::RequestIds;
 use crate::discovery::Discovery;
 use crate::locks::FollowedQueues;
+use crate::port::seats::Seats;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
 use crate::{Call, Connection, Identity, Member, Reloaded, holds};
@@ -57,6 +58,7 @@ impl MemberOwner {
             tls,
             meters,
             tasks,
+            seats: Seats::default(),
             operations: Operations::default(),
             lock_queues: Arc::default(),
             discovery: Discovery::new(check_networks),

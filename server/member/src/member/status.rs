@@ -93,6 +93,7 @@ impl Member {
         warnings.extend(self.consensus.distance_alarms());
         warnings.extend(self.tls.alarms());
         warnings.extend(self.consensus.progress_alarms());
+        warnings.extend(self.seats.alarm());
         if !self.has_access_control() {
             warnings.extend(self.tls.without_users());
         } else if !self.tls.peers.is_required() {

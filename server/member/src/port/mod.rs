@@ -1,12 +1,12 @@
 //! A TCP port for clients: accepts connections within the limits, completes TLS, passes them to a door, and drains.
 //!
 //! Invariants:
-//! - A full port first closes connections that have sent no request, and then refuses new ones.
+//! - When connections run short, the address with the most is refused first: see `seats.rs`.
 //! - Draining accepts no more connections, and ends within its timeout.
 
 pub mod http;
-mod newcomers;
 mod overflow;
+pub(crate) mod seats;
 pub(crate) mod socket;
 
 use std::io;
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::net::open_files::{Caller, has_room};
+use quorate_base::net::open_files::{Caller, has_room, leaves_reserve};
 use quorate_base::net::socket::pause_after;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
@@ -23,16 +23,18 @@ use quorate_base::tls::socket::Socket;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use crate::{Connection, Member};
-use newcomers::{Newcomer, Newcomers};
 use overflow::Overflow;
+use seats::{ConnectionSource, Room, Seat, Seating, Seats};
 use socket::MeteredSocket;
 
 /// Not all protocols have pings that would find a client whose machine is gone.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A busy client runtime has this long to close a connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The protocol of a port.
 pub trait Door: Send + Sync + 'static {
@@ -47,6 +49,7 @@ pub trait Door: Send + Sync + 'static {
 
 #[derive(Clone)]
 pub struct PortRules {
+    /// An eighth more are a reserve, which the address with the most connections does not get.
     pub connections_max: usize,
     /// Whose share of the open files the connections take.
     pub files: Caller,
@@ -72,7 +75,7 @@ pub struct Accepted {
 #[derive(Clone)]
 pub struct PortHandle {
     drain: Drain,
-    newcomer: Arc<Newcomer>,
+    seat: Arc<Seat>,
 }
 
 /// An open port. Dropping it ends its connections without answers.
@@ -101,10 +104,12 @@ impl Member {
         let accept = Accept {
             member: Arc::clone(self),
             door: Arc::new(door),
+            address: port.address,
+            // A port with files of its own competes with no other.
+            seats: if rules.files == Caller::Client { self.seats.clone() } else { Seats::default() },
             rules,
             drain: Drain { until: port.drain.subscribe(), tasks: self.tasks.clone() },
             connections: port.connections.clone(),
-            newcomers: Newcomers::default(),
             overflow: Overflow::default(),
         };
         self.tasks.spawn(Task::Accept, &on, accept.run(listener));
@@ -133,9 +138,9 @@ impl Port {
 }
 
 impl PortHandle {
-    /// The connection has sent a request. Until then, a full port may close it to make room.
+    /// The connection has sent a request. Until then, it is the first that a full port closes to make room.
     pub fn stays(&self) {
-        self.newcomer.stays();
+        self.seat.stays();
     }
 
     /// Completes when the port closes, with the end of draining. `None`: the member was dropped without draining, so its
@@ -168,7 +173,8 @@ struct Accept<D> {
     rules: PortRules,
     drain: Drain,
     connections: TaskTracker,
-    newcomers: Newcomers,
+    address: SocketAddr,
+    seats: Seats,
     overflow: Overflow,
 }
 
@@ -187,34 +193,44 @@ impl<D: Door> Accept<D> {
 
     /// Accepts one connection. Errors that concern only this connection are logged.
     async fn accept(&mut self, listener: &TcpListener, runtime: &Handle) {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, source) = match listener.accept().await {
+            Ok((stream, from)) => (stream, ConnectionSource { port: self.address, address: from.ip().to_canonical() }),
             Err(error) => return pause_after(&error, "a connection of a client").await,
         };
-        if let Err(error) = self.admit(stream, runtime).await {
+        if let Err(error) = self.admit(stream, source, runtime).await {
             tracing::debug!(%error, "a connection broke at once");
         }
     }
 
     /// Serves a connection if the port has room for it, or can make room.
-    async fn admit(&mut self, mut stream: TcpStream, runtime: &Handle) -> io::Result<()> {
-        let connections = self.connections.len();
-        let mut fits = connections < self.rules.connections_max && has_room(&stream, self.rules.files);
-        while !fits && self.newcomers.close_oldest().await {
+    async fn admit(&mut self, mut stream: TcpStream, source: ConnectionSource, runtime: &Handle) -> io::Result<()> {
+        let reason = loop {
+            let files = match self.rules.files {
+                files if leaves_reserve(&stream, files) => Room::Plenty,
+                files if has_room(&stream, files) => Room::Reserve,
+                _ => Room::Exhausted,
+            };
+            match self.seats.decide(source, files, self.rules.connections_max) {
+                Seating::Serve => {
+                    self.overflow.accepted();
+                    return self.serve(stream, source, runtime);
+                }
+                Seating::Refuse(reason) => break reason,
+                Seating::After(closed) => {
+                    if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+                        break "connections are short, and this member is busy".to_owned();
+                    }
+                }
+            }
             // The copy gets the lowest free number, which the closed connection has left.
             stream = TcpStream::from_std(stream.into_std()?.try_clone()?)?;
-            fits = has_room(&stream, self.rules.files);
-        }
-        if !fits {
-            self.overflow.refuse::<D>(stream, &self.rules.tls, connections, &self.member.tasks);
-            return Ok(());
-        }
-        self.overflow.accepted();
-        self.serve(stream, runtime)
+        };
+        self.overflow.refuse::<D>(stream, &self.rules.tls, &reason, &self.member.tasks);
+        Ok(())
     }
 
     /// Moves a connection to its runtime and serves it there.
-    fn serve(&mut self, stream: TcpStream, runtime: &Handle) -> io::Result<()> {
+    fn serve(&mut self, stream: TcpStream, source: ConnectionSource, runtime: &Handle) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_INTERVAL * 3).with_interval(KEEP_ALIVE_INTERVAL);
         SockRef::from(&stream).set_tcp_keepalive(&keep_alive)?;
@@ -222,16 +238,17 @@ impl<D: Door> Accept<D> {
         let entered = runtime.enter();
         let stream = TcpStream::from_std(stream)?;
         drop(entered);
-        let newcomer = Arc::new(self.newcomers.add());
-        let port = PortHandle { drain: self.drain.clone(), newcomer: Arc::clone(&newcomer) };
+        let (seat, displaced) = self.seats.add(source);
+        let seat = Arc::new(seat);
+        let port = PortHandle { drain: self.drain.clone(), seat: Arc::clone(&seat) };
         let served = greet(Arc::clone(&self.member), Arc::clone(&self.door), self.rules.tls.clone(), stream, port);
         let connection = self.connections.track_future(async move {
             let closed = tokio::select! {
                 biased;
                 done = served => return done,
-                closed = newcomer.displaced() => closed,
+                Ok(closed) = displaced => closed,
             };
-            drop(closed);
+            drop((seat, closed));
             Ok(())
         });
         self.member.tasks.spawn(Task::Connection, runtime, connection);

@@ -39,14 +39,14 @@ impl Overflow {
         }
     }
 
-    /// Refuses a connection because `connections` are open already.
-    pub fn refuse<D: Door>(&mut self, stream: TcpStream, tls: &Tls, connections: usize, tasks: &Tasks) {
+    /// Refuses a connection for this reason.
+    pub fn refuse<D: Door>(&mut self, stream: TcpStream, tls: &Tls, reason: &str, tasks: &Tasks) {
         if self.refused == 0 {
-            tracing::warn!(connections, "too many connections: further clients are sent to other members");
+            tracing::warn!(reason, "too many connections: further clients are sent to other members");
         }
         self.refused += 1;
         if let Ok(permit) = Arc::clone(&self.goodbyes).try_acquire_owned() {
-            let reason = format!("this member has {connections} connections and takes no more; use another member");
+            let reason = format!("{reason}; use another member");
             let tls = tls.clone();
             tasks.spawn(Task::Connection, &Handle::current(), async move {
                 let _permit = permit;
