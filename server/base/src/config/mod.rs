@@ -8,6 +8,7 @@
 //! - A value that nobody should need to change is a constant where it is used.
 
 mod file;
+mod guests;
 mod home;
 #[doc(hidden)]
 pub mod log_filter;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
+pub use guests::Guests;
 pub use home::with_home;
 pub use operations::{Backups, HttpAccess, LogFormat, Traces};
 pub use table::{RELOADABLE, SETTINGS, Setting};
@@ -117,6 +119,8 @@ pub struct Config {
     pub audit_log: AuditTarget,
     /// The audit log has a line for each read too.
     pub audit_reads: bool,
+    /// The users of callers without credentials.
+    pub guests: Guests,
     /// A filter in the syntax of `tracing`. It is for the program that runs the member and sets up its log.
     pub log: String,
     /// The form of the lines of the log. Like `log`, it is for the program that runs the member.

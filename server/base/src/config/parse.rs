@@ -10,12 +10,12 @@ use hickory_proto::rr::Name;
 use ipnet::IpNet;
 use quorate_proto::Path;
 
-use super::Networks;
 use super::table::{SETTINGS, Setting};
 use super::{
     AuditTarget, AutoCompaction, Config, ConfigError, Limits, PortTls, Settings, Source, Start, Timing, UsageLimits,
     log_filter, operations, quantity,
 };
+use super::{Guests, Networks};
 
 /// The longest DNS domain in bytes.
 const DOMAIN_BYTES_MAX: usize = 128;
@@ -70,6 +70,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         session_ttl: Duration::from_secs(settings.number("session-ttl")?),
         connection_limits: usage_limits(settings, "connection-limits")?,
         user_limits: usage_limits(settings, "user-limits")?,
+        guests: Guests::parse(&settings.text("guests")).map_err(|reason| settings.refuse("guests", &reason))?,
         audit_log: audit_log(settings),
         audit_reads: audit_reads(settings)?,
         log: log_filter::parse(&settings.text("log")).map_err(|reason| settings.refuse("log", &reason))?,

@@ -23,6 +23,7 @@ use quorate_member::{Call, NodeWatchEnd, Position, RunResult, write_in_order};
 use quorate_state::command::Command;
 use quorate_state::flaw::Flaw;
 use quorate_state::nodes::{LeaseClaim, Nodes};
+use quorate_state::outcome::Rejection;
 use quorate_zookeeper_wire::{ConnectRequest, ErrorCode, Op, REQUEST_BYTES_MAX, Reply, Request, Response};
 use tokio::time::{Instant, sleep};
 
@@ -229,7 +230,15 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             return Ok(());
         }
         // Boxed, so that the future of each request does not grow.
-        Box::pin(self.session.take(self.logins.call(), &mut self.watches)).await
+        match Box::pin(self.session.take(self.logins.call(), &mut self.watches)).await {
+            // The session belongs to a user, whose login follows the handshake.
+            Err(Hangup::Request(RequestError::Rejected(Rejection::Access(_))))
+                if self.logins.is_guest() && !self.session.is_taken() =>
+            {
+                Ok(())
+            }
+            taken => taken,
+        }
     }
 
     /// Answers a request before the login. Nothing renews the lease yet, so the client must not take an answer for a renewal.

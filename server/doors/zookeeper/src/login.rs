@@ -2,7 +2,7 @@
 //!
 //! | login | identity | principal |
 //! |---|---|---|
-//! | none | `ip` | none |
+//! | none | `ip` | none, or the user that the setting `guests` names |
 //! | client certificate | `x509` | the user that it names, as at the client port |
 //! | `auth` with the scheme `digest` | `digest` | the user with this password, or the API token in the password's place |
 //! | SASL | `sasl` | the same, for the name and password in `zookeeper-sasl-file` |
@@ -90,7 +90,8 @@ impl LoginRules {
 impl Logins {
     /// Takes the address of the client and its certificate.
     pub(crate) async fn begin(connection: Connection, rules: Arc<LoginRules>) -> Result<Self, LoginFailed> {
-        let method = if connection.member().has_access_control() { &rules.session } else { &rules.opening };
+        let is_guest = connection.guest(&rules.session.method().path).is_some();
+        let method = if is_guest || connection.member().has_access_control() { &rules.session } else { &rules.opening };
         let call = call_in_turn(&connection, method, None).await.map_err(|_| LoginFailed::Unavailable)?;
         let address = connection.address().map(|address| identity(IP, address.ip().to_string()));
         let subject = connection.certificate().and_then(distinguished_name);
@@ -107,6 +108,11 @@ impl Logins {
     /// Whether the client must log in before any other request.
     pub(crate) fn is_needed(&self) -> bool {
         !self.has_principal() && self.connection.member().has_access_control()
+    }
+
+    /// Whether the client is in a network of guests, and may still log in as another user.
+    pub(crate) fn is_guest(&self) -> bool {
+        !self.has_logged_in && self.connection.guest(&self.rules.session.method().path).is_some()
     }
 
     pub(crate) fn identities(&self) -> &[Identity] {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quorate_base::config::{Config, UsageLimits};
+use quorate_base::config::{Config, Guests, UsageLimits};
 use quorate_base::error::{LimitReached, RequestError};
 use quorate_base::telemetry::metrics::Metrics;
 use quorate_base::telemetry::requests::{Measurement, Requests};
@@ -50,6 +50,7 @@ pub struct Meters {
     leases: Arc<LeaseCounts>,
     audit: Option<AuditLog>,
     audit_reads: bool,
+    pub(crate) guests: Guests,
     pub(crate) requests: Requests,
     pub(crate) answer_bytes: Budget,
     pub(crate) long_reads: Budget,
@@ -110,6 +111,7 @@ impl Meters {
             leases: Arc::default(),
             audit: AuditLog::open(&config.audit_log)?,
             audit_reads: config.audit_reads,
+            guests: config.guests.clone(),
             requests: Requests::new(metrics),
             answer_bytes: Budget::new(ANSWER_BYTES_MAX),
             long_reads: Budget::new(LONG_READS_MAX * config.door_threads.max(1)),

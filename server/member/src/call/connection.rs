@@ -4,6 +4,7 @@
 //! - A call is counted before its credentials are checked, so the limits also hold for wrong ones.
 //! - While access control is disabled, credentials refuse and delay no call. Valid ones still name the sender, so that
 //!   its open calls go on when access control is enabled.
+//! - Only a caller without credentials can be a guest. Wrong credentials are refused, and no guest manages accounts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl Connection {
         meter.measure(method, traceparent);
         let admitted = async {
             meter.begin()?;
-            let who = self.sender(&meter, method.method().login, token).await?;
+            let who = self.sender(&meter, meter.path(), method.method().login, token).await?;
             if who != Principal::Nobody {
                 meter.identify(&who)?;
             }
@@ -86,12 +87,25 @@ impl Connection {
         }
     }
 
-    async fn sender(&self, meter: &Meter, login: Login, token: Option<&str>) -> Result<Principal, RequestError> {
+    async fn sender(
+        &self,
+        meter: &Meter,
+        path: &str,
+        login: Login,
+        token: Option<&str>,
+    ) -> Result<Principal, RequestError> {
         if matches!(login, Login::Ignored | Login::Role(_)) {
             return Ok(Principal::Nobody);
         }
         let authenticator = &self.member.authenticator;
         let credentials = token.map(Credentials::Token).or_else(|| self.link.user_name().map(Credentials::Certificate));
+        let credentials = match self.guest(path).filter(|_| login == Login::Needed && token.is_none()) {
+            // The network vouches for this name, as a certificate would.
+            Some(guest) if !self.has_own_user() && (authenticator.is_enabled() || self.knows_user(guest)) => {
+                Some(Credentials::Certificate(guest))
+            }
+            _ => credentials,
+        };
         if !authenticator.is_enabled() {
             return Ok(authenticator.sender_while_disabled(meter, credentials).unwrap_or_default());
         }
@@ -104,10 +118,20 @@ impl Connection {
         }
     }
 
+    /// The user that the setting `guests` names for calls of the method at `path`.
+    pub fn guest(&self, path: &str) -> Option<&str> {
+        self.member.meters.guests.user(path, self.address()?.ip())
+    }
+
+    /// A client that has shown a password must be refused, because only then it logs in again.
+    fn has_own_user(&self) -> bool {
+        self.link.early_login.get().is_some() || self.link.user_name().is_some_and(|name| self.knows_user(name))
+    }
+
     /// Refuses a request without valid credentials before its large body is read. The request is not counted yet.
     pub async fn refuse_stranger(&self, path: &str, token: Option<&str>) -> Result<(), RequestError> {
         let checked = async {
-            let who = self.sender(&self.meter(), Login::Needed, token).await?;
+            let who = self.sender(&self.meter(), path, Login::Needed, token).await?;
             Call::new(&self.member, who, None).refuse_stranger().await
         };
         checked.await.inspect_err(|error| self.refused(path, &error.to_string()))

@@ -94,6 +94,10 @@ impl Member {
         warnings.extend(self.tls.alarms());
         warnings.extend(self.consensus.progress_alarms());
         warnings.extend(self.seats.alarm());
+        let missing = self.meters.guests.users().find(|name| !self.authenticator.has_user(name));
+        warnings.extend(missing.map(|name| {
+            format!("the setting guests names the user {name}, who does not exist; add it with quorate user add")
+        }));
         if !self.has_access_control() {
             warnings.extend(self.tls.without_users());
         } else if !self.tls.peers.is_required() {
