@@ -9,8 +9,8 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{
     at, auth, cert, chaos, compact, completions, demo, diff, doctor, edit, elect, exec, export, history, import, kv,
-    lease, lock, manual, member, recover, reload, render, revert, role, serve, service, snapshot, status, token, tree,
-    txn, upgrade, user, wait, watch,
+    lease, lock, manual, member, recover, reload, render, revert, role, serve, service, snapshot, status, token, top,
+    tree, txn, upgrade, user, wait, watch,
 };
 use crate::connection::Connection;
 use crate::failure::{EXIT_CODES, Failure};
@@ -142,6 +142,9 @@ pub enum Command {
     /// Examine all members, and say what is wrong and what to do
     #[command(after_help = doctor::EXAMPLES)]
     Doctor(doctor::DoctorArgs),
+    /// Show which callers and subtrees cause load, and which subtrees are large
+    #[command(after_help = top::EXAMPLES)]
+    Top(top::TopArgs),
     /// Finish an upgrade, after all members run the new program
     #[command(subcommand, after_help = upgrade::EXAMPLES)]
     Upgrade(upgrade::UpgradeCommand),

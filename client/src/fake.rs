@@ -443,6 +443,8 @@ impl v1::admin_server::Admin for Script {
         overview, OverviewRequest => OverviewResponse;
         digest, DigestRequest => DigestResponse;
         measure_disk, MeasureDiskRequest => MeasureDiskResponse;
+        top, TopRequest => TopResponse;
+        sizes, SizesRequest => SizesResponse;
         reload, ReloadRequest => ReloadResponse;
     }
 }

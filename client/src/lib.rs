@@ -79,6 +79,7 @@ mod fenced_write;
 mod import;
 mod kv;
 mod lease;
+mod load;
 mod lock;
 mod login;
 mod member_stream;
@@ -116,6 +117,7 @@ pub use kv::{
     Range, RangeResponse, Stat, StatResponse,
 };
 pub use lease::{GrantLease, GrantedLease, LeaseGuard, Leases, LeasesPage, TimeToLive, TimeToLiveResponse};
+pub use load::{Load, LoadRow, Sizes, SubtreeSize};
 pub use lock::{
     Contender, ForceRelease, ListLocks, ListedLock, Lock, LockGuard, LockInfo, LockInfoCall, LockMode, LocksPage,
 };

@@ -11,6 +11,7 @@ import { emptyState, pageHeader } from "./lib/widgets.js";
 import * as cluster from "./views/cluster.js";
 import * as keys from "./views/keys.js";
 import * as leases from "./views/leases.js";
+import * as load from "./views/load.js";
 import * as locks from "./views/locks.js";
 import * as services from "./views/services.js";
 import * as users from "./views/users.js";
@@ -22,6 +23,7 @@ const ROUTES = [
   { name: "services", title: "Services", icon: "services", mount: services.mount },
   { name: "locks", title: "Locks", icon: "lock", mount: locks.mount },
   { name: "leases", title: "Leases", icon: "clock", mount: leases.mount },
+  { name: "load", title: "Load", icon: "load", mount: load.mount },
   { name: "users", title: "Users", icon: "user", mount: users.mount },
 ];
 

@@ -177,6 +177,24 @@ describe("the views", () => {
     });
   });
 
+  test("Load names the caller and the subtree, and leads into a subtree", async () => {
+    const put = () => cluster.call("kv/put", { key: `/busy/team/${HOSTILE}`, value: "x".repeat(100_000) });
+    await put();
+    await visit(cluster, "/ui/load", async (page) => {
+      const table = (/** @type {string} */ name) => page.getByRole("table", { name });
+      await table("Largest subtrees").getByRole("link", { name: "/busy/team/" }).click();
+      await eventually(async () => {
+        await put();
+        assert.equal(await table("Busy subtrees").getByText(HOSTILE_SHOWN).count(), 1);
+      });
+      assert.match(await table("Callers").innerText(), /127\.0\.0\.1/);
+      await table("Largest subtrees").getByText("97.7 KiB").waitFor();
+      await assertAccessible(page);
+      await page.setViewportSize(NARROW);
+      await assertFits(page);
+    });
+  });
+
   test("Leases reads only one page, and shows the keys and the end of a lease", async () => {
     const { lease_id } = await cluster.call("lease/grant", { lease_id: "1", ttl_ms: 3_600_000 });
     await cluster.call("kv/put", { key: `/leased/${HOSTILE}`, lease_id });

@@ -39,6 +39,7 @@ pub mod service;
 pub mod snapshot;
 pub mod status;
 pub mod token;
+pub mod top;
 pub mod tree;
 pub mod txn;
 pub mod upgrade;
@@ -112,6 +113,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
             request(global, output, async |client| snapshot::save(args, client, output).await)
         }
         Command::Compact(args) => request(global, output, async |client| compact::run(args, client, output).await),
+        Command::Top(args) => request(global, output, async |client| top::run(args, client, output).await),
         Command::Auth(verb) => run_auth(verb, global, output),
         Command::User(verb) => run_user(verb, global, output),
         Command::Role(verb) => request(global, output, async |client| role::run(verb, client, output).await),

@@ -82,6 +82,9 @@ pub struct StatArgs {
     /// Path to look at
     #[arg(value_parser = input::directory, add = candidates::keys())]
     pub path: String,
+    /// Also count all keys below the path, and their bytes
+    #[arg(long)]
+    pub size: bool,
 }
 
 pub const CP_EXAMPLES: &str = "\
@@ -274,6 +277,8 @@ fn print_others(others: &[KeyValue], values: bool, output: Output) -> Result<(),
 
 pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let found = look_up(&args.path, client).await?;
+    let below =
+        if args.size { Some(client.sizes(input::prefix_below(&args.path), 1, usize::MAX).await?) } else { None };
     if output.is_json() {
         let key = found.kv.as_ref().map(|kv| render::key_value(kv, false));
         let directory = found.directory.as_ref().map(|directory| {
@@ -282,10 +287,14 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
                 "next_sequence": directory.next_sequence,
             })
         });
-        return output.json(&json!({
+        let mut document = json!({
             "path": args.path, "revision": found.header.revision.get(), "key": key, "directory": directory,
             "value_bytes": found.value_bytes,
-        }));
+        });
+        if let Some(below) = below {
+            document["below"] = json!({"keys": below.keys, "stored_bytes": below.stored_bytes});
+        }
+        return output.json(&document);
     }
     output.line(&output.paint.paint(Style::Bold, &args.path))?;
     let field = |name: &str, text: String| output.line(&format!("  {name:<18}{text}"));
@@ -300,6 +309,10 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         field("children", directory.children.to_string())?;
         field("children changed", format!("revision {}", directory.children_revision))?;
         field("next sequence", directory.next_sequence.to_string())?;
+    }
+    if let Some(below) = below {
+        field("keys below", below.keys.to_string())?;
+        field("bytes below", below.stored_bytes.to_string())?;
     }
     Ok(())
 }

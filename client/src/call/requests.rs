@@ -162,6 +162,8 @@ calls! {
     admin.status, StatusRequest => StatusResponse, Read;
     admin.digest, DigestRequest => DigestResponse, Read;
     admin.measure_disk, MeasureDiskRequest => MeasureDiskResponse, Read;
+    admin.top, TopRequest => TopResponse, Read;
+    admin.sizes, SizesRequest => SizesResponse, Read;
     admin.reload, ReloadRequest => ReloadResponse, Same;
     auth.login, LoginRequest => LoginResponse, Read;
     auth.status, AuthStatusRequest => AuthStatusResponse, Read;

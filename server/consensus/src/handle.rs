@@ -37,8 +37,8 @@ use crate::{Committed, CommittedRun, Leadership, LeaseClock};
 /// A refused call waits this long for a change of leadership, then it is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Describes this member to another one. `None`: the member has stopped.
-type Reporter = Box<dyn Fn() -> Option<bytes::Bytes> + Send + Sync>;
+/// Describes this member to another one, which has sent a question. `None`: it has no answer.
+type Reporter = Box<dyn Fn(bytes::Bytes) -> futures::future::BoxFuture<'static, Option<bytes::Bytes>> + Send + Sync>;
 
 /// The consensus of one member. Cheap to clone.
 #[derive(Clone)]
@@ -313,8 +313,13 @@ impl Consensus {
     }
 
     /// What the reporter of another member says.
-    pub async fn report_of(&self, member: MemberId, peer_address: &str) -> Result<bytes::Bytes, String> {
-        self.parts.peers.report(member, peer_address).await
+    pub async fn report_of(
+        &self,
+        member: MemberId,
+        peer_address: &str,
+        question: bytes::Bytes,
+    ) -> Result<bytes::Bytes, String> {
+        self.parts.peers.report(member, peer_address, question).await
     }
 
     /// The store in force. Do not keep it: an installed snapshot replaces it.

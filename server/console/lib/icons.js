@@ -13,6 +13,7 @@ const PATHS = {
   unlock: "M5 11h14v9H5zM8 11V8a4 4 0 0 1 7.7-1.5M12 14.5v2",
   clock: `${circle(12, 12, 8.5)}M12 7.5V12l3 2`,
   user: `${circle(12, 8, 4)}M4.5 20.5a7.5 6 0 0 1 15 0`,
+  load: "M3 12h4l3-7.5 4 15 3-7.5h4",
   folder: "M3.5 5.5h6l2 2.5h9v11h-17z",
   file: "M6 3.5h8l4.5 4.5v12.5H6zM13.5 3.5v5h5",
   search: `${circle(10.5, 10.5, 6.5)}M15.5 15.5 20 20`,

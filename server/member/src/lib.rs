@@ -13,6 +13,7 @@ mod call;
 pub mod discovery;
 pub mod holds;
 pub mod leader;
+mod load;
 pub mod locks;
 mod member;
 pub mod port;

@@ -141,6 +141,8 @@ const ADMIN: &[Rpc] = &[
     rpc("Snapshot", Snapshot, ""),
     rpc("Overview", Login, ""),
     rpc("MeasureDisk", Cluster, ""),
+    rpc("Top", Cluster, "window_ms: 1"),
+    rpc("Sizes", Read, "prefix: '/orders/'"),
     rpc("Reload", Cluster, ""),
 ];
 

@@ -85,6 +85,8 @@ pub struct Measurement {
     trace: Option<TraceId>,
     steps: Mutex<Vec<Step>>,
     end: OnceLock<(Code, Instant)>,
+    /// The user and the first key of a slow request.
+    names: (Option<String>, Option<String>),
 }
 
 impl Default for Requests {
@@ -131,12 +133,17 @@ impl Requests {
 }
 
 impl MethodSeries {
+    fn is_slow(&self, took: Duration) -> bool {
+        let slow = Duration::from_millis(self.reporting.slow_ms.load(Ordering::Relaxed));
+        !slow.is_zero() && took >= slow && self.is_unary && !self.waits
+    }
+
     /// Begins to measure a request. `traceparent` is the header of that name.
     pub fn begin(self: &Arc<Self>, traceparent: Option<&[u8]>, from: Option<SocketAddr>) -> Measurement {
         self.started.get_or_init(|| self.reporting.metrics.requests_started.with_label_values(&self.labels)).inc();
         let trace = if self.is_unary { self.reporting.tracer.sample(traceparent) } else { None };
         let (method, began) = (Arc::clone(self), Instant::now());
-        Measurement { method, from, began, trace, steps: Mutex::default(), end: OnceLock::new() }
+        Measurement { method, from, began, trace, steps: Mutex::default(), end: OnceLock::new(), names: (None, None) }
     }
 }
 
@@ -149,6 +156,14 @@ impl Measurement {
     /// The request has ended with this code. Only the first call counts.
     pub fn end(&self, code: Code) {
         self.end.get_or_init(|| (code, Instant::now()));
+    }
+
+    /// Ends the request. If it was slow, `names` gives the user and the key for its line in the log.
+    pub fn name_if_slow(&mut self, names: impl FnOnce() -> (Option<String>, Option<String>)) {
+        let (_, ended) = *self.end.get_or_init(|| (Code::Cancelled, Instant::now()));
+        if self.method.is_slow(ended - self.began) {
+            self.names = names();
+        }
     }
 
     /// The request has waited for something from `began` until now.
@@ -184,7 +199,7 @@ impl Drop for Measurement {
     fn drop(&mut self) {
         let (code, ended) = *self.end.get_or_init(|| (Code::Cancelled, Instant::now()));
         let (method, result) = (&*self.method, CODES[code as usize]);
-        let Reporting { metrics, tracer, slow_ms } = &*method.reporting;
+        let Reporting { metrics, tracer, .. } = &*method.reporting;
         let [kind, service, name] = method.labels.each_ref().map(String::as_str);
         let handled = || metrics.requests_handled.with_label_values(&[kind, service, name, result]);
         method.handled[code as usize].get_or_init(handled).inc();
@@ -194,12 +209,12 @@ impl Drop for Measurement {
         let (took, steps) = (ended - self.began, self.steps.get_mut());
         let seconds = method.seconds.get_or_init(|| metrics.request_seconds.with_label_values(&method.labels));
         seconds.observe(took.as_secs_f64());
-        let slow = Duration::from_millis(slow_ms.load(Ordering::Relaxed));
-        if !slow.is_zero() && took >= slow && !method.waits {
+        if method.is_slow(took) {
             metrics.slow_requests.inc();
             let (from, spent) = (self.from.map(tracing::field::display), spent(took, steps));
             let (method, took_ms) = (format!("{service}/{name}"), u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
-            tracing::warn!(method, took_ms, result, from, spent, "slow request");
+            let (user, key) = (self.names.0.as_deref(), self.names.1.as_deref());
+            tracing::warn!(method, took_ms, result, from, spent, user, key, "slow request");
         }
         if let Some(id) = self.trace {
             let (service, method, steps) = (service.to_owned(), name.to_owned(), std::mem::take(steps));

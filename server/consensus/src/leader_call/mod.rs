@@ -78,7 +78,12 @@ pub trait Peers: Send + Sync + 'static {
     }
 
     /// Asks a member to describe itself. Members in one process have no peer port, and so no answer.
-    fn report<'a>(&'a self, _member: MemberId, _address: &'a str) -> BoxFuture<'a, Result<Bytes, String>> {
+    fn report<'a>(
+        &'a self,
+        _member: MemberId,
+        _address: &'a str,
+        _question: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, String>> {
         Box::pin(async { Err("the member has no peer port".to_owned()) })
     }
 

@@ -137,10 +137,15 @@ impl Peers for LeaderStream {
         calls.failing.filter(|(_, since)| since.elapsed() > FAILING_MAX).map(|_| calls.reason.clone())
     }
 
-    fn report<'a>(&'a self, member: MemberId, address: &'a str) -> BoxFuture<'a, Result<bytes::Bytes, String>> {
-        let (target, empty) = ((member.get(), address), quorate_proto::peer::Frame::default());
+    fn report<'a>(
+        &'a self,
+        member: MemberId,
+        address: &'a str,
+        body: bytes::Bytes,
+    ) -> BoxFuture<'a, Result<bytes::Bytes, String>> {
+        let (target, asked) = ((member.get(), address), quorate_proto::peer::Frame { body, vitals: None });
         Box::pin(async move {
-            Ok(self.links.call(target, Purpose::Report, empty, async |mut peer, it| peer.report(it).await).await?.body)
+            Ok(self.links.call(target, Purpose::Report, asked, async |mut peer, it| peer.report(it).await).await?.body)
         })
     }
 

@@ -252,10 +252,13 @@ impl Peer for PeerService {
     }
 
     async fn report(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, consensus, _) = self.take(request)?;
-        let body = consensus.parts.reporter.get().and_then(|report| report());
+        let (_, consensus, question) = self.take(request)?;
+        let body = match consensus.parts.reporter.get() {
+            Some(report) => report(question.body).await,
+            None => None,
+        };
         body.map(|body| Response::new(Frame { body, vitals: None }))
-            .ok_or_else(|| Status::unavailable("the member is starting"))
+            .ok_or_else(|| Status::unavailable("the member is starting, or busy"))
     }
 
     async fn forward(

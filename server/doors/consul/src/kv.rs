@@ -56,6 +56,7 @@ async fn get_one(request: &ConsulRequest, root: KvRoot) -> Answered {
         }
     };
     let found = request.blocking(Scope::Key(key.clone()), read).await?;
+    request.call.count_read(found.value.as_ref().map_or(0, |entry| entry.value.len()));
     let reply = match found.value {
         None => ConsulReply::not_found(),
         Some(entry) if request.has("raw") => ConsulReply::raw(entry.value),

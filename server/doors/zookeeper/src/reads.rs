@@ -76,9 +76,12 @@ impl NodeReader {
                     _ => lookup.answer(target, *query).map(Ok),
                 }
             });
-            found.collect()
+            let found = found.collect::<Result<Vec<_>, ReadError>>()?;
+            Ok((found, REPLY_BYTES_MAX - lookup.bytes_left.get()))
         });
-        read.await
+        let ((found, bytes), at) = read.await?;
+        call.count_read(bytes);
+        Ok((found, at))
     }
 
     /// The paths of a session's ephemeral nodes that begin with a text.

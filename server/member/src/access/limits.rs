@@ -64,6 +64,10 @@ impl Usage {
         Self { owner, setting, limits, began: Instant::now(), busy_until_ns, in_use }
     }
 
+    pub fn watches(&self) -> u64 {
+        self.in_use(Resource::Watches).load(Ordering::Relaxed)
+    }
+
     fn now_ns(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }

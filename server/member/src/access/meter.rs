@@ -6,6 +6,7 @@
 //!   reports no result.
 
 mod claim;
+mod load;
 mod step;
 mod watches;
 mod write;
@@ -32,7 +33,9 @@ use super::audit::{AuditLog, Event, KeyNames, Origin};
 use super::budget::{Budget, Portion};
 use super::lease_counts::LeaseCounts;
 use super::limits::{RequestSource, Resource, Usage, Users};
+use crate::load::recording::Recordings;
 use crate::{KnownMethod, Login, Method};
+pub(crate) use load::first_keys;
 pub(crate) use step::OpenStep;
 pub(crate) use watches::OpenWatches;
 pub(crate) use write::PendingWrite;
@@ -52,6 +55,7 @@ pub struct Meters {
     audit_reads: bool,
     pub(crate) guests: Guests,
     pub(crate) requests: Requests,
+    pub(crate) recordings: Recordings,
     pub(crate) answer_bytes: Budget,
     pub(crate) long_reads: Budget,
 }
@@ -72,6 +76,9 @@ pub(crate) struct ClientLink {
     usage: Arc<Usage>,
     /// The buffers that its streams keep. They have the same limit of bytes, but do not hold up other requests.
     buffers: Arc<Usage>,
+    last_user: Mutex<Option<Arc<Principal>>>,
+    /// Received bytes that no recording of the load has counted yet.
+    uncounted_bytes: AtomicU64,
 }
 
 /// One call of a client, or one request of a stream that carries many.
@@ -86,6 +93,7 @@ pub struct Meter {
     is_answered: AtomicBool,
     /// The names of keys that the call reads, for the audit log.
     reads: Mutex<KeyNames>,
+    first_keys: OnceLock<Span>,
     /// What the call changes without a command, for the audit log.
     detail: OnceLock<String>,
     /// The audit log has a line for a write or a login of this call.
@@ -113,6 +121,7 @@ impl Meters {
             audit_reads: config.audit_reads,
             guests: config.guests.clone(),
             requests: Requests::new(metrics),
+            recordings: Recordings::default(),
             answer_bytes: Budget::new(ANSWER_BYTES_MAX),
             long_reads: Budget::new(LONG_READS_MAX * config.door_threads.max(1)),
         }))
@@ -158,6 +167,8 @@ impl Meters {
             is_broken,
             usage,
             buffers,
+            last_user: Mutex::default(),
+            uncounted_bytes: AtomicU64::default(),
         })
     }
 }
@@ -210,6 +221,7 @@ impl Meter {
             bytes: AtomicU64::default(),
             is_answered: AtomicBool::default(),
             reads: Mutex::default(),
+            first_keys: OnceLock::new(),
             detail: OnceLock::new(),
             has_written: AtomicBool::default(),
             is_refused: AtomicBool::default(),
@@ -308,6 +320,7 @@ impl Meter {
     pub(crate) fn identify(&self, who: &Principal) -> Result<(), LimitReached> {
         // A call has one sender.
         let _ = self.who.set(Arc::new(who.clone()));
+        *self.client.last_user.lock() = self.who.get().cloned();
         if let Some(user) = self.client.meters.users.usage(who) {
             self.sender.identify(user);
         }
@@ -430,6 +443,7 @@ impl Drop for Meter {
             self.failed(*code, reason);
             self.ended(*code);
         }
+        self.count_request();
     }
 }
 

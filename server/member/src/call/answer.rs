@@ -73,8 +73,14 @@ impl Call {
             let room = Box::pin(self.wait_for_room(meter, bytes.min(COUNTED_BYTES_MAX))).await?;
             (reading.read(weight, move |view| read(view)).await?, Some(room))
         };
+        meter.count_read(bytes);
         *meter.answer_room.lock() = room;
         Ok(answer)
+    }
+
+    /// Counts the bytes of any other answer as load of the keys that the call has read.
+    pub fn count_read(&self, bytes: usize) {
+        self.meter().inspect(|meter| meter.count_read(bytes));
     }
 
     async fn wait_for_room(&self, meter: &Meter, bytes: usize) -> Result<Portion, LimitReached> {

@@ -11,6 +11,7 @@ use quorate_state::nodes::read_span;
 use quorate_state::outcome::Fault;
 
 use crate::access::KeyNames;
+use crate::access::meter::first_keys;
 use crate::{Call, StoreView};
 
 /// What the sender of a request must have while access control is enabled. All but `Nothing` include valid credentials.
@@ -103,6 +104,17 @@ impl Needs {
             Self::Listing(_) | Self::Keys(_) | Self::Node(_) | Self::Right(Right::Keys { .. }) | Self::All(_) => true,
             Self::Command(command) => matches!(**command, Command::Txn(_)),
             _ => false,
+        }
+    }
+
+    /// The keys for which the request counts as load.
+    pub(super) fn first_keys(&self) -> Option<Span> {
+        match self {
+            Self::Listing(span) | Self::Keys(span) | Self::Right(Right::Keys { span, .. }) => Some(span.clone()),
+            Self::Node(path) => Key::new(path.clone()).ok().map(Span::Key),
+            Self::Command(command) => first_keys(command),
+            Self::All(all) => all.iter().find_map(Self::first_keys),
+            _ => None,
         }
     }
 

@@ -137,6 +137,7 @@ impl Call {
         fresh: Freshness,
         needs: &Needs,
     ) -> Result<Option<HistogramTimer>, RequestError> {
+        self.meter().inspect(|meter| meter.concerns(|| needs.first_keys()));
         let timed = if needs.is_of_keys() { self.timed(|metrics| &metrics.read_seconds) } else { None };
         self.wait_until_fresh(fresh).await?;
         self.meter().inspect(|meter| meter.reads(|names| needs.name_keys(names)));

@@ -19,7 +19,7 @@ use quorate_state::nodes::{STEPS_MAX, Step};
 use quorate_state::outcome::{AccessError, Done, Outcome, Rejection};
 use tokio::time::Instant;
 
-use crate::access::meter::{OpenStep, PendingWrite};
+use crate::access::meter::{OpenStep, PendingWrite, first_keys};
 use crate::{Call, Member, Needs, Weight};
 
 /// A write with an unknown outcome is retried after this pause.
@@ -130,6 +130,7 @@ impl Call {
 
     /// The guards before each write: the limit of leases, the line for the audit log, and the dry run.
     pub(super) fn begin_write(&self, command: &Command) -> Result<PendingWrite, RequestError> {
+        self.meter().inspect(|meter| meter.concerns(|| first_keys(command)));
         let pending = PendingWrite::begin(self.meter(), &self.who, command)?;
         self.rehearse_check(|view, sender| view.may_run(&sender.who, command));
         Ok(pending)
@@ -186,6 +187,7 @@ impl Call {
         let mut command = EncodedCommand::new(envelope);
         if let Some(meter) = self.meter() {
             command.party = meter.party();
+            meter.count_written(command.envelope.len());
         }
         command
     }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message as _;
 use quorate_base::error::RequestError;
@@ -32,14 +33,26 @@ impl Call {
 impl Member {
     pub(super) fn answer_reports(self: &Arc<Self>) {
         let member = Arc::downgrade(self);
-        self.consensus.set_reporter(Box::new(move || Some(member.upgrade()?.report().encode_to_vec().into())));
+        self.consensus.set_reporter(Box::new(move |question| {
+            let member = member.upgrade();
+            Box::pin(async move {
+                if question.is_empty() {
+                    Some(member?.report().encode_to_vec().into())
+                } else {
+                    member?.report_load(question).await
+                }
+            })
+        }));
     }
 
     async fn report_of(&self, record: &MemberRecord) -> Result<v1::MemberReport, String> {
         if record.id == self.identity.member_id {
             return Ok(self.report());
         }
-        let asked = tokio::time::timeout(REPORT_TIMEOUT, self.consensus.report_of(record.id, &record.peer_address));
+        let asked = tokio::time::timeout(
+            REPORT_TIMEOUT,
+            self.consensus.report_of(record.id, &record.peer_address, Bytes::new()),
+        );
         let body = asked.await.map_err(|_| format!("no answer within {} ms", REPORT_TIMEOUT.as_millis()))??;
         v1::MemberReport::decode(body).map_err(|error| format!("the answer cannot be read: {error}"))
     }

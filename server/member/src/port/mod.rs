@@ -271,6 +271,7 @@ async fn greet(
     };
     let Some(socket) = socket else { return Ok(()) };
     let connection = member.connect(socket.peer_address(), socket.certificate());
+    port.seat.set_link(&connection.link);
     let socket = MeteredSocket::new(socket, Arc::clone(&connection.link), Arc::clone(&member.tasks.metrics));
     door.serve(Accepted { connection, socket, port }).await
 }

@@ -22,6 +22,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::access::meter::ClientLink;
+
 /// The alarm lasts this long after the last refusal.
 const ALARM_TIME: Duration = Duration::from_mins(1);
 
@@ -80,6 +82,8 @@ struct SourceSeats {
 
 struct Occupant {
     close: oneshot::Sender<SocketClosed>,
+    /// `None` until TLS is complete.
+    link: Option<Arc<ClientLink>>,
 }
 
 impl Seats {
@@ -103,9 +107,19 @@ impl Seats {
         table.last_id += 1;
         *table.by_port.entry(source.port).or_default() += 1;
         let (id, seats) = (table.last_id, table.sources.entry(source).or_default());
-        seats.open.insert(id, Occupant { close });
+        seats.open.insert(id, Occupant { close, link: None });
         seats.newcomers.insert(id);
         (Seat { seats: self.clone(), source, id, has_asked: AtomicBool::new(false) }, displaced)
+    }
+
+    pub(crate) fn links(&self) -> Vec<Arc<ClientLink>> {
+        self.0
+            .lock()
+            .sources
+            .values()
+            .flat_map(|seats| seats.open.values())
+            .filter_map(|occupant| occupant.link.clone())
+            .collect()
     }
 
     pub fn alarm(&self) -> Option<String> {
@@ -166,6 +180,13 @@ impl SeatTable {
 }
 
 impl Seat {
+    pub(crate) fn set_link(&self, link: &Arc<ClientLink>) {
+        let mut table = self.seats.0.lock();
+        if let Some(occupant) = table.sources.get_mut(&self.source).and_then(|seats| seats.open.get_mut(&self.id)) {
+            occupant.link = Some(Arc::clone(link));
+        }
+    }
+
     /// The connection has sent a request.
     pub fn stays(&self) {
         if !self.has_asked.swap(true, Ordering::Relaxed)

@@ -62,6 +62,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredSocket<S> {
         let (before, room) = (buffer.filled().len(), buffer.remaining());
         let read = ready!(Pin::new(&mut self.socket).poll_read(cx, buffer));
         self.metrics.client_received_bytes.inc_by((buffer.filled().len() - before) as u64);
+        self.link.count_received(buffer.filled().len() - before);
         if read.is_err() || (room > 0 && buffer.filled().len() == before) {
             self.link.set_broken();
         }
@@ -74,6 +75,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredSocket<S> {
         let done = Pin::new(&mut self.socket).poll_write(cx, bytes);
         if let Poll::Ready(Ok(written)) = done {
             self.metrics.client_sent_bytes.inc_by(written as u64);
+            self.link.count_sent(written);
         }
         self.check(done)
     }

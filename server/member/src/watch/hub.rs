@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use quorate_base::runtime::latest;
 use quorate_proto::Revision;
 use quorate_state::accounts::AuthStatus;
+use quorate_state::command::Span;
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::{Changes, RevisionChanges};
 
@@ -131,11 +132,22 @@ impl Hub {
         &self.nodes
     }
 
+    /// One span of each live watch of a client.
+    pub(crate) fn watched(&self) -> impl Iterator<Item = Span> {
+        let watchers = self.state.lock().index.of_clients();
+        watchers.into_iter().filter_map(|watcher| {
+            // The keys below a path say more than the path itself.
+            watcher.interest().scope.spans().into_iter().min_by_key(|span| matches!(span, Span::Key(_)))
+        })
+    }
+
     /// Creates a watch. It gets changes after [`Hub::join`].
     pub(super) fn open(&self, tag: u64, interest: Interest, mailbox: &Arc<Mailbox>, is_internal: bool) -> Arc<Watcher> {
         self.count(is_internal).fetch_add(1, Ordering::Relaxed);
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Watcher::new(id, tag, interest, Arc::clone(mailbox)))
+        let mut watcher = Watcher::new(id, tag, interest, Arc::clone(mailbox));
+        watcher.is_internal = is_internal;
+        Arc::new(watcher)
     }
 
     pub(super) fn close(&self, watcher: &Watcher, is_internal: bool) {

@@ -74,6 +74,10 @@ impl Index {
         }
     }
 
+    pub fn of_clients(&self) -> Vec<Arc<Watcher>> {
+        self.all.values().filter(|watcher| !watcher.is_internal).cloned().collect()
+    }
+
     pub fn drain(&mut self) -> Group {
         std::mem::take(self).all
     }

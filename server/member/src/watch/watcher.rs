@@ -42,6 +42,8 @@ pub struct Watcher {
     id: u64,
     tag: u64,
     interest: Interest,
+    /// The member itself watches, not a client.
+    pub is_internal: bool,
     mailbox: Arc<Mailbox>,
     queue: Mutex<PendingChanges>,
 }
@@ -50,7 +52,7 @@ impl Watcher {
     /// The `id` is unique in the hub, the `tag` in the session.
     pub fn new(id: u64, tag: u64, interest: Interest, mailbox: Arc<Mailbox>) -> Self {
         let queue = PendingChanges { pending: VecDeque::new(), next: Revision::ZERO, live: false, in_mailbox: false };
-        Self { id, tag, interest, mailbox, queue: Mutex::new(queue) }
+        Self { id, tag, interest, is_internal: false, mailbox, queue: Mutex::new(queue) }
     }
 
     pub fn id(&self) -> u64 {

@@ -47,12 +47,16 @@ pub async fn read(call: &Call, query: RangeQuery) -> Result<(RangeDone, Revision
         });
         let (done, revision) = read.await?;
         if !done.more {
+            call.count_read(sizes::of_range(&done));
             return Ok((done, revision));
         }
     }
     let read = move |view: &StoreView<'_>| Ok((view.range(&query)?, view.revision()));
     if one_key {
-        return call.read(Freshness::LOCAL, needs, Weight::Light, read).await;
+        return call
+            .read(Freshness::LOCAL, needs, Weight::Light, read)
+            .await
+            .inspect(|(done, _)| call.count_read(sizes::of_range(done)));
     }
     call.read_answer(Freshness::LOCAL, needs, Weight::Heavy, read, |(done, _)| sizes::of_range(done)).await
 }

@@ -19,6 +19,7 @@ use quorate_state::outcome::RangeDone;
 use super::errors::EtcdError;
 use super::{answers, header, kv, requests};
 use crate::ReplyStream;
+use crate::answers::sizes;
 
 /// The number of keys in the first chunk. The next chunks approach [`CHUNK_BYTES`].
 const FIRST_KEYS: usize = 10;
@@ -96,7 +97,7 @@ impl ChunkReader {
             let read = self.call.read(Freshness::LOCAL, Needs::Keys(self.asked.clone()), Weight::Heavy, move |view| {
                 Ok((view.range(&chunk)?, view.revision()))
             });
-            read.await?
+            read.await.inspect(|(done, _)| self.call.count_read(sizes::of_range(done)))?
         };
         let pinned = *self.revision.get_or_insert(revision);
         self.query.revision.get_or_insert(pinned);

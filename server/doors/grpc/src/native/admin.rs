@@ -112,6 +112,14 @@ async fn reload(call: Call, _: v1::ReloadRequest) -> Result<v1::ReloadResponse> 
     Ok(v1::ReloadResponse { applied, need_restart })
 }
 
+async fn top(call: Call, request: v1::TopRequest) -> Result<v1::TopResponse> {
+    Ok(call.top(request).await?)
+}
+
+async fn sizes(call: Call, request: v1::SizesRequest) -> Result<v1::SizesResponse> {
+    Ok(call.sizes(request).await?)
+}
+
 #[tonic::async_trait]
 impl Admin for AdminService {
     type SnapshotStream = ReplyStream<v1::SnapshotChunk>;
@@ -134,6 +142,14 @@ impl Admin for AdminService {
 
     async fn measure_disk(&self, request: Request<v1::MeasureDiskRequest>) -> Reply<v1::MeasureDiskResponse> {
         unary(request, measure_disk).await
+    }
+
+    async fn top(&self, request: Request<v1::TopRequest>) -> Reply<v1::TopResponse> {
+        unary(request, top).await
+    }
+
+    async fn sizes(&self, request: Request<v1::SizesRequest>) -> Reply<v1::SizesResponse> {
+        unary(request, sizes).await
     }
 
     async fn reload(&self, request: Request<v1::ReloadRequest>) -> Reply<v1::ReloadResponse> {

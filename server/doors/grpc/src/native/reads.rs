@@ -30,6 +30,7 @@ pub async fn get(call: Call, request: v1::GetRequest) -> Result<v1::GetResponse>
         Ok((view.get(&key, at)?, view.revision()))
     });
     let (kv, revision) = read.await?;
+    call.count_read(kv.as_ref().map_or(0, sizes::of_key));
     Ok(v1::GetResponse { header: Some(call.header(revision)), kv: kv.map(convert::key_value) })
 }
 

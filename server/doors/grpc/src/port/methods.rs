@@ -24,7 +24,7 @@ const RENEWALS: [&str; 4] = [
     "/quorate.v1.Discovery/ReportHealth",
     "/etcdserverpb.Lease/LeaseKeepAlive",
 ];
-const WAITING: [&str; 4] = ["Acquire", "Lock", "Campaign", "MemberPromote"];
+const WAITING: [&str; 5] = ["Acquire", "Lock", "Campaign", "MemberPromote", "Top"];
 /// Changes of the leader and of settings have no command of the state machine, and a snapshot has everything.
 const ALWAYS_AUDITED: [&str; 3] = ["MoveLeader", "Reload", "Snapshot"];
 

@@ -45,6 +45,11 @@ impl KeyNames {
         names
     }
 
+    /// The name of one span.
+    pub fn one(span: &Span) -> String {
+        shortened(name(span), NAME_BYTES_MAX)
+    }
+
     pub fn add(&mut self, span: &Span) {
         self.add_name(|| name(span));
     }

@@ -97,6 +97,12 @@ impl NodeIndex {
         self.0.lock().queues.values().for_each(|queue| queue.end_now(NodeWatchEnd::SnapshotInstalled));
     }
 
+    /// The path of each entry.
+    pub(crate) fn watched(&self) -> Vec<Bytes> {
+        let tables = self.0.lock();
+        tables.exact.iter().chain(&tables.recursive).map(|(path, _)| path.clone()).collect()
+    }
+
     /// The entries of all connections.
     pub(crate) fn len(&self) -> usize {
         let tables = self.0.lock();
