@@ -44,6 +44,7 @@ try {
     page.getByText("History").first().waitFor(),
   );
   await shoot("dark", "/ui/leases", 530, (page) => page.getByRole("table").waitFor(), "dark");
+  await shoot("load", "/ui/load", 900, (page) => page.getByRole("table", { name: "Callers" }).waitFor());
   await shoot("cluster", "/ui/", 734, (page) => page.waitForTimeout(GRAPH_MS));
 } finally {
   await closeBrowser();

@@ -20,7 +20,11 @@ fn of(endpoints: &[String]) -> Client {
 
 /// A connection that has sent a request. `None`: the member has refused it.
 fn served(address: &str) -> Option<TcpStream> {
-    let (mut client, mut status) = (TcpStream::connect(address).unwrap(), [0; 12]);
+    ask(TcpStream::connect(address).unwrap())
+}
+
+fn ask(mut client: TcpStream) -> Option<TcpStream> {
+    let mut status = [0; 12];
     client.set_read_timeout(Some(PATIENCE)).unwrap();
     client.write_all(b"GET /version HTTP/1.1\r\n\r\n").ok()?;
     client.read_exact(&mut status).ok()?;
@@ -62,6 +66,11 @@ async fn a_member_refuses_clients_before_it_runs_out_of_files() {
         }
     })
     .await;
+    let other_host = tokio::net::TcpSocket::new_v4().unwrap();
+    other_host.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+    let other_host = other_host.connect(address.parse().unwrap()).await.unwrap().into_std().unwrap();
+    other_host.set_nonblocking(false).unwrap();
+    assert!(ask(other_host).is_some(), "only the address with the most connections is refused");
     let after = of(&cluster.endpoints());
     for n in 0..40 {
         before.put(format!("/b/{n}"), vec![7; 1 << 20]).await.unwrap();

@@ -51,11 +51,17 @@ function liveLoad(page, scope) {
   let order = "Requests";
   const draw = (/** @type {Load} */ load) => {
     const measure = MEASURES[order] ?? (() => 0);
-    const highest = (/** @type {LoadRow[]} */ rows) => [...rows].sort((a, b) => measure(b) - measure(a)).slice(0, ROWS_MAX);
-    const actions = segmented("Order", Object.keys(MEASURES).map((name) => [name, name]), order, (chosen) => {
-      order = chosen;
-      draw(load);
-    });
+    const highest = (/** @type {LoadRow[]} */ rows) =>
+      [...rows].sort((a, b) => measure(b) - measure(a)).slice(0, ROWS_MAX);
+    const actions = segmented(
+      "Order",
+      Object.keys(MEASURES).map((name) => [name, name]),
+      order,
+      (chosen) => {
+        order = chosen;
+        draw(load);
+      },
+    );
     render(
       body,
       load.missing.map((member) => notice("warn", "The load of a member is missing. ", userText(member))),
@@ -118,7 +124,11 @@ function storedSizes(page, scope) {
     }
     for (const row of found.subtrees) {
       const before = known.get(nameKey(row)) ?? { keys: 0, stored_bytes: 0 };
-      known.set(nameKey(row), { ...row, keys: before.keys + row.keys, stored_bytes: before.stored_bytes + row.stored_bytes });
+      known.set(nameKey(row), {
+        ...row,
+        keys: before.keys + row.keys,
+        stored_bytes: before.stored_bytes + row.stored_bytes,
+      });
     }
     [cursor, keys, bytes] = [found.next_cursor, keys + found.keys, bytes + found.stored_bytes];
     pagesLeft = cursor ? pagesLeft - 1 : 0;

@@ -10,7 +10,7 @@ use quorate_member::Port;
 use quorate_member::access::api_tokens;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
-use quorate_server::config::{AuditTarget, Config, UsageLimits};
+use quorate_server::config::{AuditTarget, Config, Guests, UsageLimits};
 use quorate_state::accounts::{Access, AccountChange, Right};
 use quorate_state::command::{Principal, Span};
 use quorate_tests::wait::until;
@@ -371,6 +371,61 @@ async fn the_dry_run_lists_each_request_that_is_then_refused() {
         assert!(visitor.asks(api, action, "open").await, "{api:?} {action:?}");
         assert!(!visitor.asks(api, action, "closed").await, "{api:?} {action:?} ignores a missing right");
     }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn top_names_the_caller_and_the_subtree_at_each_door() {
+    let server = TestServer::single().await;
+    let (mut visitor, operator) = (Visitor::of(&server).await, server.call_as(Principal::Cluster));
+    for (api, action) in DOORS.iter().flat_map(|(_, api, _, actions)| actions.iter().take(2).map(|it| (*api, *it))) {
+        let token = visitor.log_in(&server).await;
+        let caller = if matches!(api, Api::Dns) { "127.0.0.1" } else { &token };
+        // A slow machine needs a longer window.
+        for window_ms in [20, 100, 500, 2_500, 12_500] {
+            let top = operator.top(v1::TopRequest { window_ms, ..Default::default() });
+            let load = futures::join!(top, visitor.asks(api, action, "open")).0.unwrap();
+            let row = |rows: &[v1::LoadRow], name: &str| {
+                let row = rows.iter().find(|row| row.name == name).cloned().unwrap_or_default();
+                [row.requests > 0, row.received_bytes > 0, row.sent_bytes > 0]
+            };
+            let subtree = [true, matches!(action, Write), matches!(action, Read)];
+            if row(&load.callers, caller) == [true; 3] && row(&load.subtrees, "/services/open/") == subtree {
+                break;
+            }
+            assert!(window_ms < 12_500, "{api:?} {action:?}: {load:?}");
+        }
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guest_has_the_roles_of_its_user_at_each_door() {
+    let rules = ["native", "etcd", "zookeeper", "consul"].map(|api| format!("{api}@127.0.0.1=old"));
+    let server =
+        TestServer::single_with(Config { guests: Guests::parse(&rules.join(",")).unwrap(), ..test_config() }).await;
+    let mut visitor = Visitor::of(&server).await;
+    let has_alarm = || server.member.status().alarms.iter().any(|alarm| alarm.to_string().contains("the user old"));
+    assert!(has_alarm());
+    change(&server, AccountChange::UserAdd { name: "old".to_owned(), password: None }).await;
+    change(&server, AccountChange::UserGrantRole { name: "old".to_owned(), role: ROLE.to_owned() }).await;
+    assert!(!has_alarm());
+    visitor.session = Some(Session::new(&visitor.zookeeper).await);
+    let requests = || DOORS.iter().flat_map(|(_, api, _, actions)| actions.iter().map(|action| (*api, *action)));
+    for (api, action) in requests() {
+        assert!(visitor.asks(api, action, "open").await, "{api:?} {action:?}");
+    }
+    assert_eq!(listed(&server).await, [""; 0]);
+
+    secure(&server).await;
+    for (api, action) in requests() {
+        assert!(visitor.asks(api, action, "open").await, "{api:?} {action:?}");
+        assert!(!visitor.asks(api, action, "closed").await, "{api:?} {action:?} ignores a missing right");
+    }
+    let (web, large) = (&visitor.web, "PUT /v1/keys/services/open/large");
+    assert_eq!(web.text(large, vec![b'x'; 100_000]).await.0, 200);
+    assert_eq!(web.with_header("authorization", "wrong").text(large, "").await.0, 401);
+    assert_eq!(web.text("POST /v1/auth/set-password", r#"{"name":"old","password":"x"}"#).await.0, 401);
     server.stop().await;
 }
 

@@ -43,6 +43,7 @@ mod locks_cluster;
 mod moved;
 mod native_api;
 mod native_cluster;
+mod neighbours;
 mod peers;
 mod prometheus_targets;
 mod rights;

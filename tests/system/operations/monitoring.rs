@@ -201,6 +201,7 @@ async fn a_reload_changes_the_log_of_slow_requests_and_names_what_needs_a_restar
     .await;
     assert_eq!([&slow["level"], &slow["message"], &slow["result"]], ["WARN", "slow request", "DeadlineExceeded"]);
     assert!(slow["spent"].as_str().unwrap().contains("waiting for min_revision"), "{slow}");
+    assert_eq!(slow["key"], "/a");
 
     write("log = 'error'\nquota-bytes = '1GiB'");
     cluster.process(0).hang_up();

@@ -650,6 +650,370 @@ func (x *Latencies) GetCounts() []uint64 {
 	return nil
 }
 
+type TopRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only keys with this prefix count for `subtrees`.
+	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The segments of a subtree's name behind the prefix. 0 means 2.
+	Depth uint32 `protobuf:"varint,2,opt,name=depth,proto3" json:"depth,omitempty"`
+	// How long the members count: at most 60 000. 0 means 1 000.
+	WindowMs      uint32 `protobuf:"varint,3,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopRequest) Reset() {
+	*x = TopRequest{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopRequest) ProtoMessage() {}
+
+func (x *TopRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopRequest.ProtoReflect.Descriptor instead.
+func (*TopRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TopRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *TopRequest) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+func (x *TopRequest) GetWindowMs() uint32 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+// Each list has the 100 highest rows for each number, in order of their names.
+type TopResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WindowMs uint32                 `protobuf:"varint,1,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	Callers  []*LoadRow             `protobuf:"bytes,2,rep,name=callers,proto3" json:"callers,omitempty"`
+	Subtrees []*LoadRow             `protobuf:"bytes,3,rep,name=subtrees,proto3" json:"subtrees,omitempty"`
+	// The members whose load is missing, each with the reason.
+	Missing       []string `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopResponse) Reset() {
+	*x = TopResponse{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopResponse) ProtoMessage() {}
+
+func (x *TopResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopResponse.ProtoReflect.Descriptor instead.
+func (*TopResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TopResponse) GetWindowMs() uint32 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+func (x *TopResponse) GetCallers() []*LoadRow {
+	if x != nil {
+		return x.Callers
+	}
+	return nil
+}
+
+func (x *TopResponse) GetSubtrees() []*LoadRow {
+	if x != nil {
+		return x.Subtrees
+	}
+	return nil
+}
+
+func (x *TopResponse) GetMissing() []string {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+type LoadRow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A user, an API token, or the address of clients without a user. Or a key, or a subtree with a slash at its end.
+	Name []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The requests that have ended in the window. A request counts for the subtree of its first key.
+	Requests uint64 `protobuf:"varint,2,opt,name=requests,proto3" json:"requests,omitempty"`
+	// The bytes from a caller, or those of the writes to a subtree.
+	ReceivedBytes uint64 `protobuf:"varint,3,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
+	// The bytes to a caller, or about those that were read from a subtree.
+	SentBytes uint64 `protobuf:"varint,4,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	// Watches and connections are those at the end of the window.
+	Watches     uint64 `protobuf:"varint,5,opt,name=watches,proto3" json:"watches,omitempty"`
+	Connections uint64 `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
+	// One address that has caused this load. It may be empty.
+	Address       string `protobuf:"bytes,7,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadRow) Reset() {
+	*x = LoadRow{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadRow) ProtoMessage() {}
+
+func (x *LoadRow) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadRow.ProtoReflect.Descriptor instead.
+func (*LoadRow) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *LoadRow) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *LoadRow) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *LoadRow) GetReceivedBytes() uint64 {
+	if x != nil {
+		return x.ReceivedBytes
+	}
+	return 0
+}
+
+func (x *LoadRow) GetSentBytes() uint64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
+func (x *LoadRow) GetWatches() uint64 {
+	if x != nil {
+		return x.Watches
+	}
+	return 0
+}
+
+func (x *LoadRow) GetConnections() uint64 {
+	if x != nil {
+		return x.Connections
+	}
+	return 0
+}
+
+func (x *LoadRow) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+type SizesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These two mean the same as in TopRequest.
+	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Depth  uint32 `protobuf:"varint,2,opt,name=depth,proto3" json:"depth,omitempty"`
+	// `next_cursor` of the previous page.
+	Cursor        []byte `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SizesRequest) Reset() {
+	*x = SizesRequest{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SizesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SizesRequest) ProtoMessage() {}
+
+func (x *SizesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SizesRequest.ProtoReflect.Descriptor instead.
+func (*SizesRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SizesRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *SizesRequest) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+func (x *SizesRequest) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+type SizesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The 100 largest of this page, and its first and its last one. Add up the rows of all pages that have the same name.
+	Subtrees []*SizesResponse_Subtree `protobuf:"bytes,1,rep,name=subtrees,proto3" json:"subtrees,omitempty"`
+	// The sums of this page.
+	Keys        uint64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	StoredBytes uint64 `protobuf:"varint,3,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	// Empty after the last page.
+	NextCursor    []byte `protobuf:"bytes,4,opt,name=next_cursor,json=nextCursor,proto3" json:"next_cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SizesResponse) Reset() {
+	*x = SizesResponse{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SizesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SizesResponse) ProtoMessage() {}
+
+func (x *SizesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SizesResponse.ProtoReflect.Descriptor instead.
+func (*SizesResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *SizesResponse) GetSubtrees() []*SizesResponse_Subtree {
+	if x != nil {
+		return x.Subtrees
+	}
+	return nil
+}
+
+func (x *SizesResponse) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *SizesResponse) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
+}
+
+func (x *SizesResponse) GetNextCursor() []byte {
+	if x != nil {
+		return x.NextCursor
+	}
+	return nil
+}
+
 type MeasureDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -658,7 +1022,7 @@ type MeasureDiskRequest struct {
 
 func (x *MeasureDiskRequest) Reset() {
 	*x = MeasureDiskRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[6]
+	mi := &file_quorate_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -670,7 +1034,7 @@ func (x *MeasureDiskRequest) String() string {
 func (*MeasureDiskRequest) ProtoMessage() {}
 
 func (x *MeasureDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[6]
+	mi := &file_quorate_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -683,7 +1047,7 @@ func (x *MeasureDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureDiskRequest.ProtoReflect.Descriptor instead.
 func (*MeasureDiskRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 type MeasureDiskResponse struct {
@@ -696,7 +1060,7 @@ type MeasureDiskResponse struct {
 
 func (x *MeasureDiskResponse) Reset() {
 	*x = MeasureDiskResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[7]
+	mi := &file_quorate_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +1072,7 @@ func (x *MeasureDiskResponse) String() string {
 func (*MeasureDiskResponse) ProtoMessage() {}
 
 func (x *MeasureDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[7]
+	mi := &file_quorate_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +1085,7 @@ func (x *MeasureDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureDiskResponse.ProtoReflect.Descriptor instead.
 func (*MeasureDiskResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MeasureDiskResponse) GetSyncUs() uint64 {
@@ -739,7 +1103,7 @@ type ReloadRequest struct {
 
 func (x *ReloadRequest) Reset() {
 	*x = ReloadRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[8]
+	mi := &file_quorate_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +1115,7 @@ func (x *ReloadRequest) String() string {
 func (*ReloadRequest) ProtoMessage() {}
 
 func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[8]
+	mi := &file_quorate_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +1128,7 @@ func (x *ReloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadRequest.ProtoReflect.Descriptor instead.
 func (*ReloadRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 // The names of the settings whose values have changed.
@@ -780,7 +1144,7 @@ type ReloadResponse struct {
 
 func (x *ReloadResponse) Reset() {
 	*x = ReloadResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[9]
+	mi := &file_quorate_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +1156,7 @@ func (x *ReloadResponse) String() string {
 func (*ReloadResponse) ProtoMessage() {}
 
 func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[9]
+	mi := &file_quorate_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +1169,7 @@ func (x *ReloadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadResponse.ProtoReflect.Descriptor instead.
 func (*ReloadResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReloadResponse) GetApplied() []string {
@@ -832,7 +1196,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[10]
+	mi := &file_quorate_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -844,7 +1208,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[10]
+	mi := &file_quorate_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -857,7 +1221,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DigestRequest) GetLogIndex() uint64 {
@@ -878,7 +1242,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[11]
+	mi := &file_quorate_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +1254,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[11]
+	mi := &file_quorate_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +1267,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DigestResponse) GetHeader() *Header {
@@ -937,7 +1301,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[12]
+	mi := &file_quorate_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1313,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[12]
+	mi := &file_quorate_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1326,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SnapshotRequest) GetSerializable() bool {
@@ -986,7 +1350,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[13]
+	mi := &file_quorate_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1362,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[13]
+	mi := &file_quorate_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,7 +1375,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SnapshotChunk) GetData() []byte {
@@ -1048,7 +1412,7 @@ type OverviewResponse_Entry struct {
 
 func (x *OverviewResponse_Entry) Reset() {
 	*x = OverviewResponse_Entry{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	mi := &file_quorate_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1424,7 @@ func (x *OverviewResponse_Entry) String() string {
 func (*OverviewResponse_Entry) ProtoMessage() {}
 
 func (x *OverviewResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[14]
+	mi := &file_quorate_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,6 +1459,67 @@ func (x *OverviewResponse_Entry) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+type SizesResponse_Subtree struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Keys  uint64                 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The bytes of keys and their newest values. History does not count.
+	StoredBytes   uint64 `protobuf:"varint,3,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SizesResponse_Subtree) Reset() {
+	*x = SizesResponse_Subtree{}
+	mi := &file_quorate_v1_admin_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SizesResponse_Subtree) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SizesResponse_Subtree) ProtoMessage() {}
+
+func (x *SizesResponse_Subtree) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_admin_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SizesResponse_Subtree.ProtoReflect.Descriptor instead.
+func (*SizesResponse_Subtree) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_admin_proto_rawDescGZIP(), []int{10, 0}
+}
+
+func (x *SizesResponse_Subtree) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *SizesResponse_Subtree) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *SizesResponse_Subtree) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
 }
 
 var File_quorate_v1_admin_proto protoreflect.FileDescriptor
@@ -1167,7 +1592,40 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x06writes\x18\x0f \x01(\v2\x15.quorate.v1.LatenciesR\x06writes\"@\n" +
 	"\tLatencies\x12\x1b\n" +
 	"\tbounds_us\x18\x01 \x03(\x04R\bboundsUs\x12\x16\n" +
-	"\x06counts\x18\x02 \x03(\x04R\x06counts\"\x14\n" +
+	"\x06counts\x18\x02 \x03(\x04R\x06counts\"W\n" +
+	"\n" +
+	"TopRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05depth\x18\x02 \x01(\rR\x05depth\x12\x1b\n" +
+	"\twindow_ms\x18\x03 \x01(\rR\bwindowMs\"\xa4\x01\n" +
+	"\vTopResponse\x12\x1b\n" +
+	"\twindow_ms\x18\x01 \x01(\rR\bwindowMs\x12-\n" +
+	"\acallers\x18\x02 \x03(\v2\x13.quorate.v1.LoadRowR\acallers\x12/\n" +
+	"\bsubtrees\x18\x03 \x03(\v2\x13.quorate.v1.LoadRowR\bsubtrees\x12\x18\n" +
+	"\amissing\x18\x04 \x03(\tR\amissing\"\xd5\x01\n" +
+	"\aLoadRow\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x1a\n" +
+	"\brequests\x18\x02 \x01(\x04R\brequests\x12%\n" +
+	"\x0ereceived_bytes\x18\x03 \x01(\x04R\rreceivedBytes\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\x04 \x01(\x04R\tsentBytes\x12\x18\n" +
+	"\awatches\x18\x05 \x01(\x04R\awatches\x12 \n" +
+	"\vconnections\x18\x06 \x01(\x04R\vconnections\x12\x18\n" +
+	"\aaddress\x18\a \x01(\tR\aaddress\"T\n" +
+	"\fSizesRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05depth\x18\x02 \x01(\rR\x05depth\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\fR\x06cursor\"\xfc\x01\n" +
+	"\rSizesResponse\x12=\n" +
+	"\bsubtrees\x18\x01 \x03(\v2!.quorate.v1.SizesResponse.SubtreeR\bsubtrees\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\x04R\x04keys\x12!\n" +
+	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\x12\x1f\n" +
+	"\vnext_cursor\x18\x04 \x01(\fR\n" +
+	"nextCursor\x1aT\n" +
+	"\aSubtree\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\x04R\x04keys\x12!\n" +
+	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\"\x14\n" +
 	"\x12MeasureDiskRequest\".\n" +
 	"\x13MeasureDiskResponse\x12\x17\n" +
 	"\async_us\x18\x01 \x01(\x04R\x06syncUs\"\x0f\n" +
@@ -1187,14 +1645,16 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1f\n" +
 	"\vtotal_bytes\x18\x02 \x01(\x04R\n" +
 	"totalBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision2\xa7\x03\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision2\x9d\x04\n" +
 	"\x05Admin\x12?\n" +
 	"\x06Status\x12\x19.quorate.v1.StatusRequest\x1a\x1a.quorate.v1.StatusResponse\x12E\n" +
 	"\bOverview\x12\x1b.quorate.v1.OverviewRequest\x1a\x1c.quorate.v1.OverviewResponse\x12?\n" +
 	"\x06Digest\x12\x19.quorate.v1.DigestRequest\x1a\x1a.quorate.v1.DigestResponse\x12D\n" +
 	"\bSnapshot\x12\x1b.quorate.v1.SnapshotRequest\x1a\x19.quorate.v1.SnapshotChunk0\x01\x12N\n" +
 	"\vMeasureDisk\x12\x1e.quorate.v1.MeasureDiskRequest\x1a\x1f.quorate.v1.MeasureDiskResponse\x12?\n" +
-	"\x06Reload\x12\x19.quorate.v1.ReloadRequest\x1a\x1a.quorate.v1.ReloadResponseB:\n" +
+	"\x06Reload\x12\x19.quorate.v1.ReloadRequest\x1a\x1a.quorate.v1.ReloadResponse\x126\n" +
+	"\x03Top\x12\x16.quorate.v1.TopRequest\x1a\x17.quorate.v1.TopResponse\x12<\n" +
+	"\x05Sizes\x12\x18.quorate.v1.SizesRequest\x1a\x19.quorate.v1.SizesResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
 
@@ -1210,7 +1670,7 @@ func file_quorate_v1_admin_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_admin_proto_rawDescData
 }
 
-var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_quorate_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),          // 0: quorate.v1.StatusRequest
 	(*StatusResponse)(nil),         // 1: quorate.v1.StatusResponse
@@ -1218,45 +1678,58 @@ var file_quorate_v1_admin_proto_goTypes = []any{
 	(*OverviewResponse)(nil),       // 3: quorate.v1.OverviewResponse
 	(*MemberReport)(nil),           // 4: quorate.v1.MemberReport
 	(*Latencies)(nil),              // 5: quorate.v1.Latencies
-	(*MeasureDiskRequest)(nil),     // 6: quorate.v1.MeasureDiskRequest
-	(*MeasureDiskResponse)(nil),    // 7: quorate.v1.MeasureDiskResponse
-	(*ReloadRequest)(nil),          // 8: quorate.v1.ReloadRequest
-	(*ReloadResponse)(nil),         // 9: quorate.v1.ReloadResponse
-	(*DigestRequest)(nil),          // 10: quorate.v1.DigestRequest
-	(*DigestResponse)(nil),         // 11: quorate.v1.DigestResponse
-	(*SnapshotRequest)(nil),        // 12: quorate.v1.SnapshotRequest
-	(*SnapshotChunk)(nil),          // 13: quorate.v1.SnapshotChunk
-	(*OverviewResponse_Entry)(nil), // 14: quorate.v1.OverviewResponse.Entry
-	(*Header)(nil),                 // 15: quorate.v1.Header
-	(*Member)(nil),                 // 16: quorate.v1.Member
+	(*TopRequest)(nil),             // 6: quorate.v1.TopRequest
+	(*TopResponse)(nil),            // 7: quorate.v1.TopResponse
+	(*LoadRow)(nil),                // 8: quorate.v1.LoadRow
+	(*SizesRequest)(nil),           // 9: quorate.v1.SizesRequest
+	(*SizesResponse)(nil),          // 10: quorate.v1.SizesResponse
+	(*MeasureDiskRequest)(nil),     // 11: quorate.v1.MeasureDiskRequest
+	(*MeasureDiskResponse)(nil),    // 12: quorate.v1.MeasureDiskResponse
+	(*ReloadRequest)(nil),          // 13: quorate.v1.ReloadRequest
+	(*ReloadResponse)(nil),         // 14: quorate.v1.ReloadResponse
+	(*DigestRequest)(nil),          // 15: quorate.v1.DigestRequest
+	(*DigestResponse)(nil),         // 16: quorate.v1.DigestResponse
+	(*SnapshotRequest)(nil),        // 17: quorate.v1.SnapshotRequest
+	(*SnapshotChunk)(nil),          // 18: quorate.v1.SnapshotChunk
+	(*OverviewResponse_Entry)(nil), // 19: quorate.v1.OverviewResponse.Entry
+	(*SizesResponse_Subtree)(nil),  // 20: quorate.v1.SizesResponse.Subtree
+	(*Header)(nil),                 // 21: quorate.v1.Header
+	(*Member)(nil),                 // 22: quorate.v1.Member
 }
 var file_quorate_v1_admin_proto_depIdxs = []int32{
-	15, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
-	16, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
-	15, // 2: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
-	14, // 3: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
+	21, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
+	22, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
+	21, // 2: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
+	19, // 3: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
 	5,  // 4: quorate.v1.MemberReport.reads:type_name -> quorate.v1.Latencies
 	5,  // 5: quorate.v1.MemberReport.writes:type_name -> quorate.v1.Latencies
-	15, // 6: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
-	16, // 7: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
-	4,  // 8: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
-	0,  // 9: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
-	2,  // 10: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
-	10, // 11: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
-	12, // 12: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
-	6,  // 13: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
-	8,  // 14: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
-	1,  // 15: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
-	3,  // 16: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
-	11, // 17: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
-	13, // 18: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
-	7,  // 19: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
-	9,  // 20: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
-	15, // [15:21] is the sub-list for method output_type
-	9,  // [9:15] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	8,  // 6: quorate.v1.TopResponse.callers:type_name -> quorate.v1.LoadRow
+	8,  // 7: quorate.v1.TopResponse.subtrees:type_name -> quorate.v1.LoadRow
+	20, // 8: quorate.v1.SizesResponse.subtrees:type_name -> quorate.v1.SizesResponse.Subtree
+	21, // 9: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
+	22, // 10: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
+	4,  // 11: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
+	0,  // 12: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
+	2,  // 13: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
+	15, // 14: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
+	17, // 15: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
+	11, // 16: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
+	13, // 17: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
+	6,  // 18: quorate.v1.Admin.Top:input_type -> quorate.v1.TopRequest
+	9,  // 19: quorate.v1.Admin.Sizes:input_type -> quorate.v1.SizesRequest
+	1,  // 20: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
+	3,  // 21: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
+	16, // 22: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
+	18, // 23: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
+	12, // 24: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
+	14, // 25: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
+	7,  // 26: quorate.v1.Admin.Top:output_type -> quorate.v1.TopResponse
+	10, // 27: quorate.v1.Admin.Sizes:output_type -> quorate.v1.SizesResponse
+	20, // [20:28] is the sub-list for method output_type
+	12, // [12:20] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_admin_proto_init() }
@@ -1266,14 +1739,14 @@ func file_quorate_v1_admin_proto_init() {
 	}
 	file_quorate_v1_cluster_proto_init()
 	file_quorate_v1_common_proto_init()
-	file_quorate_v1_admin_proto_msgTypes[14].OneofWrappers = []any{}
+	file_quorate_v1_admin_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_admin_proto_rawDesc), len(file_quorate_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

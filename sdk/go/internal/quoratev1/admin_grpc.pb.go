@@ -26,6 +26,8 @@ const (
 	Admin_Snapshot_FullMethodName    = "/quorate.v1.Admin/Snapshot"
 	Admin_MeasureDisk_FullMethodName = "/quorate.v1.Admin/MeasureDisk"
 	Admin_Reload_FullMethodName      = "/quorate.v1.Admin/Reload"
+	Admin_Top_FullMethodName         = "/quorate.v1.Admin/Top"
+	Admin_Sizes_FullMethodName       = "/quorate.v1.Admin/Sizes"
 )
 
 // AdminClient is the client API for Admin service.
@@ -44,6 +46,12 @@ type AdminClient interface {
 	MeasureDisk(ctx context.Context, in *MeasureDiskRequest, opts ...grpc.CallOption) (*MeasureDiskResponse, error)
 	// Reads the settings of this member again, and applies those that can change while it runs. Works without a quorum.
 	Reload(ctx context.Context, in *ReloadRequest, opts ...grpc.CallOption) (*ReloadResponse, error)
+	// Counts the load at all members for a short time, by caller and by subtree. Works without a quorum. Needs the right
+	// `cluster`, and names only subtrees that the caller may read.
+	Top(ctx context.Context, in *TopRequest, opts ...grpc.CallOption) (*TopResponse, error)
+	// Counts the stored keys and bytes by subtree, one page of keys in each call. Works without a quorum. Needs the right to
+	// read all keys with the prefix.
+	Sizes(ctx context.Context, in *SizesRequest, opts ...grpc.CallOption) (*SizesResponse, error)
 }
 
 type adminClient struct {
@@ -123,6 +131,26 @@ func (c *adminClient) Reload(ctx context.Context, in *ReloadRequest, opts ...grp
 	return out, nil
 }
 
+func (c *adminClient) Top(ctx context.Context, in *TopRequest, opts ...grpc.CallOption) (*TopResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TopResponse)
+	err := c.cc.Invoke(ctx, Admin_Top_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Sizes(ctx context.Context, in *SizesRequest, opts ...grpc.CallOption) (*SizesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SizesResponse)
+	err := c.cc.Invoke(ctx, Admin_Sizes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServer is the server API for Admin service.
 // All implementations must embed UnimplementedAdminServer
 // for forward compatibility.
@@ -139,6 +167,12 @@ type AdminServer interface {
 	MeasureDisk(context.Context, *MeasureDiskRequest) (*MeasureDiskResponse, error)
 	// Reads the settings of this member again, and applies those that can change while it runs. Works without a quorum.
 	Reload(context.Context, *ReloadRequest) (*ReloadResponse, error)
+	// Counts the load at all members for a short time, by caller and by subtree. Works without a quorum. Needs the right
+	// `cluster`, and names only subtrees that the caller may read.
+	Top(context.Context, *TopRequest) (*TopResponse, error)
+	// Counts the stored keys and bytes by subtree, one page of keys in each call. Works without a quorum. Needs the right to
+	// read all keys with the prefix.
+	Sizes(context.Context, *SizesRequest) (*SizesResponse, error)
 	mustEmbedUnimplementedAdminServer()
 }
 
@@ -166,6 +200,12 @@ func (UnimplementedAdminServer) MeasureDisk(context.Context, *MeasureDiskRequest
 }
 func (UnimplementedAdminServer) Reload(context.Context, *ReloadRequest) (*ReloadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Reload not implemented")
+}
+func (UnimplementedAdminServer) Top(context.Context, *TopRequest) (*TopResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Top not implemented")
+}
+func (UnimplementedAdminServer) Sizes(context.Context, *SizesRequest) (*SizesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Sizes not implemented")
 }
 func (UnimplementedAdminServer) mustEmbedUnimplementedAdminServer() {}
 func (UnimplementedAdminServer) testEmbeddedByValue()               {}
@@ -289,6 +329,42 @@ func _Admin_Reload_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_Top_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Top(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Top_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Top(ctx, req.(*TopRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Sizes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SizesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Sizes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Sizes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Sizes(ctx, req.(*SizesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Admin_ServiceDesc is the grpc.ServiceDesc for Admin service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -315,6 +391,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Reload",
 			Handler:    _Admin_Reload_Handler,
+		},
+		{
+			MethodName: "Top",
+			Handler:    _Admin_Top_Handler,
+		},
+		{
+			MethodName: "Sizes",
+			Handler:    _Admin_Sizes_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

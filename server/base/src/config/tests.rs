@@ -100,6 +100,19 @@ fn the_domain_and_the_networks_of_health_checks_are_settings() {
 }
 
 #[test]
+fn a_guest_needs_its_api_and_its_network() {
+    let guests = with(&[("guests", "etcd@10.1.0.7=one, ETCD@10.0.0.0/8=all,consul@fd00::/8=six")]).unwrap().guests;
+    let user = |path, address: &str| guests.user(path, address.parse().unwrap());
+    let of_etcd = ["10.1.0.7", "::ffff:10.1.0.8", "11.0.0.1", "fd00::1"].map(|from| user("/etcdserverpb.KV/Put", from));
+    assert_eq!(of_etcd, [Some("one"), Some("all"), None, None]);
+    assert_eq!([user("/consul/kv/get", "fd00::1"), user("/quorate.v1.Kv/Put", "10.1.0.7")], [Some("six"), None]);
+    assert_eq!(Config::default().guests.users().count(), 0);
+    for wrong in ["etcd=a", "etcd@10.0.0.0/8", "dns@10.0.0.0/8=a", "etcd@10.0.0.0/33=a", "etcd@10.0.0.1=root"] {
+        assert!(refused(&[("guests", wrong)]).contains("write for example"), "{wrong}");
+    }
+}
+
+#[test]
 fn the_port_for_consul_adds_its_domains_to_the_list() {
     let domains = |settings: &[(&str, &str)]| {
         let config = with(settings).unwrap();

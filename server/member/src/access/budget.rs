@@ -36,7 +36,7 @@ struct Ledger {
 #[derive(Default)]
 struct PartyLine {
     calls: VecDeque<(usize, oneshot::Sender<Portion>)>,
-    /// Counts the portions that the party has given back since the line began.
+    /// Counts the portions that the party has given back since the line began, and the steps towards that.
     progress: u64,
 }
 
@@ -74,7 +74,7 @@ impl Budget {
         granted.await.unwrap_or_else(|_| unreachable!("a call leaves its line only with a portion, or when it is gone"))
     }
 
-    /// For portions that a client can keep for ever. `None`: the party has given nothing back for `patience`. A party
+    /// For portions that a client can keep for ever. `None`: the party has made no progress for `patience`. A party
     /// that holds nothing exceeds the budget instead, because other parties are the cause.
     pub async fn take_unless_stalled(&self, party: Party, amount: usize, patience: Duration) -> Option<Portion> {
         let mut taken = pin!(self.take(party, amount));
@@ -121,13 +121,18 @@ impl Ledger {
     }
 }
 
+impl Portion {
+    /// The holder has come closer to giving this portion back.
+    pub fn note_progress(&self) {
+        self.budget.0.lock().lines.entry(self.party).and_modify(|line| line.progress += 1);
+    }
+}
+
 impl Drop for Portion {
     fn drop(&mut self) {
         let (mut ledger, mut granted) = (self.budget.0.lock(), Vec::new());
         ledger.shares.give_back(self.party, self.amount);
-        if let Some(line) = ledger.lines.get_mut(&self.party) {
-            line.progress += 1;
-        }
+        ledger.lines.entry(self.party).and_modify(|line| line.progress += 1);
         while let Some((party, amount, grant)) = ledger.next() {
             if !grant.is_closed() {
                 granted.push((grant, self.budget.portion(&mut ledger, party, amount)));
@@ -158,7 +163,7 @@ mod tests {
             served.lock().push(party);
             sleep(Duration::from_millis(700)).await;
         };
-        join_all([1; 20].into_iter().chain([2, 2, 3]).map(|party| call(party))).await;
+        join_all([1; 20].into_iter().chain([2, 2, 3]).map(&call)).await;
         assert_eq!(served.lock()[..7], [1, 1, 2, 3, 1, 2, 1]);
         assert_eq!(budget.0.lock().shares.free(), 20);
     }
@@ -167,7 +172,12 @@ mod tests {
     async fn a_stalled_party_is_refused_and_stops_no_other() {
         let budget = Budget::new(10);
         let stalled = budget.try_take(Party(1), 20).unwrap();
-        assert!(budget.take_unless_stalled(Party(1), 1, PATIENCE).await.is_none());
+        let began = tokio::time::Instant::now();
+        let (refused, ()) = tokio::join!(budget.take_unless_stalled(Party(1), 1, PATIENCE), async {
+            sleep(PATIENCE / 2).await;
+            stalled.note_progress();
+        });
+        assert!(refused.is_none() && began.elapsed() >= 2 * PATIENCE);
         assert!(budget.take_unless_stalled(Party(2), 1, PATIENCE).await.is_some());
         drop(stalled);
         let ledger = budget.0.lock();

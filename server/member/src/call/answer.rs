@@ -26,20 +26,20 @@ use crate::{Call, Freshness, Needs, StoreView, Weight};
 const SMALL_BYTES: usize = 64 << 10;
 /// An answer counts with at most a quarter of a share, so that one huge answer does not stop all others.
 const COUNTED_BYTES_MAX: usize = 16 << 20;
-/// A call is refused if its party completes no large answer in this time.
+/// A call is refused if no large answer of its party makes progress in this time.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// The room of one answer in the budget. Cheap to clone.
 #[derive(Clone)]
 pub struct AnswerRoom {
-    _portion: Arc<Portion>,
+    portion: Arc<Portion>,
 }
 
 /// Passes an answer on in small parts. The HTTP library would take all of it at once, and hide when it has left.
 struct PacedBody {
     body: Body,
     unsent: Bytes,
-    _room: AnswerRoom,
+    room: AnswerRoom,
 }
 
 impl Call {
@@ -98,14 +98,14 @@ impl Call {
 impl Meter {
     /// `None`: the call has no large answer.
     pub fn take_answer_room(&self) -> Option<AnswerRoom> {
-        self.answer_room.lock().take().map(|portion| AnswerRoom { _portion: Arc::new(portion) })
+        self.answer_room.lock().take().map(|portion| AnswerRoom { portion: Arc::new(portion) })
     }
 }
 
 impl AnswerRoom {
     /// Keeps the room until the last byte of `body` has left, or its client has gone.
     pub fn until_sent(self, body: Body) -> Body {
-        Body::new(PacedBody { body, unsent: Bytes::new(), _room: self })
+        Body::new(PacedBody { body, unsent: Bytes::new(), room: self })
     }
 }
 
@@ -121,6 +121,7 @@ impl http_body::Body for PacedBody {
                 None => return Poll::Ready(None),
             }
         }
+        self.room.portion.note_progress();
         let length = self.unsent.len().min(SMALL_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.unsent.split_to(length)))))
     }

@@ -2,7 +2,7 @@
 
 use md5::{Digest as _, Md5};
 use quorate_member::access::sessions::SessionKey;
-use quorate_server::config::{AuditTarget, Config};
+use quorate_server::config::{AuditTarget, Config, Guests};
 use quorate_state::accounts::ROOT;
 use quorate_state::command::Principal;
 use quorate_tests::wait::until;
@@ -233,5 +233,22 @@ async fn sasl_is_a_login_with_the_name_and_the_password_of_the_file() {
     assert_eq!(program.identities().await, ["ip:127.0.0.1", "sasl:program"]);
     assert_eq!(program.ask(get("/app/missing")).await, Err(ErrorCode::NoNode));
     assert_eq!(program.ask(get("/app")).await, Err(ErrorCode::NoAuth));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_resumes_its_session_from_a_network_of_guests() {
+    let guests = Guests::parse("zookeeper@127.0.0.0/8=old").unwrap();
+    let server = TestServer::single_with(Config { guests, ..test_config() }).await;
+    let port = open(&server);
+    add_user(&server, "alice").await;
+    change(&server, AccountChange::UserAdd { name: "old".to_owned(), password: None }).await;
+    secure(&server).await;
+    let mut first = Session::of(&port, "alice:secret").await;
+    first.ok(ephemeral("/app")).await;
+    assert!(first.resumed(&port).await.unwrap().is_refused(Request::Ping).await, "a guest does not get it");
+    let mut second = first.resumed(&port).await.unwrap();
+    second.ok(digest("alice:secret")).await;
+    second.ok(set("/app", "still mine")).await;
     server.stop().await;
 }

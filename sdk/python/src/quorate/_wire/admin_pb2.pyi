@@ -32,6 +32,24 @@ class Latencies(_message.Message):
     counts: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, bounds_us: _Optional[_Iterable[int]] = ..., counts: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class LoadRow(_message.Message):
+    __slots__ = ["address", "connections", "name", "received_bytes", "requests", "sent_bytes", "watches"]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    RECEIVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    SENT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    WATCHES_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    connections: int
+    name: bytes
+    received_bytes: int
+    requests: int
+    sent_bytes: int
+    watches: int
+    def __init__(self, name: _Optional[bytes] = ..., requests: _Optional[int] = ..., received_bytes: _Optional[int] = ..., sent_bytes: _Optional[int] = ..., watches: _Optional[int] = ..., connections: _Optional[int] = ..., address: _Optional[str] = ...) -> None: ...
+
 class MeasureDiskRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
@@ -110,6 +128,37 @@ class ReloadResponse(_message.Message):
     applied: _containers.RepeatedScalarFieldContainer[str]
     need_restart: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, applied: _Optional[_Iterable[str]] = ..., need_restart: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SizesRequest(_message.Message):
+    __slots__ = ["cursor", "depth", "prefix"]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    DEPTH_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    cursor: bytes
+    depth: int
+    prefix: bytes
+    def __init__(self, prefix: _Optional[bytes] = ..., depth: _Optional[int] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+
+class SizesResponse(_message.Message):
+    __slots__ = ["keys", "next_cursor", "stored_bytes", "subtrees"]
+    class Subtree(_message.Message):
+        __slots__ = ["keys", "name", "stored_bytes"]
+        KEYS_FIELD_NUMBER: _ClassVar[int]
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
+        keys: int
+        name: bytes
+        stored_bytes: int
+        def __init__(self, name: _Optional[bytes] = ..., keys: _Optional[int] = ..., stored_bytes: _Optional[int] = ...) -> None: ...
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_CURSOR_FIELD_NUMBER: _ClassVar[int]
+    STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SUBTREES_FIELD_NUMBER: _ClassVar[int]
+    keys: int
+    next_cursor: bytes
+    stored_bytes: int
+    subtrees: _containers.RepeatedCompositeFieldContainer[SizesResponse.Subtree]
+    def __init__(self, subtrees: _Optional[_Iterable[_Union[SizesResponse.Subtree, _Mapping]]] = ..., keys: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ["data", "revision", "total_bytes"]
@@ -190,3 +239,25 @@ class StatusResponse(_message.Message):
     voters: int
     watches: int
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., member: _Optional[_Union[_cluster_pb2.Member, _Mapping]] = ..., leader_id: _Optional[int] = ..., applied_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., compact_revision: _Optional[int] = ..., digest: _Optional[int] = ..., digest_index: _Optional[int] = ..., store_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., version: _Optional[str] = ..., state_version: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., watches: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., learner: bool = ..., now_unix_ms: _Optional[int] = ..., slow_watches: _Optional[int] = ..., disk_reserve_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., voters: _Optional[int] = ..., recent_leader_changes: _Optional[int] = ..., last_log_term: _Optional[int] = ..., api_level: _Optional[int] = ..., newest_state_version: _Optional[int] = ...) -> None: ...
+
+class TopRequest(_message.Message):
+    __slots__ = ["depth", "prefix", "window_ms"]
+    DEPTH_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
+    depth: int
+    prefix: bytes
+    window_ms: int
+    def __init__(self, prefix: _Optional[bytes] = ..., depth: _Optional[int] = ..., window_ms: _Optional[int] = ...) -> None: ...
+
+class TopResponse(_message.Message):
+    __slots__ = ["callers", "missing", "subtrees", "window_ms"]
+    CALLERS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    SUBTREES_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
+    callers: _containers.RepeatedCompositeFieldContainer[LoadRow]
+    missing: _containers.RepeatedScalarFieldContainer[str]
+    subtrees: _containers.RepeatedCompositeFieldContainer[LoadRow]
+    window_ms: int
+    def __init__(self, window_ms: _Optional[int] = ..., callers: _Optional[_Iterable[_Union[LoadRow, _Mapping]]] = ..., subtrees: _Optional[_Iterable[_Union[LoadRow, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -84,7 +84,7 @@ pub fn first_keys(command: &Command) -> Option<Span> {
     match command {
         Command::Put(put) => Some(Span::Key(put.key.clone())),
         Command::Delete(delete) => Some(delete.span.clone()),
-        Command::Txn(txn) => first_of_txn(txn),
+        Command::Txn(txn) => first_of_txn(txn).or_else(|| Some(txn.compares.first()?.span.clone())),
         Command::CopyTree(copy) => Some(Span::Subtree(copy.to.clone())),
         Command::Nodes(nodes) => nodes.steps.iter().find_map(Step::path).cloned().map(Span::Key),
         _ => None,
@@ -92,11 +92,10 @@ pub fn first_keys(command: &Command) -> Option<Span> {
 }
 
 fn first_of_txn(txn: &Txn) -> Option<Span> {
-    let of_ops = txn.then.iter().chain(&txn.otherwise).find_map(|op| match op {
+    txn.then.iter().chain(&txn.otherwise).find_map(|op| match op {
         TxnOp::Range(query) => Some(query.span.clone()),
         TxnOp::Put(put) => Some(Span::Key(put.key.clone())),
         TxnOp::Delete(delete) => Some(delete.span.clone()),
         TxnOp::Txn(txn) => first_of_txn(txn),
-    });
-    of_ops.or_else(|| txn.compares.first().map(|compare| compare.span.clone()))
+    })
 }

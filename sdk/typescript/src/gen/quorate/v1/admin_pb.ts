@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/admin.proto.
  */
 export const file_quorate_v1_admin: GenFile = /*@__PURE__*/
-  fileDesc("ChZxdW9yYXRlL3YxL2FkbWluLnByb3RvEgpxdW9yYXRlLnYxIg8KDVN0YXR1c1JlcXVlc3Qi/wQKDlN0YXR1c1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiIKBm1lbWJlchgCIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEhEKCWxlYWRlcl9pZBgDIAEoBhIVCg1hcHBsaWVkX2luZGV4GAQgASgEEhcKD2NvbW1pdHRlZF9pbmRleBgFIAEoBBIWCg5sYXN0X2xvZ19pbmRleBgGIAEoBBIYChBjb21wYWN0X3JldmlzaW9uGAcgASgDEg4KBmRpZ2VzdBgIIAEoBBIUCgxkaWdlc3RfaW5kZXgYCSABKAQSEwoLc3RvcmVfYnl0ZXMYCiABKAQSEQoJbG9nX2J5dGVzGAsgASgEEhcKD2Rpc2tfZnJlZV9ieXRlcxgMIAEoBBIPCgd2ZXJzaW9uGA0gASgJEhUKDXN0YXRlX3ZlcnNpb24YDiABKA0SDAoEa2V5cxgPIAEoBBIOCgZsZWFzZXMYECABKAQSDwoHd2F0Y2hlcxgRIAEoBBIOCgZhbGFybXMYEiADKAkSDwoHbGVhcm5lchgTIAEoCBITCgtub3dfdW5peF9tcxgUIAEoAxIUCgxzbG93X3dhdGNoZXMYFSABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGBYgASgEEhMKC3F1b3RhX2J5dGVzGBcgASgEEg4KBnZvdGVycxgbIAEoBBIdChVyZWNlbnRfbGVhZGVyX2NoYW5nZXMYHCABKAQSFQoNbGFzdF9sb2dfdGVybRgYIAEoBBIRCglhcGlfbGV2ZWwYHSABKA0SHAoUbmV3ZXN0X3N0YXRlX3ZlcnNpb24YHiABKA0iEQoPT3ZlcnZpZXdSZXF1ZXN0IvQBChBPdmVydmlld1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxlYWRlcl9pZBgCIAEoBhIzCgdtZW1iZXJzGAMgAygLMiIucXVvcmF0ZS52MS5PdmVydmlld1Jlc3BvbnNlLkVudHJ5GnQKBUVudHJ5EiIKBm1lbWJlchgBIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEi0KBnJlcG9ydBgCIAEoCzIYLnF1b3JhdGUudjEuTWVtYmVyUmVwb3J0SACIAQESDQoFZXJyb3IYAyABKAlCCQoHX3JlcG9ydCLpAgoMTWVtYmVyUmVwb3J0Eg8KB3ZlcnNpb24YASABKAkSEQoJbGVhZGVyX2lkGAIgASgGEhAKCHJldmlzaW9uGAMgASgDEhUKDWFwcGxpZWRfaW5kZXgYBCABKAQSFwoPY29tbWl0dGVkX2luZGV4GAUgASgEEhMKC3N0b3JlX2J5dGVzGAYgASgEEhEKCWxvZ19ieXRlcxgHIAEoBBIXCg9kaXNrX2ZyZWVfYnl0ZXMYCCABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGAkgASgEEhMKC3F1b3RhX2J5dGVzGAogASgEEg8KB3dhdGNoZXMYCyABKAQSDgoGYWxhcm1zGAwgAygJEhMKC25vd191bml4X21zGA0gASgDEiQKBXJlYWRzGA4gASgLMhUucXVvcmF0ZS52MS5MYXRlbmNpZXMSJQoGd3JpdGVzGA8gASgLMhUucXVvcmF0ZS52MS5MYXRlbmNpZXMiLgoJTGF0ZW5jaWVzEhEKCWJvdW5kc191cxgBIAMoBBIOCgZjb3VudHMYAiADKAQiFAoSTWVhc3VyZURpc2tSZXF1ZXN0IiYKE01lYXN1cmVEaXNrUmVzcG9uc2USDwoHc3luY191cxgBIAEoBCIPCg1SZWxvYWRSZXF1ZXN0IjcKDlJlbG9hZFJlc3BvbnNlEg8KB2FwcGxpZWQYASADKAkSFAoMbmVlZF9yZXN0YXJ0GAIgAygJIiIKDURpZ2VzdFJlcXVlc3QSEQoJbG9nX2luZGV4GAEgASgEIlcKDkRpZ2VzdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBBIOCgZkaWdlc3QYAyABKAQiJwoPU25hcHNob3RSZXF1ZXN0EhQKDHNlcmlhbGl6YWJsZRgBIAEoCCJECg1TbmFwc2hvdENodW5rEgwKBGRhdGEYASABKAwSEwoLdG90YWxfYnl0ZXMYAiABKAQSEAoIcmV2aXNpb24YAyABKAMypwMKBUFkbWluEj8KBlN0YXR1cxIZLnF1b3JhdGUudjEuU3RhdHVzUmVxdWVzdBoaLnF1b3JhdGUudjEuU3RhdHVzUmVzcG9uc2USRQoIT3ZlcnZpZXcSGy5xdW9yYXRlLnYxLk92ZXJ2aWV3UmVxdWVzdBocLnF1b3JhdGUudjEuT3ZlcnZpZXdSZXNwb25zZRI/CgZEaWdlc3QSGS5xdW9yYXRlLnYxLkRpZ2VzdFJlcXVlc3QaGi5xdW9yYXRlLnYxLkRpZ2VzdFJlc3BvbnNlEkQKCFNuYXBzaG90EhsucXVvcmF0ZS52MS5TbmFwc2hvdFJlcXVlc3QaGS5xdW9yYXRlLnYxLlNuYXBzaG90Q2h1bmswARJOCgtNZWFzdXJlRGlzaxIeLnF1b3JhdGUudjEuTWVhc3VyZURpc2tSZXF1ZXN0Gh8ucXVvcmF0ZS52MS5NZWFzdXJlRGlza1Jlc3BvbnNlEj8KBlJlbG9hZBIZLnF1b3JhdGUudjEuUmVsb2FkUmVxdWVzdBoaLnF1b3JhdGUudjEuUmVsb2FkUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_cluster, file_quorate_v1_common]);
+  fileDesc("ChZxdW9yYXRlL3YxL2FkbWluLnByb3RvEgpxdW9yYXRlLnYxIg8KDVN0YXR1c1JlcXVlc3Qi/wQKDlN0YXR1c1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiIKBm1lbWJlchgCIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEhEKCWxlYWRlcl9pZBgDIAEoBhIVCg1hcHBsaWVkX2luZGV4GAQgASgEEhcKD2NvbW1pdHRlZF9pbmRleBgFIAEoBBIWCg5sYXN0X2xvZ19pbmRleBgGIAEoBBIYChBjb21wYWN0X3JldmlzaW9uGAcgASgDEg4KBmRpZ2VzdBgIIAEoBBIUCgxkaWdlc3RfaW5kZXgYCSABKAQSEwoLc3RvcmVfYnl0ZXMYCiABKAQSEQoJbG9nX2J5dGVzGAsgASgEEhcKD2Rpc2tfZnJlZV9ieXRlcxgMIAEoBBIPCgd2ZXJzaW9uGA0gASgJEhUKDXN0YXRlX3ZlcnNpb24YDiABKA0SDAoEa2V5cxgPIAEoBBIOCgZsZWFzZXMYECABKAQSDwoHd2F0Y2hlcxgRIAEoBBIOCgZhbGFybXMYEiADKAkSDwoHbGVhcm5lchgTIAEoCBITCgtub3dfdW5peF9tcxgUIAEoAxIUCgxzbG93X3dhdGNoZXMYFSABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGBYgASgEEhMKC3F1b3RhX2J5dGVzGBcgASgEEg4KBnZvdGVycxgbIAEoBBIdChVyZWNlbnRfbGVhZGVyX2NoYW5nZXMYHCABKAQSFQoNbGFzdF9sb2dfdGVybRgYIAEoBBIRCglhcGlfbGV2ZWwYHSABKA0SHAoUbmV3ZXN0X3N0YXRlX3ZlcnNpb24YHiABKA0iEQoPT3ZlcnZpZXdSZXF1ZXN0IvQBChBPdmVydmlld1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxlYWRlcl9pZBgCIAEoBhIzCgdtZW1iZXJzGAMgAygLMiIucXVvcmF0ZS52MS5PdmVydmlld1Jlc3BvbnNlLkVudHJ5GnQKBUVudHJ5EiIKBm1lbWJlchgBIAEoCzISLnF1b3JhdGUudjEuTWVtYmVyEi0KBnJlcG9ydBgCIAEoCzIYLnF1b3JhdGUudjEuTWVtYmVyUmVwb3J0SACIAQESDQoFZXJyb3IYAyABKAlCCQoHX3JlcG9ydCLpAgoMTWVtYmVyUmVwb3J0Eg8KB3ZlcnNpb24YASABKAkSEQoJbGVhZGVyX2lkGAIgASgGEhAKCHJldmlzaW9uGAMgASgDEhUKDWFwcGxpZWRfaW5kZXgYBCABKAQSFwoPY29tbWl0dGVkX2luZGV4GAUgASgEEhMKC3N0b3JlX2J5dGVzGAYgASgEEhEKCWxvZ19ieXRlcxgHIAEoBBIXCg9kaXNrX2ZyZWVfYnl0ZXMYCCABKAQSGgoSZGlza19yZXNlcnZlX2J5dGVzGAkgASgEEhMKC3F1b3RhX2J5dGVzGAogASgEEg8KB3dhdGNoZXMYCyABKAQSDgoGYWxhcm1zGAwgAygJEhMKC25vd191bml4X21zGA0gASgDEiQKBXJlYWRzGA4gASgLMhUucXVvcmF0ZS52MS5MYXRlbmNpZXMSJQoGd3JpdGVzGA8gASgLMhUucXVvcmF0ZS52MS5MYXRlbmNpZXMiLgoJTGF0ZW5jaWVzEhEKCWJvdW5kc191cxgBIAMoBBIOCgZjb3VudHMYAiADKAQiPgoKVG9wUmVxdWVzdBIOCgZwcmVmaXgYASABKAwSDQoFZGVwdGgYAiABKA0SEQoJd2luZG93X21zGAMgASgNIn4KC1RvcFJlc3BvbnNlEhEKCXdpbmRvd19tcxgBIAEoDRIkCgdjYWxsZXJzGAIgAygLMhMucXVvcmF0ZS52MS5Mb2FkUm93EiUKCHN1YnRyZWVzGAMgAygLMhMucXVvcmF0ZS52MS5Mb2FkUm93Eg8KB21pc3NpbmcYBCADKAkijAEKB0xvYWRSb3cSDAoEbmFtZRgBIAEoDBIQCghyZXF1ZXN0cxgCIAEoBBIWCg5yZWNlaXZlZF9ieXRlcxgDIAEoBBISCgpzZW50X2J5dGVzGAQgASgEEg8KB3dhdGNoZXMYBSABKAQSEwoLY29ubmVjdGlvbnMYBiABKAQSDwoHYWRkcmVzcxgHIAEoCSI9CgxTaXplc1JlcXVlc3QSDgoGcHJlZml4GAEgASgMEg0KBWRlcHRoGAIgASgNEg4KBmN1cnNvchgDIAEoDCK6AQoNU2l6ZXNSZXNwb25zZRIzCghzdWJ0cmVlcxgBIAMoCzIhLnF1b3JhdGUudjEuU2l6ZXNSZXNwb25zZS5TdWJ0cmVlEgwKBGtleXMYAiABKAQSFAoMc3RvcmVkX2J5dGVzGAMgASgEEhMKC25leHRfY3Vyc29yGAQgASgMGjsKB1N1YnRyZWUSDAoEbmFtZRgBIAEoDBIMCgRrZXlzGAIgASgEEhQKDHN0b3JlZF9ieXRlcxgDIAEoBCIUChJNZWFzdXJlRGlza1JlcXVlc3QiJgoTTWVhc3VyZURpc2tSZXNwb25zZRIPCgdzeW5jX3VzGAEgASgEIg8KDVJlbG9hZFJlcXVlc3QiNwoOUmVsb2FkUmVzcG9uc2USDwoHYXBwbGllZBgBIAMoCRIUCgxuZWVkX3Jlc3RhcnQYAiADKAkiIgoNRGlnZXN0UmVxdWVzdBIRCglsb2dfaW5kZXgYASABKAQiVwoORGlnZXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEEg4KBmRpZ2VzdBgDIAEoBCInCg9TbmFwc2hvdFJlcXVlc3QSFAoMc2VyaWFsaXphYmxlGAEgASgIIkQKDVNuYXBzaG90Q2h1bmsSDAoEZGF0YRgBIAEoDBITCgt0b3RhbF9ieXRlcxgCIAEoBBIQCghyZXZpc2lvbhgDIAEoAzKdBAoFQWRtaW4SPwoGU3RhdHVzEhkucXVvcmF0ZS52MS5TdGF0dXNSZXF1ZXN0GhoucXVvcmF0ZS52MS5TdGF0dXNSZXNwb25zZRJFCghPdmVydmlldxIbLnF1b3JhdGUudjEuT3ZlcnZpZXdSZXF1ZXN0GhwucXVvcmF0ZS52MS5PdmVydmlld1Jlc3BvbnNlEj8KBkRpZ2VzdBIZLnF1b3JhdGUudjEuRGlnZXN0UmVxdWVzdBoaLnF1b3JhdGUudjEuRGlnZXN0UmVzcG9uc2USRAoIU25hcHNob3QSGy5xdW9yYXRlLnYxLlNuYXBzaG90UmVxdWVzdBoZLnF1b3JhdGUudjEuU25hcHNob3RDaHVuazABEk4KC01lYXN1cmVEaXNrEh4ucXVvcmF0ZS52MS5NZWFzdXJlRGlza1JlcXVlc3QaHy5xdW9yYXRlLnYxLk1lYXN1cmVEaXNrUmVzcG9uc2USPwoGUmVsb2FkEhkucXVvcmF0ZS52MS5SZWxvYWRSZXF1ZXN0GhoucXVvcmF0ZS52MS5SZWxvYWRSZXNwb25zZRI2CgNUb3ASFi5xdW9yYXRlLnYxLlRvcFJlcXVlc3QaFy5xdW9yYXRlLnYxLlRvcFJlc3BvbnNlEjwKBVNpemVzEhgucXVvcmF0ZS52MS5TaXplc1JlcXVlc3QaGS5xdW9yYXRlLnYxLlNpemVzUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_cluster, file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.StatusRequest
@@ -418,6 +418,232 @@ export const LatenciesSchema: GenMessage<Latencies> = /*@__PURE__*/
   messageDesc(file_quorate_v1_admin, 5);
 
 /**
+ * @generated from message quorate.v1.TopRequest
+ */
+export type TopRequest = Message<"quorate.v1.TopRequest"> & {
+  /**
+   * Only keys with this prefix count for `subtrees`.
+   *
+   * @generated from field: bytes prefix = 1;
+   */
+  prefix: Uint8Array;
+
+  /**
+   * The segments of a subtree's name behind the prefix. 0 means 2.
+   *
+   * @generated from field: uint32 depth = 2;
+   */
+  depth: number;
+
+  /**
+   * How long the members count: at most 60 000. 0 means 1 000.
+   *
+   * @generated from field: uint32 window_ms = 3;
+   */
+  windowMs: number;
+};
+
+/**
+ * Describes the message quorate.v1.TopRequest.
+ * Use `create(TopRequestSchema)` to create a new message.
+ */
+export const TopRequestSchema: GenMessage<TopRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 6);
+
+/**
+ * Each list has the 100 highest rows for each number, in order of their names.
+ *
+ * @generated from message quorate.v1.TopResponse
+ */
+export type TopResponse = Message<"quorate.v1.TopResponse"> & {
+  /**
+   * @generated from field: uint32 window_ms = 1;
+   */
+  windowMs: number;
+
+  /**
+   * @generated from field: repeated quorate.v1.LoadRow callers = 2;
+   */
+  callers: LoadRow[];
+
+  /**
+   * @generated from field: repeated quorate.v1.LoadRow subtrees = 3;
+   */
+  subtrees: LoadRow[];
+
+  /**
+   * The members whose load is missing, each with the reason.
+   *
+   * @generated from field: repeated string missing = 4;
+   */
+  missing: string[];
+};
+
+/**
+ * Describes the message quorate.v1.TopResponse.
+ * Use `create(TopResponseSchema)` to create a new message.
+ */
+export const TopResponseSchema: GenMessage<TopResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 7);
+
+/**
+ * @generated from message quorate.v1.LoadRow
+ */
+export type LoadRow = Message<"quorate.v1.LoadRow"> & {
+  /**
+   * A user, an API token, or the address of clients without a user. Or a key, or a subtree with a slash at its end.
+   *
+   * @generated from field: bytes name = 1;
+   */
+  name: Uint8Array;
+
+  /**
+   * The requests that have ended in the window. A request counts for the subtree of its first key.
+   *
+   * @generated from field: uint64 requests = 2;
+   */
+  requests: bigint;
+
+  /**
+   * The bytes from a caller, or those of the writes to a subtree.
+   *
+   * @generated from field: uint64 received_bytes = 3;
+   */
+  receivedBytes: bigint;
+
+  /**
+   * The bytes to a caller, or about those that were read from a subtree.
+   *
+   * @generated from field: uint64 sent_bytes = 4;
+   */
+  sentBytes: bigint;
+
+  /**
+   * Watches and connections are those at the end of the window.
+   *
+   * @generated from field: uint64 watches = 5;
+   */
+  watches: bigint;
+
+  /**
+   * @generated from field: uint64 connections = 6;
+   */
+  connections: bigint;
+
+  /**
+   * One address that has caused this load. It may be empty.
+   *
+   * @generated from field: string address = 7;
+   */
+  address: string;
+};
+
+/**
+ * Describes the message quorate.v1.LoadRow.
+ * Use `create(LoadRowSchema)` to create a new message.
+ */
+export const LoadRowSchema: GenMessage<LoadRow> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 8);
+
+/**
+ * @generated from message quorate.v1.SizesRequest
+ */
+export type SizesRequest = Message<"quorate.v1.SizesRequest"> & {
+  /**
+   * These two mean the same as in TopRequest.
+   *
+   * @generated from field: bytes prefix = 1;
+   */
+  prefix: Uint8Array;
+
+  /**
+   * @generated from field: uint32 depth = 2;
+   */
+  depth: number;
+
+  /**
+   * `next_cursor` of the previous page.
+   *
+   * @generated from field: bytes cursor = 3;
+   */
+  cursor: Uint8Array;
+};
+
+/**
+ * Describes the message quorate.v1.SizesRequest.
+ * Use `create(SizesRequestSchema)` to create a new message.
+ */
+export const SizesRequestSchema: GenMessage<SizesRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 9);
+
+/**
+ * @generated from message quorate.v1.SizesResponse
+ */
+export type SizesResponse = Message<"quorate.v1.SizesResponse"> & {
+  /**
+   * The 100 largest of this page, and its first and its last one. Add up the rows of all pages that have the same name.
+   *
+   * @generated from field: repeated quorate.v1.SizesResponse.Subtree subtrees = 1;
+   */
+  subtrees: SizesResponse_Subtree[];
+
+  /**
+   * The sums of this page.
+   *
+   * @generated from field: uint64 keys = 2;
+   */
+  keys: bigint;
+
+  /**
+   * @generated from field: uint64 stored_bytes = 3;
+   */
+  storedBytes: bigint;
+
+  /**
+   * Empty after the last page.
+   *
+   * @generated from field: bytes next_cursor = 4;
+   */
+  nextCursor: Uint8Array;
+};
+
+/**
+ * Describes the message quorate.v1.SizesResponse.
+ * Use `create(SizesResponseSchema)` to create a new message.
+ */
+export const SizesResponseSchema: GenMessage<SizesResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 10);
+
+/**
+ * @generated from message quorate.v1.SizesResponse.Subtree
+ */
+export type SizesResponse_Subtree = Message<"quorate.v1.SizesResponse.Subtree"> & {
+  /**
+   * @generated from field: bytes name = 1;
+   */
+  name: Uint8Array;
+
+  /**
+   * @generated from field: uint64 keys = 2;
+   */
+  keys: bigint;
+
+  /**
+   * The bytes of keys and their newest values. History does not count.
+   *
+   * @generated from field: uint64 stored_bytes = 3;
+   */
+  storedBytes: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.SizesResponse.Subtree.
+ * Use `create(SizesResponse_SubtreeSchema)` to create a new message.
+ */
+export const SizesResponse_SubtreeSchema: GenMessage<SizesResponse_Subtree> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_admin, 10, 0);
+
+/**
  * @generated from message quorate.v1.MeasureDiskRequest
  */
 export type MeasureDiskRequest = Message<"quorate.v1.MeasureDiskRequest"> & {
@@ -428,7 +654,7 @@ export type MeasureDiskRequest = Message<"quorate.v1.MeasureDiskRequest"> & {
  * Use `create(MeasureDiskRequestSchema)` to create a new message.
  */
 export const MeasureDiskRequestSchema: GenMessage<MeasureDiskRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 6);
+  messageDesc(file_quorate_v1_admin, 11);
 
 /**
  * @generated from message quorate.v1.MeasureDiskResponse
@@ -447,7 +673,7 @@ export type MeasureDiskResponse = Message<"quorate.v1.MeasureDiskResponse"> & {
  * Use `create(MeasureDiskResponseSchema)` to create a new message.
  */
 export const MeasureDiskResponseSchema: GenMessage<MeasureDiskResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 7);
+  messageDesc(file_quorate_v1_admin, 12);
 
 /**
  * @generated from message quorate.v1.ReloadRequest
@@ -460,7 +686,7 @@ export type ReloadRequest = Message<"quorate.v1.ReloadRequest"> & {
  * Use `create(ReloadRequestSchema)` to create a new message.
  */
 export const ReloadRequestSchema: GenMessage<ReloadRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 8);
+  messageDesc(file_quorate_v1_admin, 13);
 
 /**
  * The names of the settings whose values have changed.
@@ -488,7 +714,7 @@ export type ReloadResponse = Message<"quorate.v1.ReloadResponse"> & {
  * Use `create(ReloadResponseSchema)` to create a new message.
  */
 export const ReloadResponseSchema: GenMessage<ReloadResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 9);
+  messageDesc(file_quorate_v1_admin, 14);
 
 /**
  * @generated from message quorate.v1.DigestRequest
@@ -507,7 +733,7 @@ export type DigestRequest = Message<"quorate.v1.DigestRequest"> & {
  * Use `create(DigestRequestSchema)` to create a new message.
  */
 export const DigestRequestSchema: GenMessage<DigestRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 10);
+  messageDesc(file_quorate_v1_admin, 15);
 
 /**
  * @generated from message quorate.v1.DigestResponse
@@ -534,7 +760,7 @@ export type DigestResponse = Message<"quorate.v1.DigestResponse"> & {
  * Use `create(DigestResponseSchema)` to create a new message.
  */
 export const DigestResponseSchema: GenMessage<DigestResponse> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 11);
+  messageDesc(file_quorate_v1_admin, 16);
 
 /**
  * @generated from message quorate.v1.SnapshotRequest
@@ -553,7 +779,7 @@ export type SnapshotRequest = Message<"quorate.v1.SnapshotRequest"> & {
  * Use `create(SnapshotRequestSchema)` to create a new message.
  */
 export const SnapshotRequestSchema: GenMessage<SnapshotRequest> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 12);
+  messageDesc(file_quorate_v1_admin, 17);
 
 /**
  * A part of the archive. docs/formats.md describes the format of the whole archive.
@@ -586,7 +812,7 @@ export type SnapshotChunk = Message<"quorate.v1.SnapshotChunk"> & {
  * Use `create(SnapshotChunkSchema)` to create a new message.
  */
 export const SnapshotChunkSchema: GenMessage<SnapshotChunk> = /*@__PURE__*/
-  messageDesc(file_quorate_v1_admin, 13);
+  messageDesc(file_quorate_v1_admin, 18);
 
 /**
  * @generated from service quorate.v1.Admin
@@ -651,6 +877,28 @@ export const Admin: GenService<{
     methodKind: "unary";
     input: typeof ReloadRequestSchema;
     output: typeof ReloadResponseSchema;
+  },
+  /**
+   * Counts the load at all members for a short time, by caller and by subtree. Works without a quorum. Needs the right
+   * `cluster`, and names only subtrees that the caller may read.
+   *
+   * @generated from rpc quorate.v1.Admin.Top
+   */
+  top: {
+    methodKind: "unary";
+    input: typeof TopRequestSchema;
+    output: typeof TopResponseSchema;
+  },
+  /**
+   * Counts the stored keys and bytes by subtree, one page of keys in each call. Works without a quorum. Needs the right to
+   * read all keys with the prefix.
+   *
+   * @generated from rpc quorate.v1.Admin.Sizes
+   */
+  sizes: {
+    methodKind: "unary";
+    input: typeof SizesRequestSchema;
+    output: typeof SizesResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_quorate_v1_admin, 0);
