@@ -200,7 +200,7 @@ async fn show(service: &str, filter: &FilterArgs, client: &Client, output: Outpu
         )));
     }
     if resolved.protected {
-        note(&format!("too many instances of {service} expired at once; they are kept, and marked as expired"));
+        note(&format!("too many instances of {service} expired at once, or fell silent; they are kept for a while"));
     }
     if output.is_json() {
         let instances: Vec<Json> = resolved.instances.iter().map(json_of).collect();

@@ -233,12 +233,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     async fn receive(&mut self) -> Result<Incoming, ClientError> {
-        let frame = poll_fn(|cx| self.connection.poll_frame(cx, REPLY_BYTES_MAX)).await?;
-        let received = Reply::peek_xid(&frame)?;
+        let expected = self.unanswered.front().map(|(xid, _)| *xid);
+        let (frame, received) = loop {
+            let frame = poll_fn(|cx| self.connection.poll_frame(cx, REPLY_BYTES_MAX)).await?;
+            let received = Reply::peek_xid(&frame)?;
+            // While a request waits, Quorate sends the reply to a ping unasked, as a sign of life.
+            if received != xid::PING || expected.is_none_or(|expected| expected == xid::PING) {
+                break (frame, received);
+            }
+        };
         if received == xid::EVENT {
             return Ok(Incoming::Event(Event::decode(frame)?));
         }
-        let expected = self.unanswered.front().map(|(xid, _)| *xid);
         let position = match received {
             // ZooKeeper answers `auth` at once, ahead of the requests in its queue.
             xid::AUTH => self.unanswered.iter().position(|(xid, _)| *xid == received),

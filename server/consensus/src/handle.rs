@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::latest;
@@ -24,7 +25,7 @@ use crate::apply::applier::{AppliedMark, AppliedState, Raft};
 use crate::apply::scrub::ScrubStatus;
 use crate::cluster::disk_space::DiskSpace;
 use crate::errors::{LEFT_BEHIND, as_unknown, is_passing, no_quorum};
-use crate::leader_call::{EncodedCommand, LeaderAnswer, LeaderCall, Peers, wrong_answer};
+use crate::leader_call::{EncodedCommand, GuardThreads, LeaderAnswer, LeaderCall, Peers, wrong_answer};
 use crate::log::LogReader;
 use crate::peers::contact::Contacts;
 use crate::propose::barrier::{BarrierHandle, Target};
@@ -39,6 +40,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Describes this member to another one, which has sent a question. `None`: it has no answer.
 type Reporter = Box<dyn Fn(bytes::Bytes) -> futures::future::BoxFuture<'static, Option<bytes::Bytes>> + Send + Sync>;
+
+/// Makes a health check for another member. `None`: it was not made.
+type CheckWitness = Box<dyn Fn(bytes::Bytes) -> BoxFuture<'static, Option<bytes::Bytes>> + Send + Sync>;
 
 /// The consensus of one member. Cheap to clone.
 #[derive(Clone)]
@@ -60,7 +64,9 @@ pub(super) struct Parts {
     pub peers: Arc<dyn Peers>,
     pub disk: Arc<DiskSpace>,
     pub lease_clock: OnceLock<Arc<dyn LeaseClock>>,
+    pub guard_threads: GuardThreads,
     pub reporter: OnceLock<Reporter>,
+    pub witness: OnceLock<CheckWitness>,
     pub contacts: Arc<Contacts>,
     /// Log index at which no digest has a majority. Writes are refused while it is set.
     pub diverged: Mutex<Option<u64>>,
@@ -118,8 +124,17 @@ impl Consensus {
         self.parts.proposer.enqueue(EncodedCommand::new(&envelope), Some(term), deadline).await
     }
 
-    async fn submit_as_leader(&self, command: EncodedCommand, deadline: Instant) -> Result<Committed, ConsensusError> {
+    async fn submit_as_leader(
+        &self,
+        mut command: EncodedCommand,
+        deadline: Instant,
+    ) -> Result<Committed, ConsensusError> {
         self.refuse_if_diverged()?;
+        if command.is_vital {
+            let members = self.parts.raft.server_metrics().borrow().membership_config.clone();
+            command.grows &=
+                !self.parts.disk.takes_vital(self.parts.id, members.membership(), self.parts.peers.as_ref());
+        }
         self.parts.proposer.enqueue(command, None, deadline).await
     }
 
@@ -142,8 +157,11 @@ impl Consensus {
             LeaderCall::ReadBarrier => {
                 LeaderAnswer::ReadIndex(self.parts.barrier_here.round(Target::Here, deadline).await?.read_index)
             }
-            LeaderCall::UncheckedKeepAlive(_) if self.applied_now().auth.enabled => LeaderAnswer::NeedsRights,
-            LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease) => {
+            LeaderCall::UncheckedKeepAlive(lease, Some(guard)) => {
+                Box::pin(self.renew_as_leader(lease, guard, deadline)).await?
+            }
+            LeaderCall::UncheckedKeepAlive(_, None) if self.applied_now().auth.enabled => LeaderAnswer::NeedsRights,
+            LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease, None) => {
                 LeaderAnswer::Renewed(self.lease_clock()?.keep_alive(lease, deadline).await?)
             }
             LeaderCall::TimeToLive(lease) => {
@@ -281,15 +299,6 @@ impl Consensus {
         }
     }
 
-    /// Like [`Self::keep_alive`], for a client whose rights were not checked. `None`: access control is enabled.
-    pub async fn keep_alive_unchecked(&self, lease: LeaseId, deadline: Instant) -> Result<Option<u64>, ConsensusError> {
-        match self.ask_leader(LeaderCall::UncheckedKeepAlive(lease), deadline).await? {
-            LeaderAnswer::Renewed(ttl_ms) => Ok(Some(ttl_ms)),
-            LeaderAnswer::NeedsRights => Ok(None),
-            other => Err(wrong_answer(&other)),
-        }
-    }
-
     /// `(granted, remaining)` of a lease in ms, by the leader's clock; `(0, 0)` when the lease does not exist.
     pub async fn time_to_live(&self, lease: LeaseId, deadline: Instant) -> Result<(u64, u64), ConsensusError> {
         match self.ask_leader(LeaderCall::TimeToLive(lease), deadline).await? {
@@ -298,7 +307,7 @@ impl Consensus {
         }
     }
 
-    fn lease_clock(&self) -> Result<&Arc<dyn LeaseClock>, ConsensusError> {
+    pub(super) fn lease_clock(&self) -> Result<&Arc<dyn LeaseClock>, ConsensusError> {
         self.parts.lease_clock.get().ok_or_else(|| no_quorum("the leader's clocks are not running yet"))
     }
 
@@ -320,6 +329,26 @@ impl Consensus {
         question: bytes::Bytes,
     ) -> Result<bytes::Bytes, String> {
         self.parts.peers.report(member, peer_address, question).await
+    }
+
+    /// Says how this member makes health checks for others. Only the first call counts.
+    pub fn set_witness(&self, witness: CheckWitness) {
+        let _ = self.parts.witness.set(witness);
+    }
+
+    /// Makes a health check for another member.
+    pub async fn probe_here(&self, check: bytes::Bytes) -> Option<bytes::Bytes> {
+        self.parts.witness.get()?(check).await
+    }
+
+    /// Asks another member to make a health check. `None`: its program is too old for that.
+    pub async fn probe_at(
+        &self,
+        member: MemberId,
+        peer_address: &str,
+        check: bytes::Bytes,
+    ) -> Result<Option<bytes::Bytes>, String> {
+        self.parts.peers.probe(member, peer_address, check).await
     }
 
     /// The store in force. Do not keep it: an installed snapshot replaces it.

@@ -81,6 +81,8 @@ flaws! {
     KeepsNote,
     /// A new leader gives leases only half of their TTL.
     HastyLeader,
+    /// The time without a quorum counts against leases, if the leader keeps its term.
+    OutageCounts,
     /// A lease that was renewed once never expires.
     Immortal,
     /// The end of a lease does not delete its keys.

@@ -18,11 +18,14 @@ use tokio::net::TcpListener;
 use crate::discovery_support::{client, health, instance, register_permanently, resolve, watch_all};
 use crate::harness::{TestCluster, TestServer, soon, test_config};
 
+/// In place of a status: the endpoint never answers.
+pub const SILENT: u16 = 0;
+
 /// An HTTP server with a status that the test sets.
 pub struct HealthEndpoint {
     pub address: SocketAddr,
     status: Arc<AtomicU16>,
-    connections: Arc<AtomicUsize>,
+    pub connections: Arc<AtomicUsize>,
 }
 
 impl HealthEndpoint {
@@ -39,6 +42,9 @@ impl HealthEndpoint {
                 tokio::spawn(async move {
                     let mut request = [0; 4096];
                     let _ = stream.read(&mut request).await;
+                    if status == SILENT {
+                        return drop(stream.read_to_end(&mut Vec::new()).await);
+                    }
                     let head = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
                     let _ = stream.write_all(head.as_bytes()).await;
                 });
@@ -51,18 +57,18 @@ impl HealthEndpoint {
         self.status.store(status, Ordering::SeqCst);
     }
 
-    fn http(&self) -> Kind {
+    pub fn http(&self) -> Kind {
         Kind::Http(format!("http://{}/health", self.address))
     }
 }
 
 /// A check that runs every second. One failure makes the instance critical.
-fn check(kind: Kind) -> v1::HealthCheck {
+pub fn check(kind: Kind) -> v1::HealthCheck {
     v1::HealthCheck { kind: Some(kind), interval_ms: 1_000, timeout_ms: 900, failures: 1, ..Default::default() }
 }
 
 /// Registers a permanent instance with these checks.
-async fn register(server: &TestServer, id: &str, checks: Vec<v1::HealthCheck>) {
+pub async fn register(server: &TestServer, id: &str, checks: Vec<v1::HealthCheck>) {
     register_permanently(server, v1::Instance { checks, ..instance("web", id) }).await;
 }
 

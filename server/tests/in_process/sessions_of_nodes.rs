@@ -168,8 +168,8 @@ async fn a_session_hears_of_its_nodes_and_of_the_next_holder() {
     watches.follow(lease, Claim::FIRST_HOLDER);
     let grant = Command::LeaseClaim(LeaseClaim::Grant { lease, ttl_ms: 600_000, secret });
     call.write_alone(grant, PATIENCE).await.result.unwrap();
-    assert!(call.renew_after_barrier(lease).await.unwrap());
-    assert!(!call.renew_after_barrier(LeaseId::new(8).unwrap()).await.unwrap());
+    assert!(call.renew_session(lease).await.unwrap().is_some());
+    assert!(call.renew_session(LeaseId::new(8).unwrap()).await.unwrap().is_none());
 
     watches.add(b"/lock", false).unwrap();
     assert_eq!(server.member.status().watches, 1);

@@ -218,7 +218,7 @@ enum By {
 
 /// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
-const FOUND: [(Bug, By); 47] = [
+const FOUND: [(Bug, By); 48] = [
     (Bug::ForgottenSync, By::Seed(3)),
     (Bug::LostEvent, By::Seed(1)),
     (Bug::NoRequestId, By::Seed(1)),
@@ -259,6 +259,7 @@ const FOUND: [(Bug, By); 47] = [
     (Bug::Inside(Flaw::RenewsEnded), By::Seed(11)),
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
+    (Bug::Inside(Flaw::OutageCounts), By::Scenario(Scenario::Outage)),
     (Bug::Inside(Flaw::HastyLeader), By::Seed(1)),
     (Bug::Inside(Flaw::GrantsToDead), By::Scenario(Scenario::Evicted)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),

@@ -575,7 +575,7 @@ impl Peers for SimPeers {
             LeaderCall::Write(proposal) => message(format!("command of {} bytes", proposal.envelope.len())),
             LeaderCall::WriteAll(run) => message(format!("run of {} commands", run.len())),
             LeaderCall::ReadBarrier => message("barrier"),
-            LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease) => {
+            LeaderCall::KeepAlive(lease) | LeaderCall::UncheckedKeepAlive(lease, _) => {
                 message(format!("keep-alive {lease}"))
             }
             LeaderCall::TimeToLive(lease) => message(format!("time to live {lease}")),

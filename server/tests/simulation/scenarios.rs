@@ -3,7 +3,7 @@
 //! clients of ZooKeeper's protocol, and `grey`, which has random faults.
 //!
 //! Invariants:
-//! - The checkers judge the recorded history. Only `grey` has checks of its own, because a history shows no liveness.
+//! - The checkers judge the recorded history. A history shows no liveness, so `grey` and `outage` check that themselves.
 //! - Each step waits for the state that the next one needs. Only steps that are about time wait for time to pass.
 //! - A scenario that does not reach its end has failed, but found no bug.
 
@@ -18,6 +18,7 @@ pub mod grey;
 mod joined;
 mod late;
 mod noted;
+mod outage;
 mod overtaken;
 mod pipelined;
 mod repeated;
@@ -57,6 +58,7 @@ pub enum Scenario {
     Overtaken,
     Deposed,
     Noted,
+    Outage,
     Late,
     Unconfirmed,
     Evicted,
@@ -76,12 +78,13 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
         Self::Deposed,
         Self::Noted,
+        Self::Outage,
         Self::Late,
         Self::Unconfirmed,
         Self::Evicted,
@@ -120,6 +123,7 @@ impl Scenario {
             Self::Overtaken => overtaken::run(world).await,
             Self::Deposed => deposed::run(world).await,
             Self::Noted => noted::run(world).await,
+            Self::Outage => outage::run(world).await,
             Self::Late => late::run(world).await,
             Self::Unconfirmed => unconfirmed::run(world).await,
             Self::Evicted => evicted::run(world).await,

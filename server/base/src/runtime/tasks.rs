@@ -120,8 +120,12 @@ table! {
     Maintenance,    "q-maintain",     EndsMember;
     /// Makes health checks, and announces that this member does.
     Checker,        "q-checker",      EndsMember;
+    /// Makes one health check for another member.
+    Witness,        "q-witness",      Logged;
     /// Keeps the parsed instances in memory, once a door has asked for them.
     Catalog,        "q-catalog",      EndsMember;
+    /// Checks the rights and the compares of one renewal at the leader.
+    RenewalGuard,   "q-guard",        Logged;
     /// Grants the lease of one session of Consul's API, and puts its record.
     NewSession,     "q-new-session",  Logged;
     /// Releases or deletes the keys of ended sessions while this member leads.

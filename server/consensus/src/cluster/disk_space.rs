@@ -6,6 +6,7 @@
 //! - Databases merge tables only if that leaves the reserve free.
 //! - Growing writes are refused while this member is below the reserve, or while too few voters for a quorum are above
 //!   it. They are also refused while the leader's store is larger than its quota. The refusal ends by itself.
+//! - Vital writes ignore the quota, and may use half of the reserve. Deletes and compaction keep the other half.
 
 use std::collections::HashMap;
 use std::io;
@@ -160,6 +161,16 @@ impl DiskSpace {
         if self.is_short() {
             return Some(own);
         }
+        Self::voter_below(self.reserve_bytes, own, membership, peers)
+    }
+
+    /// Whether this member and a quorum have space for a write that reports health or releases a lock.
+    pub fn takes_vital(&self, own: MemberId, membership: &Membership, peers: &dyn Peers) -> bool {
+        let bytes_min = self.reserve_bytes / 2;
+        self.free_bytes() >= bytes_min && Self::voter_below(bytes_min, own, membership, peers).is_none()
+    }
+
+    fn voter_below(bytes_min: u64, own: MemberId, membership: &Membership, peers: &dyn Peers) -> Option<MemberId> {
         membership.get_joint_config().iter().find_map(|voters| {
             let (mut fit, mut short) = (0, None);
             for id in voters {
@@ -169,7 +180,7 @@ impl DiskSpace {
                     MemberId::new(*id).and_then(|id| peers.free_bytes(id))
                 };
                 match free {
-                    Some(free) if free < self.reserve_bytes => short = short.or(MemberId::new(*id)),
+                    Some(free) if free < bytes_min => short = short.or(MemberId::new(*id)),
                     Some(_) => fit += 1,
                     None => {}
                 }

@@ -17,7 +17,7 @@ use quorate_proto::v1::error_detail::Kind;
 use quorate_proto::{LeaseId, MemberId};
 use quorate_state::codec::{decode_outcome, encode_outcome};
 
-use super::{EncodedCommand, LeaderAnswer, LeaderCall};
+use super::{EncodedCommand, GuardedRenewal, KeepAliveGuard, LeaderAnswer, LeaderCall};
 use crate::errors::{no_quorum, unconfirmed};
 use crate::{Committed, CommittedRun};
 
@@ -28,9 +28,12 @@ pub fn encode_call(call: &LeaderCall) -> Request {
             Request::Run(peer::Run { commands: commands.iter().map(|command| command.envelope.clone()).collect() })
         }
         LeaderCall::ReadBarrier => Request::Barrier(peer::Barrier {}),
-        LeaderCall::KeepAlive(lease) => Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), unchecked: false }),
-        LeaderCall::UncheckedKeepAlive(lease) => {
-            Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), unchecked: true })
+        LeaderCall::KeepAlive(lease) => {
+            Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), ..peer::KeepAlive::default() })
+        }
+        LeaderCall::UncheckedKeepAlive(lease, guard) => {
+            let guard = guard.as_ref().map(KeepAliveGuard::encode).unwrap_or_default();
+            Request::KeepAlive(peer::KeepAlive { lease_id: lease.get(), unchecked: true, guard })
         }
         LeaderCall::TimeToLive(lease) => Request::TimeToLive(peer::TimeToLive { lease_id: lease.get() }),
         LeaderCall::ChangeMembers(change) => Request::Membership(change.clone()),
@@ -47,7 +50,9 @@ pub fn decode_call(request: Option<Request>) -> Result<LeaderCall, ConsensusErro
             LeaderCall::WriteAll(run.commands.into_iter().map(EncodedCommand::received).collect::<Result<_, _>>()?)
         }
         Some(Request::Barrier(_)) => LeaderCall::ReadBarrier,
-        Some(Request::KeepAlive(asked)) if asked.unchecked => LeaderCall::UncheckedKeepAlive(lease(asked.lease_id)?),
+        Some(Request::KeepAlive(asked)) if asked.unchecked => {
+            LeaderCall::UncheckedKeepAlive(lease(asked.lease_id)?, KeepAliveGuard::decode(&asked.guard))
+        }
         Some(Request::KeepAlive(asked)) => LeaderCall::KeepAlive(lease(asked.lease_id)?),
         Some(Request::TimeToLive(asked)) => LeaderCall::TimeToLive(lease(asked.lease_id)?),
         Some(Request::Membership(change)) if is_known(&change) => LeaderCall::ChangeMembers(change),
@@ -73,6 +78,10 @@ pub fn encode_answer(tag: u64, answer: Result<LeaderAnswer, ConsensusError>) -> 
         }
         Ok(LeaderAnswer::ReadIndex(index)) => Response::Barrier(index),
         Ok(LeaderAnswer::Renewed(ttl_ms)) => Response::KeepAliveTtlMs(ttl_ms),
+        Ok(LeaderAnswer::RenewedGuarded(GuardedRenewal { ttl_ms, compares_hold, applied_index })) => {
+            let applied_index = applied_index.unwrap_or(0);
+            Response::GuardedKeepAlive(peer::GuardedKeepAliveDone { ttl_ms, compares_hold, applied_index })
+        }
         Ok(LeaderAnswer::NeedsRights) => Response::NeedsRights(true),
         Ok(LeaderAnswer::TimeToLive(granted_ms, remaining_ms)) => {
             Response::TimeToLive(TimeToLiveDone { granted_ms, remaining_ms })
@@ -99,6 +108,9 @@ pub fn decode_answer(response: ForwardResponse) -> Result<LeaderAnswer, Consensu
         }
         Some(Response::Barrier(index)) => LeaderAnswer::ReadIndex(index),
         Some(Response::KeepAliveTtlMs(ttl_ms)) => LeaderAnswer::Renewed(ttl_ms),
+        Some(Response::GuardedKeepAlive(peer::GuardedKeepAliveDone { ttl_ms, compares_hold, applied_index })) => {
+            LeaderAnswer::RenewedGuarded(GuardedRenewal { ttl_ms, compares_hold, applied_index: Some(applied_index) })
+        }
         Some(Response::NeedsRights(_)) => LeaderAnswer::NeedsRights,
         Some(Response::TimeToLive(done)) => LeaderAnswer::TimeToLive(done.granted_ms, done.remaining_ms),
         Some(Response::MembershipDone(index)) => LeaderAnswer::MembersChanged(index),

@@ -16,10 +16,13 @@ use crate::shares::Party;
 
 /// A command in the encoding of the log. Cheap to clone.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the command")]
 pub struct EncodedCommand {
     pub envelope: Bytes,
     /// Whether the command may make the store larger.
     pub grows: bool,
+    /// The command reports health or releases a lock. It ignores the quota, and may use half of the disk reserve.
+    pub is_vital: bool,
     /// The lowest state version that allows the command.
     pub state_version: u32,
     /// With a request id, a command that is proposed twice takes effect once.
@@ -60,6 +63,7 @@ impl EncodedCommand {
         Self {
             envelope: encoded,
             grows: grows(&decoded.command),
+            is_vital: false,
             state_version: since(&decoded.command),
             has_request_id: decoded.request.is_some(),
             may_wait: false,

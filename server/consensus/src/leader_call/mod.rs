@@ -5,6 +5,7 @@
 
 pub(crate) mod codec;
 mod command;
+mod renewal;
 pub(crate) mod server;
 pub(crate) mod stream;
 
@@ -21,6 +22,8 @@ use crate::errors::unconfirmed;
 use crate::shares::Party;
 use crate::{Committed, CommittedRun};
 pub use command::EncodedCommand;
+pub(crate) use renewal::GuardThreads;
+pub use renewal::{GuardedRenewal, KeepAliveGuard};
 
 #[derive(Debug, Clone)]
 pub enum LeaderCall {
@@ -30,8 +33,8 @@ pub enum LeaderCall {
     /// Asks for the log index that must be applied before a linearizable read.
     ReadBarrier,
     KeepAlive(LeaseId),
-    /// A renewal for a client whose rights were not checked. The caller may have missed that access control is enabled.
-    UncheckedKeepAlive(LeaseId),
+    /// A renewal for a client whose rights were not checked. Older members send no guard.
+    UncheckedKeepAlive(LeaseId, Option<KeepAliveGuard>),
     /// Asks for the remaining time of a lease.
     TimeToLive(LeaseId),
     /// Changes the members or the leader. The message has a known kind, and an id unless it is a transfer.
@@ -48,7 +51,8 @@ pub enum LeaderAnswer {
     ReadIndex(u64),
     /// Granted time of the lease in ms; 0 when the lease does not exist.
     Renewed(u64),
-    /// Access control is enabled, so the lease was not renewed.
+    RenewedGuarded(GuardedRenewal),
+    /// Access control is enabled, and no guard has shown the right. So the lease was not renewed.
     NeedsRights,
     /// Granted and remaining time of the lease in ms; both 0 when the lease does not exist.
     TimeToLive(u64, u64),
@@ -87,6 +91,16 @@ pub trait Peers: Send + Sync + 'static {
         Box::pin(async { Err("the member has no peer port".to_owned()) })
     }
 
+    /// Asks a member to make a health check. `None`: its program does not know this call.
+    fn probe<'a>(
+        &'a self,
+        _: MemberId,
+        _address: &'a str,
+        _check: Bytes,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, String>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Asks a member, which may be this one, for the state versions that it allows.
     fn allowed_versions<'a>(
         &'a self,
@@ -122,7 +136,7 @@ impl LeaderCall {
             Self::WriteAll(commands) => commands.iter().all(|command| command.has_request_id),
             Self::ReadBarrier
             | Self::KeepAlive(_)
-            | Self::UncheckedKeepAlive(_)
+            | Self::UncheckedKeepAlive(..)
             | Self::TimeToLive(_)
             | Self::RaiseStateVersion(_) => true,
             // A second removal would be refused as unknown, a second transfer would move leadership on.
@@ -138,7 +152,7 @@ impl LeaderCall {
             Self::Write(_) | Self::WriteAll(_) | Self::ChangeMembers(_) | Self::RaiseStateVersion(_) => {
                 Happened::Unknown
             }
-            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) | Self::TimeToLive(_) => Happened::No,
+            Self::ReadBarrier | Self::KeepAlive(_) | Self::UncheckedKeepAlive(..) | Self::TimeToLive(_) => Happened::No,
         }
     }
 
@@ -147,7 +161,7 @@ impl LeaderCall {
         match self {
             Self::Write(_) | Self::WriteAll(_) => "the write to reach a leader",
             Self::ReadBarrier => "a read barrier",
-            Self::KeepAlive(_) | Self::UncheckedKeepAlive(_) => "the leader to renew the lease",
+            Self::KeepAlive(_) | Self::UncheckedKeepAlive(..) => "the leader to renew the lease",
             Self::TimeToLive(_) => "the leader's clock of the lease",
             Self::ChangeMembers(_) => "the membership to change",
             Self::RaiseStateVersion(_) => "the state version to rise",

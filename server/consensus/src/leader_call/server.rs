@@ -75,6 +75,7 @@ async fn answer(consensus: Consensus, request: ForwardRequest) -> ForwardRespons
         Ok(mut call) => {
             if let LeaderCall::Write(command) = &mut call {
                 command.may_wait = request.with_others;
+                command.is_vital = request.vital;
             }
             if request.party != 0 {
                 call.set_party(Party(request.party));

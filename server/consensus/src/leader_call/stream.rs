@@ -149,6 +149,19 @@ impl Peers for LeaderStream {
         })
     }
 
+    fn probe<'a>(
+        &'a self,
+        member: MemberId,
+        address: &'a str,
+        body: bytes::Bytes,
+    ) -> BoxFuture<'a, Result<Option<bytes::Bytes>, String>> {
+        let (target, check) = ((member.get(), address), quorate_proto::peer::Frame { body, vitals: None });
+        Box::pin(self.links.call(target, Purpose::Report, check, async |mut peer, it| match peer.probe(it).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
+            answer => Ok(answer?.map(|outcome| Some(outcome.body))),
+        }))
+    }
+
     fn allowed_versions<'a>(
         &'a self,
         id: MemberId,
@@ -207,6 +220,7 @@ impl LeaderStream {
     ) -> Result<Option<SentCall<'_>>, ConsensusError> {
         let request = encode_call(call);
         let with_others = matches!(call, LeaderCall::Write(command) if command.may_wait);
+        let vital = matches!(call, LeaderCall::Write(command) if command.is_vital);
         let mut calls = self.calls.lock();
         let requests = match &calls.open {
             Some((target, requests)) if *target == leader.get() => requests.clone(),
@@ -224,7 +238,7 @@ impl LeaderStream {
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
         let tag = calls.next_tag;
-        let request = ForwardRequest { tag, timeout_ms, with_others, party: party.0, request: Some(request) };
+        let request = ForwardRequest { tag, timeout_ms, with_others, vital, party: party.0, request: Some(request) };
         match requests.try_send_as(party, request, bytes) {
             Ok(()) => {}
             Err(ConsensusError::ShuttingDown { .. }) => return Ok(None),

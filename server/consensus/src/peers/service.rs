@@ -261,6 +261,13 @@ impl Peer for PeerService {
             .ok_or_else(|| Status::unavailable("the member is starting, or busy"))
     }
 
+    async fn probe(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let (_, consensus, check) = self.take(request)?;
+        let body = consensus.probe_here(check.body).await;
+        body.map(|body| Response::new(Frame { body, vitals: None }))
+            .ok_or_else(|| Status::unavailable("the check was not made"))
+    }
+
     async fn forward(
         &self,
         request: Request<Streaming<ForwardRequest>>,

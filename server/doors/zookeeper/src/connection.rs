@@ -10,6 +10,7 @@
 //! 4. After a resume, no write of the older connection takes effect: see [`crate::session`].
 
 mod local;
+mod waiting;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -36,6 +37,7 @@ use crate::socket::{FrameSocket, Stream};
 use crate::watches::SessionWatches;
 use crate::words::WordFacts;
 use crate::writes::{Translator, is_write};
+use waiting::STALL_MAX;
 
 /// With access control, a connection must log in within this time after its handshake.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,6 +65,8 @@ pub(crate) struct SessionConnection<'s, 'd, S> {
     held: Option<Result<PendingRequest<'d>, Hangup>>,
     /// The newest revision in a reply.
     zxid: i64,
+    /// When the present request began, or when its client last got a sign of life.
+    waiting_since: Instant,
     login_until: Instant,
     has_asked: bool,
     /// When a wait for a limit was last recorded.
@@ -103,6 +107,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             session,
             held: None,
             zxid: 0,
+            waiting_since: Instant::now(),
             login_until: Instant::now() + LOGIN_TIMEOUT,
             has_asked: false,
             limited_at: None,
@@ -167,6 +172,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         if !self.session.is_taken() {
             return self.refuse_stranger(&call, &asked);
         }
+        self.waiting_since = Instant::now();
         if self.session.needs_renewal() {
             self.flush().await?;
             self.session.renew(self.logins.call()).await?;
@@ -174,7 +180,12 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         match asked.request {
             Some(request) if is_write(&request) => self.write_run(asked.ticket, call, request).await,
             Some(Request::CloseSession) => self.close_session(&asked.ticket, &call).await,
-            request => self.answer_locally(&asked.ticket, &call, request).await,
+            request => {
+                if asked.op != Some(Op::Ping) {
+                    self.until_published(self.session.fresh_state()).await?;
+                }
+                self.answer_locally(&asked.ticket, &call, request).await
+            }
         }
     }
 
@@ -270,7 +281,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             next = if writes.len() < RUN_WRITES_MAX { self.next_write() } else { None };
         }
         self.flush().await?;
-        let results = write_in_order(writes, self.session.patience()).await;
+        let results = self.alive_during(std::pin::pin!(write_in_order(writes, STALL_MAX))).await?;
         // Each call gets its result for the audit log, also if the connection closes before its reply.
         let replies: Vec<_> = (waiting.into_iter().zip(results))
             .map(|((ticket, call, form), RunResult { result, at })| {
@@ -307,6 +318,8 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             return self.reply_refusal(ticket, call, error);
         }
         end(call, None);
+        // The lease has ended, so nothing must try to renew it during this wait.
+        self.watches.published(at).await?;
         match self.catch_up(at).await {
             Ok(()) | Err(Hangup::Watches(NodeWatchEnd::LeaseEnded)) => self.reply(ticket, Ok(Response::Empty)),
             Err(hangup) => return Err(hangup),
@@ -316,9 +329,18 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
 
     /// Sends all events up to the state that the next reply shows. Later reads see at least this state.
     async fn catch_up(&mut self, at: Position) -> Result<(), Hangup> {
-        self.watches.published(at).await?;
+        self.until_published(at).await?;
         self.zxid = self.zxid.max(at.revision.get());
         if Flaw::ReplyBeforeEvent.is_planted() { Ok(()) } else { self.send_events(at).await }
+    }
+
+    /// Waits until this member has applied a state, and has queued its events.
+    async fn until_published(&mut self, at: Position) -> Result<(), Hangup> {
+        if self.logins.call().member().position().log_index >= at.log_index {
+            return Ok(());
+        }
+        let member = Arc::clone(self.logins.call().member());
+        Ok(self.alive_during(member.until_applied(at.log_index)).await??)
     }
 
     async fn send_events(&mut self, last: Position) -> Result<(), Hangup> {

@@ -5,14 +5,16 @@
 //! - A resume raises the lease's holder before its first request. So no write of an older connection takes effect later.
 //! - Each request has a renewal that began at most [`RENEWAL_AGE_MAX`] before it, and the lease lasts that much longer than
 //!   the timeout. So a session never ends early, and a local read is never older than this.
-//! - Only a request renews the lease, and only `closeSession` revokes it.
+//! - Only a request renews the lease, also while it waits for the cluster. Only `closeSession` revokes it.
+//! - A renewal never waits for apply. It closes the connection if this member stays behind the leader for [`LAG_MAX`].
 
+use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::runtime::chance;
-use quorate_member::{Call, Freshness, Needs, RunResult, Weight, new_lease_id};
+use quorate_member::{Call, Freshness, Needs, Position, RunResult, Weight, new_lease_id};
 use quorate_proto::LeaseId;
 use quorate_state::command::Command;
 use quorate_state::nodes::{Claim, LeaseClaim, LeaseSecret};
@@ -20,7 +22,7 @@ use quorate_state::outcome::Done;
 use quorate_state::versions;
 use quorate_zookeeper_wire::{ConnectAnswer, ConnectRequest, PASSWORD_BYTES};
 use ring::digest::{SHA256, digest};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::hangup::Hangup;
 use crate::watches::SessionWatches;
@@ -29,6 +31,8 @@ use crate::watches::SessionWatches;
 pub(crate) const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_mins(10);
 /// A busy session costs one renewal in this time.
 const RENEWAL_AGE_MAX: Duration = Duration::from_secs(1);
+/// The watches of an idle client are at most this far behind the leader. A request waits as long for its state.
+const LAG_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct ClientSession {
     claim: Claim,
@@ -38,6 +42,10 @@ pub(crate) struct ClientSession {
     unsent: Option<LeaseClaim>,
     /// When the last renewal began.
     renewed_at: Option<Instant>,
+    /// The log index that the leader had applied at the last renewal.
+    leader_index: u64,
+    /// An earlier such index that this member had not applied, and since when it is known.
+    awaited: Option<(u64, Instant)>,
 }
 
 impl ClientSession {
@@ -53,17 +61,29 @@ impl ClientSession {
         let read = call.read(Freshness::LINEARIZABLE, Needs::Nothing, Weight::Light, move |view| {
             Ok((view.state_version(), lease.map(|lease| view.lease(lease)).transpose()?.flatten()))
         });
-        let (state_version, record) = read.await?;
+        let (password, secret) = (Bytes::copy_from_slice(&request.password), secret_of(&request.password));
+        let (state_version, record) = tokio::select! {
+            biased;
+            read = read => read?,
+            never = keep_resuming(&call, lease, secret, timeout) => match never {},
+        };
         if state_version < versions::NODES {
             return Err(Hangup::Because("not all members have been upgraded to state version 5"));
         }
         let Some(lease) = lease else { return Ok(Some(Self::new(timeout))) };
-        let (password, secret) = (Bytes::copy_from_slice(&request.password), secret_of(&request.password));
         Ok(record.and_then(|record| {
             let holder = record.claim.filter(|claim| claim.secret == secret)?.holder;
             let timeout = Duration::from_millis(record.ttl_ms).saturating_sub(RENEWAL_AGE_MAX);
             let unsent = Some(LeaseClaim::Resume { from: Claim { lease, holder }, secret });
-            Some(Self { claim: Claim { lease, holder: holder + 1 }, timeout, password, unsent, renewed_at: None })
+            Some(Self {
+                claim: Claim { lease, holder: holder + 1 },
+                timeout,
+                password,
+                unsent,
+                renewed_at: None,
+                leader_index: 0,
+                awaited: None,
+            })
         }))
     }
 
@@ -71,7 +91,15 @@ impl ClientSession {
         let (lease, password) = (new_lease_id(), Bytes::copy_from_slice(&chance::secret()[..PASSWORD_BYTES]));
         let ttl_ms = u64::try_from((timeout + RENEWAL_AGE_MAX).as_millis()).unwrap_or(u64::MAX);
         let unsent = Some(LeaseClaim::Grant { lease, ttl_ms, secret: secret_of(&password) });
-        Self { claim: Claim { lease, holder: Claim::FIRST_HOLDER }, timeout, password, unsent, renewed_at: None }
+        Self {
+            claim: Claim { lease, holder: Claim::FIRST_HOLDER },
+            timeout,
+            password,
+            unsent,
+            renewed_at: None,
+            leader_index: 0,
+            awaited: None,
+        }
     }
 
     pub fn answer(&self, request: &ConnectRequest) -> ConnectAnswer {
@@ -91,6 +119,15 @@ impl ClientSession {
         patience(self.timeout)
     }
 
+    pub fn beat_interval(&self) -> Duration {
+        beat_interval(self.timeout)
+    }
+
+    /// A local read must see at least this state.
+    pub fn fresh_state(&self) -> Position {
+        Position { log_index: self.leader_index, ..Position::default() }
+    }
+
     /// Whether this connection holds the lease.
     pub fn is_taken(&self) -> bool {
         self.unsent.is_none()
@@ -106,13 +143,21 @@ impl ClientSession {
         let Some(unsent) = self.unsent else { return Ok(()) };
         watches.follow(self.claim);
         let began = Instant::now();
-        let RunResult { result, at } = call.write_alone(Command::LeaseClaim(unsent), self.patience()).await;
-        match result?.done {
+        let taken = async {
+            let RunResult { result, at } = call.write_alone(Command::LeaseClaim(unsent), self.patience()).await;
+            let done = result?.done;
+            watches.published(at).await.map(|()| done)
+        };
+        let done = tokio::select! {
+            biased;
+            done = taken => done?,
+            never = keep_resuming(call, Some(self.claim.lease), secret_of(&self.password), self.timeout) => match never {},
+        };
+        match done {
             Done::LeaseClaim { holder } => self.claim.holder = holder,
             _ => self.renewed_at = Some(began),
         }
         self.unsent = None;
-        watches.published(at).await?;
         self.renew(call).await
     }
 
@@ -122,19 +167,36 @@ impl ClientSession {
 
     /// Renews the lease, unless the last renewal is recent enough.
     pub async fn renew(&mut self, call: &Call) -> Result<(), Hangup> {
-        if !self.needs_renewal() {
-            return Ok(());
-        }
+        if self.needs_renewal() { self.renew_now(call).await } else { Ok(()) }
+    }
+
+    pub async fn renew_now(&mut self, call: &Call) -> Result<(), Hangup> {
         let began = Instant::now();
-        if !call.clone().until(began + self.patience()).renew_after_barrier(self.claim.lease).await? {
-            return Err(Hangup::Because("the session is ending"));
-        }
+        let renewed = call.clone().until(began + self.patience()).renew_session(self.claim.lease).await?;
+        self.leader_index = renewed.ok_or(Hangup::Because("the session is ending"))?;
         self.renewed_at = Some(began);
-        Ok(())
+        self.awaited.take_if(|(index, _)| *index <= call.member().position().log_index);
+        let (_, since) = self.awaited.get_or_insert((self.leader_index, Instant::now()));
+        if since.elapsed() > LAG_MAX { Err(Hangup::Because("this member is far behind the leader")) } else { Ok(()) }
     }
 }
 
-/// How long a request waits for a quorum. Its client then has two thirds of the timeout to resume at another member.
+/// Renews a session while its handshake waits for apply. The client can send no ping meanwhile.
+async fn keep_resuming(call: &Call, lease: Option<LeaseId>, secret: LeaseSecret, timeout: Duration) -> Infallible {
+    let Some(lease) = lease else { return std::future::pending().await };
+    loop {
+        sleep(beat_interval(timeout)).await;
+        // The handshake reports a missing quorum itself.
+        let _ = Box::pin(call.clone().until(Instant::now() + patience(timeout)).renew_claimed(lease, secret)).await;
+    }
+}
+
+/// How often a session is renewed while it waits. kazoo leaves if a ping has no reply for almost a third of the timeout.
+fn beat_interval(timeout: Duration) -> Duration {
+    timeout / 6
+}
+
+/// How long a renewal waits for a quorum. Its client then has two thirds of the timeout to resume at another member.
 fn patience(timeout: Duration) -> Duration {
     timeout / 3
 }

@@ -57,6 +57,8 @@ pub struct Call {
     meter: Option<Arc<Meter>>,
     /// Its writes may wait briefly for another write, so that both share one log entry.
     may_wait: bool,
+    /// Its writes report health or release a lock.
+    is_vital: bool,
 }
 
 impl Member {
@@ -68,7 +70,7 @@ impl Member {
 
 impl Call {
     pub(crate) fn new(member: &Arc<Member>, who: Principal, meter: Option<Arc<Meter>>) -> Self {
-        Self { member: Arc::clone(member), who, deadline: due::default(), meter, may_wait: false }
+        Self { member: Arc::clone(member), who, deadline: due::default(), meter, may_wait: false, is_vital: false }
     }
 
     pub fn member(&self) -> &Arc<Member> {
@@ -132,6 +134,13 @@ impl Call {
     /// The same call with the rights of the member. The audit log still names the client's connection.
     pub(crate) fn of_cluster(self) -> Self {
         Self { who: Principal::Cluster, ..self }
+    }
+
+    /// The same call for writes that report health or release a lock. The quota does not refuse them, because clients
+    /// would then use dead instances, or wait for a lock without a holder.
+    #[must_use]
+    pub fn vital(self) -> Self {
+        Self { is_vital: true, ..self }
     }
 
     pub(crate) fn unhurried(self, may_wait: bool) -> Self {

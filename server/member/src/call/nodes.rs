@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::access::meter::OpenWatches;
 use crate::watch::nodes::{NodeNotice, NodeWatchEnd, NodeWatcher};
-use crate::{Call, Freshness, Needs, Position, StoreView, Weight};
+use crate::{Call, Freshness, Member, Needs, Position, StoreView, Weight};
 
 /// The check of up to this many paths runs on the client runtime.
 const LIGHT_PATHS_MAX: usize = 256;
@@ -29,6 +29,13 @@ pub struct NodeWatches {
     counted: OpenWatches,
     /// When the credentials of the call end by themselves.
     until: Option<Instant>,
+}
+
+impl Member {
+    /// Waits until this member has applied the entry at this index, at most for ten seconds.
+    pub async fn until_applied(&self, log_index: u64) -> Result<(), RequestError> {
+        Ok(self.consensus.wait_index(log_index, due::default()).await.map_err(|error| self.explain(error))?)
+    }
 }
 
 impl Call {
@@ -96,8 +103,7 @@ impl NodeWatches {
 
     /// Waits until this member has applied the entry at this index, and has queued its events.
     pub async fn published(&self, log_index: u64) -> Result<(), RequestError> {
-        let member = &self.call.member;
-        Ok(member.consensus.wait_index(log_index, due::default()).await.map_err(|error| member.explain(error))?)
+        self.call.member.until_applied(log_index).await
     }
 
     /// The oldest notice, if `last` includes it. It does not wait. An end is reported again by each later call.

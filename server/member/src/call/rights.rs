@@ -3,14 +3,16 @@
 //!
 //! Invariants:
 //! - Everything that takes effect is checked behind a read barrier, because this member may lag behind a change of
-//!   rights.
+//!   rights. Only a renewal is checked at the leader instead, because a barrier waits for apply.
 
 use std::time::Duration;
 
 use quorate_base::error::RequestError;
+use quorate_consensus::leader_call::{GuardedRenewal, KeepAliveGuard};
 use quorate_proto::LeaseId;
 use quorate_state::accounts::Verdict;
-use quorate_state::command::{Command, Envelope, Fingerprint, Principal};
+use quorate_state::command::{Command, Compare, Envelope, Fingerprint, Principal};
+use quorate_state::nodes::LeaseSecret;
 use quorate_state::outcome::{AccessError, Rejection};
 use quorate_state::store::{Pinned, Store as _};
 use quorate_state::versions;
@@ -158,26 +160,48 @@ impl Call {
     /// Renews a lease. The caller needs the right to write all its keys. Returns the time to live in ms, or 0 if there is
     /// no such lease.
     pub async fn renew(&self, lease: LeaseId) -> Result<u64, RequestError> {
-        let member = &self.member;
-        if self.who != Principal::Cluster {
-            // Without access control, a renewal needs only its own quorum round. The leader says whether that is so.
-            if !member.has_access_control() {
-                let renewed = member.consensus.keep_alive_unchecked(lease, self.deadline).await;
-                if let Some(ttl_ms) = renewed.map_err(|error| member.explain(error))? {
-                    self.rehearse(&Needs::Renewal(lease));
-                    return Ok(ttl_ms);
-                }
-            }
-            self.read(Freshness::LINEARIZABLE, Needs::Renewal(lease), Weight::Light, |_| Ok(())).await?;
-        }
-        Ok(member.consensus.keep_alive(lease, self.deadline).await.map_err(|error| member.explain(error))?)
+        Ok(self.renew_comparing(lease, Vec::new()).await?.ttl_ms)
     }
 
-    /// Renews a lease, and passes a read barrier in the same round. False: the lease has ended, or is about to end.
-    pub async fn renew_after_barrier(&self, lease: LeaseId) -> Result<bool, RequestError> {
-        let (passed, ttl_ms) = futures::join!(self.barrier(), self.renew(lease));
-        passed?;
-        Ok(ttl_ms? > 0)
+    /// Also asks the leader whether these compares hold. The caller must have checked the right to read their keys.
+    pub(crate) async fn renew_comparing(
+        &self,
+        lease: LeaseId,
+        compares: Vec<Compare>,
+    ) -> Result<GuardedRenewal, RequestError> {
+        let (member, guard) = (&self.member, KeepAliveGuard { who: self.who.clone(), compares });
+        let renewed = member.consensus.keep_alive_guarded(lease, guard, self.deadline).await;
+        if let Some(renewal) = renewed.map_err(|error| member.explain(error))? {
+            self.rehearse(&Needs::Renewal(lease));
+            return Ok(renewal);
+        }
+        // The sender lacks the right, or the leader runs an older program.
+        if self.who != Principal::Cluster {
+            self.read(Freshness::LINEARIZABLE, Needs::Renewal(lease), Weight::Light, |_| Ok(())).await?;
+        }
+        let renewed = member.consensus.keep_alive(lease, self.deadline).await;
+        Ok(GuardedRenewal::unguarded(renewed.map_err(|error| member.explain(error))?))
+    }
+
+    /// Renews the lease of a session. The log up to the returned index has all writes that were acknowledged before the
+    /// call. `None`: the lease has ended, or is about to end.
+    pub async fn renew_session(&self, lease: LeaseId) -> Result<Option<u64>, RequestError> {
+        let GuardedRenewal { ttl_ms, applied_index, .. } = self.renew_comparing(lease, Vec::new()).await?;
+        // An older leader names no index. A member that has stalled refuses the barrier, so that the session moves.
+        if applied_index.is_none() || self.member.consensus.condition().is_left_behind {
+            self.barrier().await?;
+        }
+        Ok((ttl_ms > 0).then(|| applied_index.unwrap_or_else(|| self.member.position().log_index)))
+    }
+
+    /// Renews a claimed lease if it has this secret, whatever the rights of the sender are. Use it only while the
+    /// cluster keeps the client from logging in.
+    pub async fn renew_claimed(&self, lease: LeaseId, secret: LeaseSecret) -> Result<(), RequestError> {
+        let record = self.read_view(Weight::Light, move |view| Ok(view.lease(lease)?)).await?;
+        if record.and_then(|record| record.claim).is_some_and(|claim| claim.secret == secret) {
+            self.member.consensus.keep_alive(lease, self.deadline).await?;
+        }
+        Ok(())
     }
 
     /// The granted and the remaining time of a lease in ms. Both are 0 if there is no such lease.

@@ -172,7 +172,7 @@ impl Call {
     pub(super) async fn send_to_leader(&self, envelope: Envelope) -> Result<Written, RequestError> {
         let member = &self.member;
         let (step, _measured) = self.measure_write();
-        let command = EncodedCommand { may_wait: self.may_wait, ..self.encode(&envelope) };
+        let command = EncodedCommand { may_wait: self.may_wait, is_vital: self.is_vital, ..self.encode(&envelope) };
         drop(envelope);
         let submitted =
             member.consensus.submit_encoded(command, self.deadline).await.map_err(|error| member.explain(error));

@@ -42,6 +42,7 @@ pub const FIELDS: &Fields = &[
     ("tls_skip_verify", Form::Added(&Form::Flag)),
     ("tls_server_name", Form::Added(&Form::Text)),
     ("grpc_tls", Form::Added(&Form::Flag)),
+    ("silent", Form::Added(&Form::Flag)),
 ];
 
 /// Numbers that are 0 or absent mean their defaults.
@@ -86,6 +87,9 @@ pub struct Check {
     pub status: Health,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
+    /// The check was not critical, and then got no answer or no report. It passes while its service is protected.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,7 +201,8 @@ impl Check {
 
     /// Whether both are the same check, whatever their results are.
     pub fn is_same(&self, other: &Self) -> bool {
-        let bare = |check: &Self| Self { status: Health::Critical, note: String::new(), ..check.clone() };
+        let bare =
+            |check: &Self| Self { status: Health::Critical, note: String::new(), silent: false, ..check.clone() };
         bare(self) == bare(other)
     }
 

@@ -103,7 +103,7 @@ impl Services {
             let running = document.maintenance.take();
             document.maintenance = reason.map(|reason| running.unwrap_or_else(|| Maintenance { note: note(reason) }));
         };
-        self.edit(ConsulId::Instance(id), maintain).await
+        self.vital().edit(ConsulId::Instance(id), maintain).await
     }
 
     /// Adds a check to an instance, or replaces the one with this id.
@@ -126,7 +126,7 @@ impl Services {
         self.require_version(versions::HOLDS).await?;
         let (id, reported) = (ConsulId::Check(check_id), Reported { health: status, note: note(output) });
         for attempt in 0..ATTEMPTS_MAX {
-            // The rewrite has a read barrier, and notices a stale answer. So the first look needs none.
+            // The report notices a stale answer. So the first look needs no read barrier.
             let name = match self.visible_holder(id, Freshness::linearizable_if(attempt > 0)).await {
                 Err(DiscoveryError::NotFound { .. }) if attempt == 0 => continue,
                 found => found?.0,
@@ -137,7 +137,7 @@ impl Services {
                 }
                 set_result(&name, document, check_id, &reported)
             };
-            match self.rewrite(&name, Vec::new(), report).await {
+            match self.take_report(&name, report).await {
                 Err(DiscoveryError::NotFound { .. } | DiscoveryError::Malformed { .. }) => {}
                 Err(error) if attempt == 0 && error.is_refusal() => {}
                 done => return done.map(drop),
@@ -294,7 +294,9 @@ fn prepare(check: &mut Check) -> Result<(), DiscoveryError> {
 /// The checks after a registration. Earlier ones keep their order, so that their TTL keys rarely move.
 fn merged(earlier: &[Check], asked: &[Check], replaces: bool) -> Vec<Check> {
     let continued = |before: &Check| match asked.iter().find(|check| check.id == before.id) {
-        Some(check) => Some(Check { status: before.status, note: before.note.clone(), ..check.clone() }),
+        Some(check) => {
+            Some(Check { status: before.status, note: before.note.clone(), silent: before.silent, ..check.clone() })
+        }
         None => (!replaces).then(|| before.clone()),
     };
     let added = asked.iter().filter(|check| earlier.iter().all(|before| before.id != check.id));

@@ -170,7 +170,7 @@ impl Services {
             let at = stored.map_or(Revision::ZERO, |stored| stored.meta.mod_revision);
             let compares = vec![unchanged_since(name, at), unchanged(name, record.as_ref())];
             let txn = Txn { compares, then, otherwise: Vec::new() };
-            if let Some(written) = self.call.write_if(txn).await? {
+            if let Some(written) = self.vital().call.write_if(txn).await? {
                 return Ok((written.header, health));
             }
         }

@@ -9,7 +9,7 @@
 //! | `catalog/` | all instances in memory, for reads with an index |
 //! | `resolve.rs`, `watch.rs`, `parents.rs`, `instance_cache.rs` | reads |
 //! | `checks/` | health checks that the cluster makes |
-//! | `protection.rs` | protection against mass expiry |
+//! | `protection.rs` | protection of a service whose instances expire or fall silent at once |
 //!
 //! Invariants:
 //! - It uses only keys, transactions, leases and watches. So a program may write the same documents through any API.
@@ -114,7 +114,7 @@ impl Services {
         tasks.spawn_until_stopped(Task::Protection, &runtime, protection::run(self.clone()));
         tasks.spawn_until_stopped(Task::Maintenance, &runtime, maintenance::run(self.clone()));
         tasks.spawn_until_stopped(Task::Catalog, &runtime, catalog::run(self.clone()));
-        tasks.spawn(Task::Checker, &runtime, checks::run(self.clone()));
+        tasks.spawn(Task::Checker, &runtime, checks::run(self.vital()));
         Ok(runtime)
     }
 
@@ -127,6 +127,11 @@ impl Services {
     /// The same for a step of a background job, which may take this long.
     fn within(&self, patience: Duration) -> Self {
         Self { call: self.call.clone().until(Instant::now() + patience) }
+    }
+
+    /// The same for writes of health and maintenance, which the quota does not refuse.
+    fn vital(&self) -> Self {
+        Self { call: self.call.clone().vital() }
     }
 
     /// Refuses a write that members of an earlier state version would drop or misread.

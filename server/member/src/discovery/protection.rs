@@ -1,17 +1,18 @@
-//! Protection against mass expiry. If most instances of a service expire at once, the cluster has probably lost contact
-//! with them, and they still run. So they stay in the list for some time, marked as expired.
+//! Protection against mass loss. If most instances of a service expire or fall silent at once, the cluster has probably
+//! lost contact with them, and they still run. So they stay in the list for some time.
 //!
-//! A service is protected if, within [`WINDOW`], at least [`LOST_MIN`] of its instances expired, and these are more
+//! A service is protected if, within [`WINDOW`], at least [`LOST_MIN`] of its instances were lost, and these are more
 //! than `protect_share` of all. Instances that are back do not count, and neither do those that were deregistered. The
-//! protection ends when enough instances exist again, or after `protect_for_s`.
+//! protection ends when enough instances exist again, or after `protect_for_s` with a quorum.
 //!
-//! Each member finds out by itself, from a watch. After a restart it does not know about earlier expiries.
+//! Each member finds out by itself, from a watch. After a restart it does not know about earlier expiries. A silent check
+//! is marked in its document, and passes there during the protection. So all members and doors show it alike.
 //!
 //! Invariants:
 //! - The document of an expired instance is read from history. If it is compacted, the instance is not listed.
 //! - Live instances take no memory here: the store counts them by directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,14 +22,16 @@ use quorate_state::outcome::ChangeKind;
 use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::names::{ROOT, ServiceKey, ServiceName, parse_key};
+use super::document::{Document, Health};
+use super::names::{InstanceName, ROOT, ServiceKey, ServiceName, instance_of, parse_key, span_of_prefix};
 use super::resolve::settings;
 use super::settings::ServiceSettings;
-use super::{Services, instance};
+use super::{DiscoveryError, Services, instance};
+use crate::member::contact::Outages;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
-use crate::{StoreView, Weight};
+use crate::{StoreView, Weight, scan};
 
-/// Expiries within this time count as one event.
+/// Losses within this time count as one event. A check adds its period, because the checks of a service take turns.
 const WINDOW: Duration = Duration::from_secs(30);
 /// Fewer expiries are normal.
 const LOST_MIN: usize = 3;
@@ -41,13 +44,16 @@ const TAG: u64 = 1;
 pub struct Protection {
     /// The expired instances by id, with their last documents.
     pub expired: Arc<BTreeMap<String, Arc<v1::Instance>>>,
+    /// The ids of the instances whose silent checks pass.
+    pub silent: Arc<BTreeSet<String>>,
 }
 
 impl PartialEq for Protection {
     /// Compares revisions instead of documents, because this runs for each change and each watcher.
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.expired, &other.expired)
-            || self.expired.iter().map(revision_of).eq(other.expired.iter().map(revision_of))
+            || self.silent == other.silent
+                && self.expired.iter().map(revision_of).eq(other.expired.iter().map(revision_of))
     }
 }
 
@@ -82,15 +88,59 @@ impl Protections {
     }
 }
 
+impl Services {
+    /// Whether a service has enough instances for a protection, and allows one.
+    pub(super) async fn may_be_protected(&self, service: &ServiceName) -> Result<bool, DiscoveryError> {
+        let service = service.clone();
+        let (all, settings) =
+            self.call.member.read_unchecked(Weight::Light, move |view| counted(view, &service)).await?;
+        Ok(is_mass_expiry(usize::try_from(all).unwrap_or(usize::MAX), 0, settings.protect_share))
+    }
+
+    /// The protection of the service of an instance, once the task has seen the instance as this member's store has it.
+    pub(super) async fn protection_of(&self, name: &InstanceName) -> Result<Option<Protection>, DiscoveryError> {
+        let (key, protections) = (name.key(), &self.shared().protections);
+        let stored = self.call.member.read_unchecked(Weight::Light, move |view| view.get(&key, None)).await?;
+        let revision = stored.map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
+        protections.reached(revision, self.call.deadline() - Instant::now()).await;
+        if *protections.seen.borrow() < revision {
+            return Err(DiscoveryError::Unavailable("this member is still reading the instances".to_owned()));
+        }
+        Ok(protections.of(&name.service))
+    }
+}
+
+/// What the document of an instance says about its silent checks.
+#[derive(Debug, Clone, Copy)]
+struct Silence {
+    /// The longest interval or TTL among them.
+    period: Duration,
+    /// A protection keeps one of them from being critical.
+    is_kept: bool,
+}
+
+impl Silence {
+    fn of(document: &[u8]) -> Option<Self> {
+        // Few documents have the field, and the others need no parsing.
+        std::str::from_utf8(document).ok().filter(|text| text.contains("\"silent\""))?;
+        let checks = Document::read(document).ok()?.checks;
+        let silent = || checks.iter().filter(|check| check.silent);
+        let period = Duration::from_millis(silent().map(|check| check.ttl_ms.unwrap_or(check.interval_ms)).max()?);
+        Some(Self { period, is_kept: silent().any(|check| check.status != Health::Critical) })
+    }
+}
+
 #[derive(Debug, Clone)]
 struct Lost {
-    revision: Revision,
+    /// The revision of the expiry. `None`: the instance is silent, and still in the store.
+    revision: Option<Revision>,
+    /// The loss counts until [`WINDOW`] after this time.
     at: Instant,
     /// Read as soon as the service is protected.
     document: Option<Arc<v1::Instance>>,
 }
 
-/// The instances of one service that expired recently.
+/// The instances of one service that were lost recently.
 #[derive(Debug, Default)]
 struct Losses {
     lost: BTreeMap<String, Lost>,
@@ -100,13 +150,21 @@ struct Losses {
 
 /// Watches services. Never completes.
 pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
-    let mut tracker = Tracker { discovery: &discovery, losses: BTreeMap::new() };
+    let outages = Outages::of(&discovery.call.member);
+    let mut tracker = Tracker { discovery: &discovery, losses: BTreeMap::new(), silent: BTreeSet::new(), outages };
     loop {
-        let mut session = tracker.open();
+        let Some(mut session) = tracker.open().await else {
+            sleep(RETRY_PAUSE).await;
+            continue;
+        };
         loop {
-            let due = tracker.due();
+            let due = tracker.due().filter(|_| !tracker.outages.is_on());
             let notice = tokio::select! {
                 biased;
+                outage = tracker.outages.next_end() => {
+                    tracker.losses.values_mut().for_each(|losses| losses.excuse(outage));
+                    continue;
+                }
                 notice = session.next() => notice,
                 () = due::at(due) => {
                     tracker.look(Instant::now()).await;
@@ -114,9 +172,8 @@ pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
                 }
             };
             match notice {
-                WatchNotice::Created { revision, .. } => tracker.saw(revision),
                 WatchNotice::Events { items, .. } => tracker.take(items).await,
-                WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => {}
+                WatchNotice::Created { .. } | WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => {}
                 WatchNotice::Ended { over, .. } => {
                     tracing::debug!(?over, "the watch of services ended and is started again");
                     break;
@@ -130,13 +187,61 @@ pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
 struct Tracker<'a> {
     discovery: &'a Services,
     losses: BTreeMap<ServiceName, Losses>,
+    /// All silent instances. A further write of their documents is no new loss.
+    silent: BTreeSet<InstanceName>,
+    outages: Outages,
 }
 
 impl Tracker<'_> {
-    fn open(&self) -> WatchSession {
+    /// Reads the silent instances, and watches from there. A protection that keeps some of them goes on.
+    async fn open(&mut self) -> Option<WatchSession> {
+        let read = self.discovery.call.member.read_unchecked(Weight::Heavy, |view| {
+            let mut silent = BTreeMap::new();
+            scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
+                silent.extend(Silence::of(&kv.value).and_then(|silence| Some((instance_of(&kv.key)?, silence))));
+                true
+            })?;
+            Ok((silent, view.revision()))
+        });
+        let (silent, revision) =
+            read.await.inspect_err(|error| tracing::warn!(%error, "the instances cannot be read")).ok()?;
+        let now = Instant::now();
+        for name in self.silent.clone().into_iter().filter(|name| !silent.contains_key(name)) {
+            self.set(name, None, now);
+        }
+        for (name, silence) in silent {
+            if silence.is_kept {
+                self.set(name, Some(silence), now);
+            } else {
+                self.silent.insert(name);
+            }
+        }
+        self.look(now).await;
+        self.saw(revision);
         let mut session = self.discovery.call.session(OnContactLoss::Wait).internal();
-        session.create(TAG, WatchSpec::new(Scope::Subtree(ROOT.into()), None));
-        session
+        session.create(TAG, WatchSpec::new(Scope::Subtree(ROOT.into()), Some(revision.next())));
+        Some(session)
+    }
+
+    /// Notes that an instance is silent. `None`: it answers, or was deregistered.
+    fn set(&mut self, name: InstanceName, silence: Option<Silence>, now: Instant) {
+        let Some(silence) = silence else {
+            self.silent.remove(&name);
+            if let Some(losses) = self.losses.get_mut(&name.service) {
+                losses.lost.remove(&name.id);
+            }
+            return;
+        };
+        if self.silent.insert(name.clone()) {
+            self.lose(name, None, now + silence.period);
+        }
+    }
+
+    fn lose(&mut self, name: InstanceName, revision: Option<Revision>, at: Instant) {
+        let lost = &mut self.losses.entry(name.service).or_default().lost;
+        if lost.len() < LOST_MAX || lost.contains_key(&name.id) {
+            lost.insert(name.id, Lost { revision, at, document: None });
+        }
     }
 
     fn saw(&self, revision: Revision) {
@@ -158,24 +263,22 @@ impl Tracker<'_> {
     async fn take(&mut self, items: Vec<MatchedRevision>) {
         let now = Instant::now();
         let mut newest = Revision::ZERO;
-        let mut touched = false;
         for matched in items {
             newest = matched.item.revision;
             for change in matched.matching() {
                 let Some(ServiceKey::Instance(service, id)) = parse_key(&change.key) else { continue };
-                if change.kind == (ChangeKind::Delete { lease_ended: true }) {
-                    let lost = &mut self.losses.entry(service).or_default().lost;
-                    if lost.len() < LOST_MAX {
-                        lost.insert(id.to_owned(), Lost { revision: newest, at: now, document: None });
+                let name = InstanceName { service, id: id.to_owned() };
+                match &change.kind {
+                    ChangeKind::Delete { lease_ended: true } => {
+                        self.silent.remove(&name);
+                        self.lose(name, Some(newest), now);
                     }
-                    touched = true;
-                } else if let Some(losses) = self.losses.get_mut(&service) {
-                    losses.lost.remove(id);
-                    touched = true;
+                    ChangeKind::Delete { .. } => self.set(name, None, now),
+                    ChangeKind::Put { value, .. } => self.set(name, Silence::of(value), now),
                 }
             }
         }
-        if touched || !self.losses.is_empty() {
+        if !self.losses.is_empty() {
             self.look(now).await;
         }
         self.saw(newest);
@@ -188,9 +291,13 @@ impl Tracker<'_> {
             let reader = service.clone();
             let read =
                 self.discovery.call.member.read_unchecked(Weight::Light, move |view| counted(view, &reader)).await;
-            let Ok((alive, settings)) = read else { continue };
+            let Ok((stored, settings)) = read else { continue };
             let Some(losses) = self.losses.get_mut(&service) else { continue };
-            if !losses.update(alive, settings, now) {
+            // The length of an outage is added only at its end.
+            if losses.until.is_some_and(|until| until <= now) && self.outages.is_on() {
+                continue;
+            }
+            if !losses.update(stored, settings, now) {
                 self.losses.remove(&service);
             } else if losses.until.is_some() {
                 self.read_documents(&service).await;
@@ -203,7 +310,8 @@ impl Tracker<'_> {
     async fn read_documents(&mut self, service: &ServiceName) {
         let Some(losses) = self.losses.get_mut(service) else { return };
         let unread = losses.lost.iter().filter(|(_, lost)| lost.document.is_none());
-        let unread: Vec<(String, Revision)> = unread.map(|(id, lost)| (id.clone(), lost.revision)).collect();
+        let unread: Vec<(String, Revision)> =
+            unread.filter_map(|(id, lost)| Some((id.clone(), lost.revision?))).collect();
         if unread.is_empty() {
             return;
         }
@@ -228,7 +336,7 @@ impl Tracker<'_> {
     fn publish(&self) {
         let protection = |losses: &Losses| {
             let documents = losses.lost.iter().filter_map(|(id, lost)| Some((id.clone(), lost.document.clone()?)));
-            Protection { expired: Arc::new(documents.collect()) }
+            Protection { expired: Arc::new(documents.collect()), silent: Arc::new(losses.silent().cloned().collect()) }
         };
         let protected = self.losses.iter().filter(|(_, losses)| losses.until.is_some());
         let new: BTreeMap<_, _> = protected.map(|(service, losses)| (service.clone(), protection(losses))).collect();
@@ -243,14 +351,24 @@ impl Tracker<'_> {
 }
 
 impl Losses {
+    fn silent(&self) -> impl Iterator<Item = &String> {
+        self.lost.iter().filter(|(_, lost)| lost.revision.is_none()).map(|(id, _)| id)
+    }
+
+    /// No instance could come back for this long.
+    fn excuse(&mut self, outage: Duration) {
+        self.until = self.until.map(|until| until + outage);
+    }
+
     /// Decides whether the service is protected. False: these losses can be forgotten.
-    fn update(&mut self, alive: u64, settings: ServiceSettings, now: Instant) -> bool {
+    fn update(&mut self, stored: u64, settings: ServiceSettings, now: Instant) -> bool {
         if self.until.is_some_and(|until| until <= now) {
             return false;
         }
         if self.until.is_none() {
             self.lost.retain(|_, lost| lost.at + WINDOW > now);
         }
+        let alive = stored.saturating_sub(self.silent().count() as u64);
         let is_protected = is_mass_expiry(self.lost.len(), alive, settings.protect_share);
         match (is_protected, self.until) {
             (true, None) => self.until = Some(now + Duration::from_secs(settings.protect_for_s)),
@@ -306,10 +424,10 @@ mod tests {
         let settings = ServiceSettings { protect_for_s: 60, ..ServiceSettings::default() };
         let began = Instant::now();
         let lost = |count: usize, at| {
-            (0..count).map(move |id| (format!("{id}"), Lost { revision: Revision(5), at, document: None }))
+            (0..count).map(move |id| (format!("{id}"), Lost { revision: Some(Revision(5)), at, document: None }))
         };
         let mut slow = Losses { lost: lost(2, began).collect(), until: None };
-        slow.lost.insert("late".to_owned(), Lost { revision: Revision(9), at: began + WINDOW, document: None });
+        slow.lost.insert("late".to_owned(), Lost { revision: Some(Revision(9)), at: began + WINDOW, document: None });
         assert!(slow.update(0, settings, began + WINDOW) && slow.until.is_none(), "never three at once");
         assert_eq!(slow.lost.len(), 1);
         let mut quick = Losses { lost: lost(3, began).collect(), until: None };

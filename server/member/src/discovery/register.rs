@@ -20,9 +20,10 @@ use super::error::DiscoveryError;
 use super::instance::{Registration, StoredInstance, new_meta};
 use super::maintenance::{self, Record};
 use super::names::InstanceName;
+use super::report::RENEWAL_PAUSE;
 use super::ttl_keys::TtlKeys;
 use super::{ATTEMPTS_MAX, Services, changing, get, put};
-use crate::{Freshness, Weight, new_lease_id};
+use crate::{Freshness, Needs, Weight, new_lease_id};
 
 #[derive(Debug)]
 pub(super) struct Found {
@@ -44,6 +45,24 @@ struct PlannedWrite {
 impl Services {
     /// Registers an instance, or keeps the registration of the lease `held`.
     pub async fn register(
+        &self,
+        asked: &Registration,
+        held: Option<LeaseId>,
+    ) -> Result<v1::RegisterResponse, DiscoveryError> {
+        let renewing = async {
+            tokio::time::sleep(RENEWAL_PAUSE).await;
+            let stored = self.find_locally(&asked.name).await.ok().flatten().and_then(|found| found.stored);
+            let lease = stored.and_then(|stored| asked.adopted_lease(&stored)).or(held);
+            self.keep_renewing(lease.as_slice()).await
+        };
+        tokio::select! {
+            biased;
+            done = Box::pin(self.write_registration(asked, held)) => done,
+            never = renewing => match never {},
+        }
+    }
+
+    async fn write_registration(
         &self,
         asked: &Registration,
         mut held: Option<LeaseId>,
@@ -154,6 +173,15 @@ impl Services {
     pub(super) async fn keep_alive(&self, lease: Option<LeaseId>) -> Result<u64, DiscoveryError> {
         let Some(lease) = lease else { return Ok(0) };
         Ok(self.call.renew(lease).await?)
+    }
+
+    /// An instance without a read barrier. `None`: the caller lacks the right here. That is no refusal, because the right
+    /// may be new.
+    pub(super) async fn find_locally(&self, name: &InstanceName) -> Result<Option<Found>, DiscoveryError> {
+        let (sender, needs) = (self.call.sender(), changing(name));
+        let allowed =
+            self.call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, move |view| Ok(sender.has(view, &needs)?));
+        Ok(if allowed.await? { Some(self.find(name, None).await?) } else { None })
     }
 
     pub(super) async fn find(&self, name: &InstanceName, lease: Option<LeaseId>) -> Result<Found, DiscoveryError> {

@@ -7,17 +7,25 @@
 //! - A document is written only if it changes and nobody has changed it since it was read. It keeps its lease.
 //! - Doors admit reports at any request rate. A report counts for the rate here, unless it only renews TTL checks. It
 //!   renews them first, so a limit never makes a check expire.
+//! - A report that changes nothing never waits for apply. Any other one keeps its checks alive while it waits.
+
+use std::convert::Infallible;
+use std::time::Duration;
 
 use quorate_base::error::RequestError;
-use quorate_proto::{Revision, v1};
+use quorate_proto::{LeaseId, Revision, v1};
 use quorate_state::command::{Compare, Expect, Owner, Target, Txn, TxnOp};
 use quorate_state::versions;
+use tokio::time::sleep;
 
 use super::document::{Document, Health, Reported, note};
 use super::error::DiscoveryError;
 use super::names::InstanceName;
 use super::register::Found;
 use super::{ATTEMPTS_MAX, Services, maintenance, put, ttl_keys};
+
+/// A request that has waited this long renews its leases. The shortest one lasts a second.
+pub(super) const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The positions of the TTL checks that a change of a document renews.
 type RenewedChecks = Vec<usize>;
@@ -29,11 +37,11 @@ impl Services {
         name: &InstanceName,
         reported: Reported,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
-        let report = self.rewrite(name, Vec::new(), |document| {
+        let report = self.take_report(name, |document| {
             document.reported = reported.clone();
             let mut renewed = RenewedChecks::new();
             for (at, check) in document.checks.iter_mut().enumerate().filter(|(_, check)| check.ttl_ms.is_some()) {
-                (check.status, check.note) = (Health::Passing, String::new());
+                (check.status, check.note, check.silent) = (Health::Passing, String::new(), false);
                 renewed.push(at);
             }
             Ok(renewed)
@@ -49,7 +57,58 @@ impl Services {
         reported: Reported,
     ) -> Result<(v1::Header, Health), DiscoveryError> {
         self.require_version(versions::HOLDS).await?;
-        self.rewrite(name, Vec::new(), |document| set_result(name, document, check, &reported)).await
+        self.take_report(name, |document| set_result(name, document, check, &reported)).await
+    }
+
+    /// Renews the checks of a report as this member knows them, and stores the report unless it changes nothing.
+    pub(super) async fn take_report(
+        &self,
+        name: &InstanceName,
+        change: impl Fn(&mut Document) -> Result<RenewedChecks, DiscoveryError>,
+    ) -> Result<(v1::Header, Health), DiscoveryError> {
+        let mut leases = Vec::new();
+        // This state may be stale, so only the rewrite reports that something is missing.
+        if let Some(found) = self.find_locally(name).await?
+            && let Some((stored, mut document)) = found.stored.as_ref().zip(found.document().cloned())
+            && let Ok(renewed) = change(&mut document)
+        {
+            leases.extend(renewed.iter().filter_map(|at| found.ttl_keys.lease(*at, document.checks.get(*at)?.ttl_ms?)));
+            document.settle();
+            let has_all = !leases.is_empty() && leases.len() == renewed.len();
+            let mut is_stored = has_all && found.is_recorded() && found.document() == Some(&document);
+            let as_read = [
+                unchanged_since(name, stored.meta.mod_revision),
+                maintenance::unchanged(name, found.maintenance.as_ref()),
+            ];
+            for lease in &leases {
+                let renewal = self.call.renew_comparing(*lease, as_read.to_vec()).await?;
+                is_stored &= renewal.compares_hold && renewal.ttl_ms > 0;
+            }
+            if is_stored {
+                return Ok((self.call.header(found.revision), document.health()));
+            }
+        }
+        let renewing = async {
+            sleep(RENEWAL_PAUSE).await;
+            self.keep_renewing(&leases).await
+        };
+        tokio::select! {
+            biased;
+            done = Box::pin(self.rewrite(name, Vec::new(), change)) => done,
+            never = renewing => match never {},
+        }
+    }
+
+    /// Renews leases for a request that waits for the cluster, because its client sends no other one meanwhile.
+    pub(super) async fn keep_renewing(&self, leases: &[LeaseId]) -> Infallible {
+        loop {
+            let mut ttls_ms = Vec::new();
+            for lease in leases {
+                // The request itself reports a failure.
+                ttls_ms.push(self.call.renew(*lease).await.unwrap_or(0));
+            }
+            sleep(Duration::from_millis(ttls_ms.into_iter().min().unwrap_or(0) / 4).max(RENEWAL_PAUSE)).await;
+        }
     }
 
     /// Changes a document if the compares hold. Returns the overall health of the instance.
@@ -91,7 +150,7 @@ impl Services {
                 [unchanged_since(name, stored.meta.mod_revision), maintenance::unchanged(name, record.as_ref())];
             let unchanged = compares.iter().cloned().chain(as_read).collect();
             let txn = Txn { compares: unchanged, then: puts, otherwise: Vec::new() };
-            if let Some(written) = self.call.write_if(txn).await? {
+            if let Some(written) = self.vital().call.write_if(txn).await? {
                 return Ok((written.header, health));
             }
         }
@@ -114,7 +173,7 @@ pub(super) fn set_result(
             "the check {id:?} has no TTL; the cluster makes it, and takes no reports for it"
         )));
     }
-    (check.status, check.note) = (reported.health, reported.note.clone());
+    (check.status, check.note, check.silent) = (reported.health, reported.note.clone(), false);
     Ok(vec![at])
 }
 

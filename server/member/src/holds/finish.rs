@@ -99,7 +99,7 @@ async fn submit(member: &Arc<Member>, endings: &[Ending]) -> Result<Option<(Revi
     }
     // Each key has a nested transaction, so a race for one key does not stop the others.
     let then = endings.iter().map(|ending| TxnOp::Txn(ending.txn.clone())).collect();
-    let written = member.own_call().write_unbounded(None, Command::Txn(Txn { then, ..Txn::default() })).await?;
+    let written = member.own_call().vital().write_unbounded(None, Command::Txn(Txn { then, ..Txn::default() })).await?;
     let Done::Txn(done) = &written.done else { return Err(unexpected(&written.done)) };
     let has_succeeded = |at| matches!(done.results.get(at), Some(TxnResult::Txn(nested)) if nested.succeeded);
     let changed = endings.iter().enumerate().filter(|(at, _)| !has_succeeded(*at));

@@ -104,8 +104,16 @@ impl HoldingSessions {
     /// Starts the lifetime of a session again. The caller needs the right to write all keys that it holds. `None`: it has
     /// ended.
     pub async fn renew(&self, id: SessionId) -> Result<Option<StoredSession>, RequestError> {
-        let read = self.call.read(Freshness::LINEARIZABLE, Needs::Login, Weight::Light, move |view| session(view, id));
-        let Some(found) = read.await? else { return Ok(None) };
+        // A record never changes, and the renewal checks the rights. So only an unknown session needs a read barrier.
+        let mut found =
+            self.call.read(Freshness::LOCAL, Needs::Nothing, Weight::Light, move |view| session(view, id)).await?;
+        if found.is_none() {
+            found = self
+                .call
+                .read(Freshness::LINEARIZABLE, Needs::Login, Weight::Light, move |view| session(view, id))
+                .await?;
+        }
+        let Some(found) = found else { return Ok(None) };
         Ok((self.call.renew(id.lease()).await? > 0).then_some(found))
     }
 

@@ -6,12 +6,12 @@
 //! - After that, a leader checkpoints only leases of a minute or more that nobody has renewed for half their time to
 //!   live. So sessions that renew in time cost nothing while the leader stays.
 //! - A lease is not renewed while its checkpoint is being proposed. So no checkpoint hides a renewal that was answered.
+//! - This job also clears checkpoints, and has one entry in flight. So it knows their order without waiting for apply.
 
 use std::time::Duration;
 
 use quorate_base::error::Happened;
-use quorate_state::command::Command;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lessor::Lessor;
 use super::quorum::Quorum;
@@ -23,12 +23,17 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const BATCH_MAX: usize = 1_000;
 const BATCHES_MAX: usize = 4;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs until the future is dropped, at the end of the term.
 pub async fn run(lessor: &Lessor, quorum: &dyn Quorum, term: u64) {
     loop {
-        sleep(INTERVAL).await;
+        let due = Instant::now() + INTERVAL;
+        while Instant::now() < due && timeout_at(due, lessor.clearing.notified()).await.is_ok() {
+            clear(lessor, quorum, term).await;
+        }
         for _ in 0..BATCHES_MAX {
+            clear(lessor, quorum, term).await;
             if propose_batch(lessor, quorum, term).await < BATCH_MAX {
                 break;
             }
@@ -36,17 +41,35 @@ pub async fn run(lessor: &Lessor, quorum: &dyn Quorum, term: u64) {
     }
 }
 
+/// Clears the checkpoints of all leases whose renewals wait for that. After a failure, the renewals ask again.
+async fn clear(lessor: &Lessor, quorum: &dyn Quorum, term: u64) {
+    let leases = lessor.clocks().take_to_clear();
+    if leases.is_empty() {
+        return;
+    }
+    let cleared = leases.iter().map(|lease| (*lease, None)).collect();
+    if let Err(error) = quorum.checkpoint(term, cleared, Instant::now() + PROPOSE_TIMEOUT).await {
+        tracing::debug!(%error, leases = leases.len(), "remaining times of leases were not cleared");
+        sleep(RETRY_PAUSE).await;
+    } else {
+        let mut clocks = lessor.clocks();
+        for lease in leases {
+            clocks.checkpointed(lease, false);
+        }
+    }
+    lessor.wake_renewals();
+}
+
 /// Proposes one batch and returns its size.
-pub(super) async fn propose_batch(lessor: &Lessor, quorum: &dyn Quorum, term: u64) -> usize {
+async fn propose_batch(lessor: &Lessor, quorum: &dyn Quorum, term: u64) -> usize {
     let checkpoints = lessor.clocks().take_checkpoints(Instant::now(), BATCH_MAX);
     if checkpoints.is_empty() {
         return 0;
     }
-    let command =
-        Command::LeaseCheckpoint(checkpoints.iter().map(|(lease, left_ms)| (*lease, Some(*left_ms))).collect());
-    let proposed = quorum.submit(term, command, Instant::now() + PROPOSE_TIMEOUT).await;
+    let times = checkpoints.iter().map(|(lease, left_ms)| (*lease, Some(*left_ms))).collect();
+    let proposed = quorum.checkpoint(term, times, Instant::now() + PROPOSE_TIMEOUT).await;
     let may_be_stored = match &proposed {
-        Ok(_) => true,
+        Ok(()) => true,
         Err(error) => error.happened() != Happened::No,
     };
     if let Err(error) = proposed {

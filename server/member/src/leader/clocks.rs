@@ -2,7 +2,8 @@
 //!
 //! Times here are in *lease time*: the monotonic clock less the total lateness so far. The task that expires leases
 //! runs late when the process was paused or the machine was busy. Keep-alives that arrived meanwhile may not have been
-//! read yet, so all deadlines move by that lateness. In lease time, this is one addition.
+//! read yet, so all deadlines move by that lateness. The time without a quorum counts as lateness too. In lease time,
+//! this is one addition.
 //!
 //! Invariants:
 //! - A lease is never due before its time to live has passed since it was granted, last renewed (as received), or taken
@@ -33,6 +34,8 @@ pub struct Clocks {
     deadlines: BTreeSet<(Instant, LeaseId)>,
     /// When to look whether a lease needs a checkpoint.
     checkpoints: BTreeSet<(Instant, LeaseId)>,
+    /// The leases whose renewals wait until their checkpoints are cleared.
+    to_clear: BTreeSet<LeaseId>,
     checkpoint_ttl_min: Duration,
     late: Duration,
     generations: u64,
@@ -83,7 +86,7 @@ pub enum Renewed {
     Gone,
     /// A checkpoint is being proposed. Wait until its outcome is known, then try again.
     CheckpointPending,
-    /// A checkpoint must be cleared first.
+    /// A checkpoint must be cleared first. [`Clocks::take_to_clear`] gives the lease.
     Checkpointed,
 }
 
@@ -94,6 +97,7 @@ impl Clocks {
             leases: HashMap::new(),
             deadlines: BTreeSet::new(),
             checkpoints: BTreeSet::new(),
+            to_clear: BTreeSet::new(),
             checkpoint_ttl_min,
             late: Duration::ZERO,
             generations: 0,
@@ -156,7 +160,7 @@ impl Clocks {
         self.leases.get(&lease).is_some_and(|clock| clock.expiring)
     }
 
-    /// A checkpoint was applied, or cleared.
+    /// A checkpoint was applied, or the entry that clears it was committed.
     pub fn checkpointed(&mut self, lease: LeaseId, checkpointed: bool) {
         if let Some(clock) = self.leases.get_mut(&lease) {
             clock.checkpointed = checkpointed;
@@ -179,32 +183,30 @@ impl Clocks {
         Some(Renewal { lease, generation: clock.generation, received })
     }
 
-    /// Renews the lease, unless a checkpoint prevents it. Call it after a quorum has confirmed the leader since the
-    /// receipt.
+    /// Renews the lease, and says whether a checkpoint delays the answer. Call it after a quorum has confirmed the leader
+    /// since the receipt.
     pub fn renew(&mut self, renewal: Renewal) -> Renewed {
         let received = self.lease_time(renewal.received);
         let Some(clock) = self.current(renewal) else { return Renewed::Gone };
         if clock.expiring && !Flaw::RenewsEnded.is_planted() {
             return Renewed::Gone;
         }
+        // The holder has done its part, also if the log does not take the entry that clears the checkpoint in time.
+        clock.deadline = clock.deadline.max(received + clock.ttl);
+        clock.checkpointed_at = clock.checkpointed_at.max(received);
+        clock.taken_over = None;
         if clock.checkpointing {
             return Renewed::CheckpointPending;
         }
         if clock.checkpointed && !Flaw::KeepsNote.is_planted() {
+            self.to_clear.insert(renewal.lease);
             return Renewed::Checkpointed;
         }
-        clock.deadline = clock.deadline.max(received + clock.ttl);
-        clock.checkpointed_at = clock.checkpointed_at.max(received);
-        clock.taken_over = None;
         Renewed::Done { ttl_ms: millis(clock.ttl) }
     }
 
-    /// The entry that clears the checkpoint was applied. No other checkpoint can exist, because none was proposed since
-    /// the renewal began.
-    pub fn cleared(&mut self, renewal: Renewal) {
-        if let Some(clock) = self.current(renewal) {
-            clock.checkpointed = false;
-        }
+    pub fn take_to_clear(&mut self) -> BTreeSet<LeaseId> {
+        std::mem::take(&mut self.to_clear)
     }
 
     /// Call it when the renewal is answered or given up. Returns whether this lease is now the next one to come due.
@@ -219,7 +221,7 @@ impl Clocks {
         self.deadlines.first() == Some(&entry)
     }
 
-    /// The expiry task ran late by this much. All leases get that much longer.
+    /// No renewal could succeed for this long. All leases get that much longer.
     pub fn ran_late(&mut self, late: Duration) {
         self.late += late;
     }
@@ -389,7 +391,8 @@ mod tests {
         clocks.take_over(lease(1), 100_000, Some(20_000), zero);
         let renewal = clocks.begin_renewal(lease(1), zero + S).unwrap();
         assert_eq!(clocks.renew(renewal), Renewed::Checkpointed);
-        clocks.cleared(renewal);
+        assert_eq!(clocks.take_to_clear(), [lease(1)].into());
+        clocks.checkpointed(lease(1), false);
         assert_eq!(clocks.renew(renewal), Renewed::Done { ttl_ms: 100_000 });
         clocks.end_renewal(renewal);
         assert!(clocks.take_due(zero + 20 * S, 10).is_empty());

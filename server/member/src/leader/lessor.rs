@@ -6,6 +6,7 @@
 //! - A keep-alive is answered only after a quorum round that began after its receipt. If the log has a checkpoint of
 //!   the lease, the entry that clears it is committed before the answer.
 //! - Once the end of a lease was proposed, keep-alives for it are refused.
+//! - A keep-alive never waits for apply.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -16,7 +17,6 @@ use quorate_base::error::{ConsensusError, Happened};
 use quorate_base::runtime::latest;
 use quorate_consensus::LeaseClock;
 use quorate_proto::LeaseId;
-use quorate_state::command::Command;
 use quorate_state::flaw::Flaw;
 use quorate_state::outcome::LeaseChange;
 use quorate_state::view::LeaseRecord;
@@ -50,7 +50,9 @@ pub struct Lessor {
     checkpoint_ttl_min: Duration,
     /// A lease may come due earlier than the expiry job knows.
     pub(super) sooner: Notify,
-    /// Counts the proposed checkpoints whose outcome is known.
+    /// A renewal waits until its checkpoint is cleared.
+    pub(super) clearing: Notify,
+    /// Counts the attempts to store or clear checkpoints that have ended.
     settled: latest::Sender<u64>,
 }
 
@@ -62,6 +64,7 @@ impl Default for Lessor {
             quorum: OnceLock::new(),
             checkpoint_ttl_min: CHECKPOINT_TTL_MIN,
             sooner: Notify::new(),
+            clearing: Notify::new(),
             settled: latest::Sender::new(0),
         }
     }
@@ -112,6 +115,7 @@ impl Lessor {
         let mut state = self.state.lock();
         self.role.send_replace(Role::Following);
         *state = LessorState::default();
+        self.wake_renewals();
     }
 
     /// Takes applied changes, in the order of the log.
@@ -141,6 +145,11 @@ impl Lessor {
 
     pub(super) fn checkpoint_settled(&self, leases: impl IntoIterator<Item = LeaseId>, may_be_stored: bool) {
         self.clocks().checkpoint_settled(leases, may_be_stored);
+        self.wake_renewals();
+    }
+
+    /// Lets the renewals that wait for a checkpoint look again.
+    pub(super) fn wake_renewals(&self) {
         self.settled.send_modify(|count| *count += 1);
     }
 
@@ -181,17 +190,11 @@ impl Lessor {
             match renewed {
                 Renewed::Done { ttl_ms } => return Ok(ttl_ms),
                 Renewed::Gone => return Ok(0),
-                Renewed::CheckpointPending => {
-                    // The sender lives in `self`.
-                    let _ =
-                        timeout_at(deadline, settled.changed()).await.map_err(|_| late("a checkpoint is settled"))?;
-                }
-                Renewed::Checkpointed => {
-                    let clear = Command::LeaseCheckpoint(vec![(lease, None)]);
-                    quorum.submit(term, clear, deadline).await?;
-                    self.in_term(term).ok_or_else(not_leading)?.cleared(guard.renewal);
-                }
+                Renewed::CheckpointPending => {}
+                Renewed::Checkpointed => self.clearing.notify_one(),
             }
+            // The sender lives in `self`.
+            let _ = timeout_at(deadline, settled.changed()).await.map_err(|_| late("a checkpoint is settled"))?;
         }
     }
 
@@ -242,8 +245,9 @@ fn change_clock(clocks: &mut Clocks, change: LeaseChange, now: Instant) {
     match change {
         LeaseChange::Granted { lease, ttl_ms } => clocks.start(lease, ttl_ms, now),
         LeaseChange::Ended { lease } => clocks.end(lease),
-        LeaseChange::Checkpointed { lease, remaining_ms } => clocks.checkpointed(lease, remaining_ms.is_some()),
-        LeaseChange::Claimed { .. } => {}
+        LeaseChange::Checkpointed { lease, remaining_ms: Some(_) } => clocks.checkpointed(lease, true),
+        // Apply may lag behind the log, which may have a newer checkpoint already.
+        LeaseChange::Checkpointed { remaining_ms: None, .. } | LeaseChange::Claimed { .. } => {}
     }
 }
 

@@ -3,15 +3,29 @@
 //! Invariants:
 //! - Everything is bound to a term. A leader that was deposed proposes nothing more.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use quorate_base::error::ConsensusError;
 use quorate_consensus::{Committed, Consensus};
+use quorate_proto::LeaseId;
 use quorate_state::command::{Command, Envelope, Principal};
 use tokio::time::Instant;
 
 pub trait Quorum: Send + Sync + 'static {
     /// Completes when a quorum has confirmed the leader of `term` in a round that began after the call.
     fn confirm(&self, term: u64, deadline: Instant) -> BoxFuture<'_, Result<(), ConsensusError>>;
+    /// The sending time of the newest request that a quorum has accepted.
+    fn contact(&self) -> Option<Instant>;
+    /// A quorum that accepts no request for this long counts as lost.
+    fn silence_max(&self) -> Duration;
+    /// Stores or clears the remaining times of leases. Completes when that is committed, which may be before apply.
+    fn checkpoint(
+        &self,
+        term: u64,
+        checkpoints: Vec<(LeaseId, Option<u64>)>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ConsensusError>>;
     /// Proposes a command if this member still leads in `term`.
     fn submit(
         &self,
@@ -24,6 +38,23 @@ pub trait Quorum: Send + Sync + 'static {
 impl Quorum for Consensus {
     fn confirm(&self, term: u64, deadline: Instant) -> BoxFuture<'_, Result<(), ConsensusError>> {
         Box::pin(self.confirm_leadership(term, deadline))
+    }
+
+    fn contact(&self) -> Option<Instant> {
+        self.leader_contact()
+    }
+
+    fn silence_max(&self) -> Duration {
+        Duration::from_millis(self.raft().config().election_timeout_max)
+    }
+
+    fn checkpoint(
+        &self,
+        term: u64,
+        checkpoints: Vec<(LeaseId, Option<u64>)>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ConsensusError>> {
+        Box::pin(self.commit_checkpoints(term, checkpoints, deadline))
     }
 
     fn submit(

@@ -33,6 +33,8 @@ struct FakeQuorum {
     failures: Mutex<Vec<ConsensusError>>,
     hold_confirm: Mutex<Option<Arc<Notify>>>,
     hold_propose: Mutex<Option<Arc<Notify>>>,
+    /// The quorum has been silent since then.
+    lost_at: Mutex<Option<Instant>>,
 }
 
 impl FakeQuorum {
@@ -48,8 +50,26 @@ impl Quorum for FakeQuorum {
             if let Some(hold) = hold {
                 hold.notified().await;
             }
-            Ok(())
+            let lost = ConsensusError::NoQuorum { reason: "x".into(), happened: Happened::No };
+            self.lost_at.lock().map_or(Ok(()), |_| Err(lost))
         })
+    }
+
+    fn contact(&self) -> Option<Instant> {
+        self.lost_at.lock().or(Some(Instant::now()))
+    }
+
+    fn silence_max(&self) -> Duration {
+        Duration::from_millis(500)
+    }
+
+    fn checkpoint(
+        &self,
+        term: u64,
+        checkpoints: Vec<(LeaseId, Option<u64>)>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ConsensusError>> {
+        Box::pin(async move { self.submit(term, Command::LeaseCheckpoint(checkpoints), deadline).await.map(drop) })
     }
 
     fn submit(
@@ -102,6 +122,11 @@ fn leading(leases: &[StoredLease]) -> (Arc<Lessor>, Arc<FakeQuorum>) {
     let (running, with) = (Arc::clone(&lessor), Arc::clone(&quorum));
     tokio::spawn(async move { expiry::run(&running, &*with, TERM).await });
     (lessor, quorum)
+}
+
+fn start_checkpoints(quorum: &Arc<FakeQuorum>) {
+    let quorum = Arc::clone(quorum);
+    tokio::spawn(async move { checkpoint::run(&quorum.lessor, &*quorum, TERM).await });
 }
 
 fn soon() -> Instant {
@@ -178,6 +203,7 @@ async fn leases_a_keep_alive_waits_for_the_quorum_and_counts_from_receipt() {
 #[tokio::test(start_paused = true)]
 async fn leases_a_committed_checkpoint_is_cleared_before_the_answer() {
     let (lessor, quorum) = leading(&[stored(1, 100_000, Some(30_000))]);
+    start_checkpoints(&quorum);
     let hold = Arc::new(Notify::new());
     *quorum.hold_propose.lock() = Some(Arc::clone(&hold));
     let asking = Arc::clone(&lessor);
@@ -198,17 +224,48 @@ async fn leases_a_checkpoint_in_progress_is_settled_and_cleared_before_the_answe
     sleep(Duration::from_mins(1)).await;
     let hold = Arc::new(Notify::new());
     *quorum.hold_propose.lock() = Some(Arc::clone(&hold));
-    let (checkpointing, with) = (Arc::clone(&lessor), Arc::clone(&quorum));
-    let checkpoint = tokio::spawn(async move { checkpoint::propose_batch(&checkpointing, &*with, TERM).await });
-    sleep(Duration::from_millis(1)).await;
+    start_checkpoints(&quorum);
+    sleep(Duration::from_millis(251)).await;
     let asking = Arc::clone(&lessor);
     let answer = tokio::spawn(async move { asking.keep_alive(lease(1), soon()).await });
     sleep(Duration::from_millis(1)).await;
-    assert_eq!(quorum.commands(), [Command::LeaseCheckpoint(vec![(lease(1), Some(40_000))])]);
+    assert_eq!(quorum.commands(), [Command::LeaseCheckpoint(vec![(lease(1), Some(39_750))])]);
     *quorum.hold_propose.lock() = None;
     hold.notify_one();
-    assert_eq!((checkpoint.await.unwrap(), answer.await.unwrap().unwrap()), (1, 100_000));
+    assert_eq!(answer.await.unwrap().unwrap(), 100_000);
     assert_eq!(quorum.commands().last(), Some(&Command::LeaseCheckpoint(vec![(lease(1), None)])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_a_clearing_that_is_applied_late_hides_no_newer_checkpoint() {
+    let (lessor, quorum) = leading(&[stored(1, 100_000, Some(30_000))]);
+    start_checkpoints(&quorum);
+    lessor.lease_changes(&[LeaseChange::Checkpointed { lease: lease(1), remaining_ms: None }]);
+    assert_eq!(lessor.keep_alive(lease(1), soon()).await.unwrap(), 100_000);
+    assert_eq!(quorum.commands(), [Command::LeaseCheckpoint(vec![(lease(1), None)])]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_count_only_the_time_with_a_quorum() {
+    for (up_ms, down_ms) in [(4_900, 25_000), (1_010, 25_000), (1_010, 1_330), (310, 2_020)] {
+        let (_, quorum) = leading(&[stored(1, 5_000, None)]);
+        let (mut counted_ms, mut outages) = (0, 0);
+        loop {
+            sleep(Duration::from_millis(up_ms)).await;
+            counted_ms += up_ms;
+            if !quorum.commands().is_empty() {
+                break;
+            }
+            assert!(counted_ms <= 5_000, "the lease is immortal: {up_ms} ms up, {down_ms} ms down");
+            *quorum.lost_at.lock() = Some(Instant::now());
+            sleep(Duration::from_millis(down_ms)).await;
+            assert!(quorum.commands().is_empty(), "the lease has ended without a quorum");
+            *quorum.lost_at.lock() = None;
+            outages += 1;
+        }
+        // The tick in which the quorum comes back counts.
+        assert!(counted_ms + outages * 250 >= 5_000, "early: {up_ms} ms up, {down_ms} ms down");
+    }
 }
 
 /// Leads for a while with these leases, then dies. Returns the leases as the log has them then.
@@ -310,17 +367,15 @@ async fn leases_granted_and_ended_while_the_store_is_read_are_not_missed() {
     lessor.lease_changes(&[
         LeaseChange::Ended { lease: lease(1) },
         LeaseChange::Granted { lease: lease(2), ttl_ms: 2_000 },
-        LeaseChange::Checkpointed { lease: lease(3), remaining_ms: None },
     ]);
     let asking = Arc::clone(&lessor);
     let early = tokio::spawn(async move { asking.keep_alive(lease(2), soon()).await });
     sleep(Duration::from_millis(10)).await;
     assert!(!early.is_finished(), "the answer waits for the clocks");
-    lessor.load(TERM, &[stored(1, 1_000, None), stored(3, 90_000, Some(50_000))]);
+    lessor.load(TERM, &[stored(1, 1_000, None), stored(3, 90_000, None)]);
     assert_eq!(early.await.unwrap().unwrap(), 2_000);
     assert_eq!(lessor.keep_alive(lease(1), soon()).await.unwrap(), 0);
     assert_eq!(lessor.keep_alive(lease(3), soon()).await.unwrap(), 90_000);
-    assert!(quorum.commands().is_empty(), "the checkpoint was already cleared");
     lessor.end_term();
     assert!(lessor.keep_alive(lease(3), soon()).await.is_err());
 }

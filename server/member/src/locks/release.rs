@@ -187,6 +187,6 @@ pub(super) fn new_value(key: &Key, value: Bytes) -> Put {
 
 /// Writes a change. `None`: the key has changed since the change was decided.
 async fn write(handle: &LockHandle, txn: Txn) -> Result<Option<Revision>, LockError> {
-    let written = handle.call.write_if(txn).await?;
+    let written = handle.call.clone().vital().write_if(txn).await?;
     Ok(written.map(|written| Revision(written.header.revision)))
 }

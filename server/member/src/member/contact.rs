@@ -8,16 +8,52 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_consensus::Consensus;
 use quorate_proto::MemberId;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
+use crate::Member;
 use crate::watch::Hub;
 
 /// Contact with the leader counts as lost after this many election timeouts.
 const TIMEOUTS: u32 = 3;
+
+/// Measures the times without a leader, for deadlines against which they must not count.
+pub(crate) struct Outages {
+    lost: latest::Receiver<bool>,
+    /// An outage has lasted this long when it is noticed.
+    unnoticed: Duration,
+    noticed_at: Option<Instant>,
+}
+
+impl Outages {
+    pub fn of(member: &Member) -> Self {
+        Self { lost: member.contact_lost(), unnoticed: TIMEOUTS * member.election_timeout, noticed_at: None }
+    }
+
+    /// Whether an outage has begun that [`Self::next_end`] has not reported yet.
+    pub fn is_on(&self) -> bool {
+        self.noticed_at.is_some() || *self.lost.borrow()
+    }
+
+    /// Waits for the end of an outage, and returns its length. Safe to cancel.
+    pub async fn next_end(&mut self) -> Duration {
+        loop {
+            if *self.lost.borrow_and_update() {
+                self.noticed_at.get_or_insert_with(Instant::now);
+            } else if let Some(noticed_at) = self.noticed_at.take() {
+                return self.unnoticed + noticed_at.elapsed();
+            }
+            if self.lost.changed().await.is_err() {
+                // The hub has ended, and this member with it.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+}
 
 /// Reports to the hub whether contact with the leader is lost. Logs this, and who leads.
 pub fn watch_contact(consensus: Arc<Consensus>, hub: Arc<Hub>, election_timeout: Duration, tasks: &Tasks, on: &Handle) {

@@ -257,6 +257,17 @@ impl Peers for Link {
         }))
     }
 
+    fn probe<'a>(
+        &'a self,
+        member: MemberId,
+        _: &'a str,
+        check: bytes::Bytes,
+    ) -> BoxFuture<'a, Result<Option<bytes::Bytes>, String>> {
+        let call = move |target: Consensus| async move { target.probe_here(check).await };
+        let asked = self.net.call(self.from, member.get(), call);
+        Box::pin(asked.map(|answer| answer.ok().flatten().map(Some).ok_or_else(|| "no answer".to_owned())))
+    }
+
     fn free_bytes(&self, member: MemberId) -> Option<u64> {
         self.net.free_bytes.lock().get(&member.get()).copied()
     }

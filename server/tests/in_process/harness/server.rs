@@ -164,6 +164,19 @@ impl TestServer {
         waited.metrics(|metrics| metrics.purged.is_some_and(|at| at.index > index), "a purge").await.unwrap();
     }
 
+    /// Stops the apply thread at its next entry, as a long command does, until the result is dropped.
+    pub async fn stall_apply(&self) -> impl Sized + use<> {
+        let ((stall, ended), (locked, is_locked)) = (std::sync::mpsc::channel::<()>(), tokio::sync::oneshot::channel());
+        let recorder = self.recorder.clone();
+        std::thread::spawn(move || {
+            let _revisions = recorder.revisions.lock();
+            locked.send(()).unwrap();
+            ended.recv().unwrap_err();
+        });
+        is_locked.await.unwrap();
+        stall
+    }
+
     pub fn id(&self) -> MemberId {
         self.consensus.id()
     }

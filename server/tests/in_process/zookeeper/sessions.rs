@@ -159,6 +159,38 @@ async fn a_new_session_can_read_and_delete_while_the_disk_is_full() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_lives_while_its_write_or_its_resume_waits_for_apply() {
+    async fn xid_of_reply(stream: &mut TcpStream) -> i32 {
+        let mut frame = vec![0; timeout(PATIENCE, stream.read_u32()).await.unwrap().expect("it stays open") as usize];
+        stream.read_exact(&mut frame).await.unwrap();
+        assert_eq!(frame[12..16], [0; 4], "the error code");
+        i32::from_be_bytes(*frame.first_chunk().unwrap())
+    }
+    let server = TestServer::single().await;
+    let (port, new) = (open(&server), ConnectRequest::new_session(6_000));
+    let moving = Session::connect(port.address(), &new).await.unwrap();
+    let mut stream = TcpStream::connect(port.address()).await.unwrap();
+    let mut writer = Session::over(&mut stream, &new).await.unwrap();
+    let stall = server.stall_apply().await;
+    server.put("/stalled", "", crate::harness::within(100)).await.unwrap_err();
+    let xid = writer.0.send(&ephemeral("/waited"));
+    writer.0.flush().await.unwrap();
+    drop(writer);
+
+    let waiting = async {
+        // One sign of life comes each second, so these outlast both sessions.
+        for _ in 0..8 {
+            assert_eq!(xid_of_reply(&mut stream).await, quorate_zookeeper_wire::xid::PING);
+        }
+        drop(stall);
+        while xid_of_reply(&mut stream).await != xid {}
+    };
+    let ((), mut moved) = tokio::join!(waiting, resume(&moving, &port));
+    moved.ok(set("/waited", "both sessions live")).await;
+    server.stop().await;
+}
+
 /// A node that has lost its key has no zxid that would tell of the change.
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_watches_report_keys_that_another_door_has_deleted() {

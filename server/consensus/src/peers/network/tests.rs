@@ -349,6 +349,10 @@ impl Peer for FakePeer {
         Err(Status::unimplemented(""))
     }
 
+    async fn probe(&self, _: Request<Frame>) -> Result<Response<Frame>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn report(&self, _: Request<Frame>) -> Result<Response<Frame>, Status> {
         Err(Status::unimplemented(""))
     }

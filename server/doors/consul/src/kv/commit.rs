@@ -92,12 +92,14 @@ pub(crate) async fn commit(
     operations.iter().try_for_each(|operation| operation.check_size(limits))?;
     let queue = operations.iter().find_map(KeyOperation::written_key).map(|key| request.door().turns.queue(key));
     let (operations, root) = (Arc::<[_]>::from(operations), KvRoot::of(request.settings()));
+    let call = request.call.clone();
+    let call = if operations.iter().any(KeyOperation::adds_data) { call } else { call.vital() };
     let end = Instant::now() + RACE_PATIENCE;
     let mut is_turn = false;
     while Instant::now() < end {
         let Ok(_permits) = timeout_at(end, enter(queue, is_turn)).await else { break };
         for _ in 0..if is_turn { TURN_ATTEMPTS } else { SHARED_ATTEMPTS } {
-            if let Some(decision) = attempt(&request.call.clone().until(deadline()), fresh, &root, &operations).await? {
+            if let Some(decision) = attempt(&call.clone().until(deadline()), fresh, &root, &operations).await? {
                 return Ok(decision);
             }
         }

@@ -62,6 +62,11 @@ impl SessionText {
 }
 
 impl KeyOperation {
+    /// Whether the operation needs space for more than the release of a lock.
+    pub(super) fn adds_data(&self) -> bool {
+        matches!(self, Self::OnKey(_, KeyVerb::Write(write)) if !matches!(write.condition, KeyCondition::Release(_)))
+    }
+
     /// The key that the operation may change, or the start of its tree.
     pub(super) fn written_key(&self) -> Option<&Key> {
         match self {

@@ -18,7 +18,7 @@ use quorate_zookeeper_wire::{
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::{SessionConnection, Ticket};
+use super::{STALL_MAX, SessionConnection, Ticket};
 use crate::hangup::{Hangup, end};
 use crate::paths::{NodeTarget, is_within};
 use crate::reads::{NodeAnswer, Query};
@@ -191,7 +191,8 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
     /// Later reads see every write that was acknowledged before.
     async fn sync(&mut self, call: &Call) -> Result<(), Hangup> {
         self.flush().await?;
-        let passed = call.clone().until(Instant::now() + self.session.patience()).barrier().await;
+        let passed =
+            self.alive_during(std::pin::pin!(call.clone().until(Instant::now() + STALL_MAX).barrier())).await?;
         passed.map_err(RequestError::from).inspect_err(|error| call.end(Code::Unavailable, &error.to_string()))?;
         self.catch_up(call.member().position()).await
     }

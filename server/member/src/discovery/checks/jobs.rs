@@ -2,15 +2,20 @@
 //!
 //! Invariants:
 //! - Every job ends by itself. A job that fails is repeated when the check is due again.
+//! - A job waits only for jobs of its own lane. So targets that do not answer delay neither the others nor any write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
+use quorate_base::net::open_files;
+use quorate_proto::MemberId;
 use quorate_state::command::{Compare, Target};
+use tokio::sync::Semaphore;
 
-use super::CheckId;
 use super::probe::{Outcome, Prober};
+use super::{CheckId, witnesses};
 use crate::Weight;
 use crate::discovery::check::Check;
 use crate::discovery::document::Health;
@@ -18,27 +23,52 @@ use crate::discovery::report::unchanged_since;
 use crate::discovery::{DiscoveryError, Services, get};
 
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The note of a TTL check without a report.
-const SILENT: &str = "no report came in time";
+/// The jobs that use the store at once.
+const STORE_JOBS_MAX: usize = 64;
+/// The probes of one lane at once. Each has a socket here or at a witness, so a lane gets only a part of the open files.
+const PROBES_MAX: i32 = 2_048;
+const FILES_PART: u64 = 24;
+
+/// Bounds the jobs that run at once.
+pub struct JobLanes {
+    prober: Arc<Prober>,
+    store: Semaphore,
+    answering: Semaphore,
+    /// For targets that did not answer their last probe.
+    silent: Semaphore,
+}
 
 pub enum Job {
-    Probe(Arc<Prober>),
+    Probe {
+        was_silent: bool,
+        /// The members that make checks. `None`: a failure would change nothing yet, so it needs no witness.
+        witnesses: Option<BTreeSet<MemberId>>,
+    },
     /// Look whether a report for a TTL check came in time.
     FindReport,
     WriteResult {
         status: Health,
         note: String,
     },
-    /// Write that no report came in time.
-    WriteMissingReport,
+    /// Write that no answer or no report came. The protection of the service decides the status.
+    WriteSilence {
+        note: String,
+    },
     /// Remove an instance that has been critical for too long.
     RemoveInstance,
 }
 
 pub enum JobResult {
-    Outcome(Outcome),
+    Probed {
+        /// `None`: no witness has confirmed the failure.
+        outcome: Option<Outcome>,
+        /// This member got no answer, whatever the others got.
+        was_silent: bool,
+    },
     /// No report came in time.
     MissingReport,
+    /// A TTL check is critical, and only a report can change that.
+    StillCritical,
     /// The document has this result now.
     Written(Box<Check>),
     /// There was nothing to do, or the job failed.
@@ -47,78 +77,119 @@ pub enum JobResult {
 
 pub struct FinishedJob {
     pub id: CheckId,
-    /// The check when the job began.
-    pub check: Check,
     pub result: JobResult,
 }
 
+impl JobLanes {
+    pub fn new(prober: Arc<Prober>) -> Self {
+        let probes = || Semaphore::new(usize::try_from(open_files::share(PROBES_MAX, FILES_PART)).unwrap_or(0).max(1));
+        Self { prober, store: Semaphore::new(STORE_JOBS_MAX), answering: probes(), silent: probes() }
+    }
+}
+
 impl Job {
-    pub fn run(self, discovery: Services, id: CheckId, check: Check) -> BoxFuture<'static, FinishedJob> {
+    pub fn run(
+        self,
+        discovery: Services,
+        lanes: Arc<JobLanes>,
+        id: CheckId,
+        check: Check,
+    ) -> BoxFuture<'static, FinishedJob> {
         async move {
-            let result = self.result(&discovery, &id, &check).await.unwrap_or_else(|error| {
+            let lane = match self {
+                Self::Probe { was_silent: true, .. } => &lanes.silent,
+                Self::Probe { .. } => &lanes.answering,
+                _ => &lanes.store,
+            };
+            let _place = lane.acquire().await;
+            // Boxed, so that a job that waits takes little memory.
+            let result = Box::pin(self.result(&discovery, &lanes.prober, &id, &check)).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, instance = %id.0, "a job of a health check failed");
                 JobResult::Nothing
             });
-            FinishedJob { id, check, result }
+            FinishedJob { id, result }
         }
         .boxed()
     }
 
-    async fn result(self, discovery: &Services, id: &CheckId, check: &Check) -> Result<JobResult, DiscoveryError> {
-        let (name, at) = id;
+    async fn result(
+        self,
+        discovery: &Services,
+        prober: &Prober,
+        id: &CheckId,
+        check: &Check,
+    ) -> Result<JobResult, DiscoveryError> {
         let discovery = &discovery.within(PATIENCE);
+        let member = &discovery.call.member;
         match self {
-            Self::Probe(prober) => Ok(JobResult::Outcome(prober.probe(check).await)),
+            Self::Probe { witnesses, .. } => {
+                let outcome = prober.probe(check).await;
+                let was_silent = matches!(outcome, Outcome::Silent(_));
+                let outcome = match witnesses.filter(|_| outcome.is_failure()) {
+                    Some(running) => witnesses::confirm(member, check, outcome, &running).await,
+                    None => Some(outcome),
+                };
+                Ok(JobResult::Probed { outcome, was_silent })
+            }
+            Self::FindReport if check.status == Health::Critical && !check.silent => Ok(JobResult::StillCritical),
             Self::FindReport => {
-                if check.status == Health::Critical {
-                    return Ok(JobResult::Nothing);
-                }
-                let key = name.ttl_key(*at);
-                let exists = discovery
-                    .call
-                    .member
-                    .read_unchecked(Weight::Light, move |view| Ok(view.get(&key, None)?.is_some()))
-                    .await?;
-                Ok(if exists { JobResult::Nothing } else { JobResult::MissingReport })
+                let key = id.0.ttl_key(id.1);
+                let exists = member.read_unchecked(Weight::Light, move |view| Ok(view.get(&key, None)?.is_some()));
+                Ok(if exists.await? { JobResult::Nothing } else { JobResult::MissingReport })
             }
             Self::WriteResult { status, note } => {
-                write_result(discovery, id, Check { status, note, ..check.clone() }, Vec::new()).await
+                write_result(discovery, id, Check { status, note, silent: false, ..check.clone() }).await
             }
-            Self::WriteMissingReport => {
-                let result = Check { status: Health::Critical, note: SILENT.to_owned(), ..check.clone() };
-                // A report that comes now takes precedence.
-                let no_report = Compare::equal(name.ttl_key(*at), Target::Exists(false));
-                write_result(discovery, id, result, vec![no_report]).await
-            }
-            Self::RemoveInstance => {
-                discovery.call.barrier().await?;
-                let key = name.key();
-                let stored = discovery.call.member.read_unchecked(Weight::Light, move |view| get(view, &key)).await?;
-                let Some(stored) = stored else { return Ok(JobResult::Nothing) };
-                let checks = stored.document.as_ref().map(|document| document.checks.as_slice()).unwrap_or_default();
-                let is_critical = |stored: &Check| stored.is_same(check) && stored.status == Health::Critical;
-                if stored.document.as_ref().is_ok_and(|document| document.maintenance.is_some()) {
-                    return Ok(JobResult::Nothing);
-                }
-                if checks.get(*at).is_some_and(is_critical) {
-                    let unchanged = vec![unchanged_since(name, stored.meta.mod_revision)];
-                    let (_, removed) = discovery.remove(name, unchanged).await?;
-                    tracing::info!(instance = %name, removed, "removed an instance that was critical for too long");
-                }
-                Ok(JobResult::Nothing)
-            }
+            Self::WriteSilence { note } => write_silence(discovery, id, check, note).await,
+            Self::RemoveInstance => remove(discovery, id, check).await.map(|()| JobResult::Nothing),
         }
     }
 }
 
-/// Writes the result of a check into its document, if the compares hold and the document still has this check.
-async fn write_result(
+async fn write_silence(
     discovery: &Services,
-    (name, at): &CheckId,
-    result: Check,
-    compares: Vec<Compare>,
+    id: &CheckId,
+    check: &Check,
+    note: String,
 ) -> Result<JobResult, DiscoveryError> {
-    let rewritten = discovery.rewrite(name, compares, |document| {
+    let (name, mut result) = (&id.0, check.clone());
+    if !check.silent {
+        (result.silent, result.note) = (true, note);
+        // The silence counts before the instance leaves the answers. So they are not empty even for a moment.
+        if discovery.may_be_protected(&name.service).await? {
+            write_result(discovery, id, result.clone()).await?;
+            discovery.call.barrier().await?;
+        }
+    }
+    let is_kept = discovery.protection_of(name).await?.is_some_and(|protection| protection.silent.contains(&name.id));
+    match (is_kept, check.status) {
+        (true, Health::Critical) => result.status = Health::Passing,
+        (true, _) | (false, Health::Critical) => {}
+        // A silence that has outlasted a protection counts no longer, also at members whose protection began later.
+        (false, _) => (result.status, result.silent) = (Health::Critical, !check.silent),
+    }
+    if result == *check { Ok(JobResult::Nothing) } else { write_result(discovery, id, result).await }
+}
+
+async fn remove(discovery: &Services, (name, at): &CheckId, check: &Check) -> Result<(), DiscoveryError> {
+    discovery.call.barrier().await?;
+    let key = name.key();
+    let stored = discovery.call.member.read_unchecked(Weight::Light, move |view| get(view, &key)).await?;
+    let Some(stored) = stored else { return Ok(()) };
+    let document = stored.readable(name)?;
+    let is_critical = document.checks.get(*at).is_some_and(|it| it.is_same(check) && it.status == Health::Critical);
+    if is_critical && document.maintenance.is_none() && discovery.protection_of(name).await?.is_none() {
+        let (_, removed) = discovery.remove(name, vec![unchanged_since(name, stored.meta.mod_revision)]).await?;
+        tracing::info!(instance = %name, removed, "removed an instance that was critical for too long");
+    }
+    Ok(())
+}
+
+/// Writes the result of a check into its document, if the document still has this check.
+async fn write_result(discovery: &Services, (name, at): &CheckId, result: Check) -> Result<JobResult, DiscoveryError> {
+    // A report that comes now takes precedence.
+    let no_report = result.ttl_ms.map(|_| Compare::equal(name.ttl_key(*at), Target::Exists(false)));
+    let rewritten = discovery.rewrite(name, Vec::from_iter(no_report), |document| {
         if let Some(stored) = document.checks.get_mut(*at).filter(|stored| stored.is_same(&result)) {
             stored.clone_from(&result);
         }

@@ -5,11 +5,12 @@
 //! are its own ([`assignment`]). When a member dies, its key ends ([`checker_key`]), and the others make its checks.
 //!
 //! Invariants:
-//! - A document is written only when the status of a check changes.
+//! - A document is written only when the status of a check changes, or when its silence begins or ends.
 //! - For a moment two members may make the same check. This does no harm, because a write compares that the document is
 //!   as it was read.
-//! - The number of running jobs is bounded. Other checks that are due wait.
-//! - No check removes an instance that is in maintenance.
+//! - A check has at most one job.
+//! - No check removes an instance that is in maintenance, or whose service is protected. A removal follows a new failure
+//!   that [`witnesses`] have confirmed. Time without a quorum does not count for it.
 
 mod assignment;
 mod checker_key;
@@ -18,6 +19,7 @@ pub(super) mod networks;
 mod probe;
 mod tracked;
 mod trust;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -25,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{Abortable, BoxFuture, abortable};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use quorate_base::runtime::{chance, due, latest};
 use quorate_proto::{Key, MemberId, Revision};
@@ -35,19 +37,20 @@ use tokio::time::{Instant, sleep};
 
 use super::Services;
 use super::check::{Check, Kind};
-use super::document::Document;
+use super::document::{Document, Health};
 use super::faults::{LoggedFaults, fault};
 use super::names::{
     CHECKERS_PREFIX, InstanceName, ROOT, TTL_PREFIX, checker_of, instance_of, span_of_prefix, ttl_check_of,
 };
+use crate::member::contact::Outages;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
 use crate::{StoreView, Weight, scan};
-use jobs::{FinishedJob, Job, JobResult};
+use jobs::{FinishedJob, Job, JobLanes, JobResult};
 use probe::Prober;
 use tracked::TrackedCheck;
 
-/// The jobs that run at once.
-const JOBS_MAX: usize = 64;
+/// The note of a TTL check without a report.
+const NO_REPORT: &str = "no report came in time";
 /// A new check is made within this time.
 const FIRST_WITHIN: Duration = Duration::from_secs(1);
 /// How often a member asks whether the check of another member has become its own.
@@ -79,10 +82,13 @@ pub async fn run(discovery: Services) -> Result<(), Infallible> {
 
 async fn follow(discovery: &Services, wanted: &latest::Sender<bool>) {
     let prober = Arc::new(Prober::new(discovery.shared().networks.clone()));
+    witnesses::serve(&discovery.call.member, Arc::clone(&prober));
+    let lanes = Arc::new(JobLanes::new(prober));
     loop {
         let mut checker = Checker {
             discovery: discovery.clone(),
-            prober: Arc::clone(&prober),
+            lanes: Arc::clone(&lanes),
+            outages: Outages::of(&discovery.call.member),
             me: discovery.call.member.identity.member_id,
             checks: BTreeMap::new(),
             members: BTreeSet::new(),
@@ -148,12 +154,13 @@ fn load(view: &StoreView<'_>) -> Result<CheckedInstances, ReadError> {
 
 struct Checker {
     discovery: Services,
-    prober: Arc<Prober>,
+    lanes: Arc<JobLanes>,
+    outages: Outages,
     me: MemberId,
     checks: BTreeMap<CheckId, TrackedCheck>,
     members: BTreeSet<MemberId>,
     due: BTreeSet<(Instant, CheckId)>,
-    jobs: FuturesUnordered<BoxFuture<'static, FinishedJob>>,
+    jobs: FuturesUnordered<Abortable<BoxFuture<'static, FinishedJob>>>,
     faults: LoggedFaults,
 }
 
@@ -161,6 +168,7 @@ impl Checker {
     /// Makes checks until a watch ends.
     async fn run(&mut self, loaded: CheckedInstances, wanted: &latest::Sender<bool>) {
         let mut session = self.open(loaded.revision);
+        let mut protections = self.discovery.shared().protections.changes();
         self.members = loaded.members;
         for (name, checked) in loaded.checked {
             self.set(&name, checked);
@@ -172,7 +180,7 @@ impl Checker {
             wanted.send_if_modified(|wanted| {
                 std::mem::replace(wanted, !self.checks.is_empty()) == self.checks.is_empty()
             });
-            let next = self.due.first().map(|(due, _)| *due).filter(|_| self.jobs.len() < JOBS_MAX);
+            let next = self.due.first().map(|(due, _)| *due);
             tokio::select! {
                 biased;
                 notice = session.next() => match notice {
@@ -187,7 +195,17 @@ impl Checker {
                     }
                     WatchNotice::Created { .. } | WatchNotice::Mark { .. } | WatchNotice::SessionMark { .. } => {}
                 },
-                Some(done) = self.jobs.next(), if !self.jobs.is_empty() => self.finished(done),
+                outage = self.outages.next_end() => {
+                    let now = Instant::now();
+                    self.checks.values_mut().for_each(|tracked| tracked.excuse(outage, now));
+                }
+                // The sender lives in the discovery.
+                _ = protections.changed() => self.protections_changed(),
+                Some(done) = self.jobs.next(), if !self.jobs.is_empty() => {
+                    if let Ok(done) = done {
+                        self.finished(done);
+                    }
+                }
                 () = due::at(next) => self.start_jobs(),
             }
         }
@@ -251,6 +269,7 @@ impl Checker {
             if let Some(tracked) = self.checks.get_mut(&id) {
                 tracked.set_maintenance(in_maintenance, now);
             }
+            self.hurry_if_kept(&id);
         }
         let beyond = self.checks.range((name.clone(), count)..).take_while(|((other, _), _)| other == name);
         let gone: Vec<CheckId> = beyond.map(|(id, _)| id.clone()).collect();
@@ -261,6 +280,7 @@ impl Checker {
 
     fn forget(&mut self, id: &CheckId) {
         if let Some(tracked) = self.checks.remove(id) {
+            tracked.job.inspect(futures::future::AbortHandle::abort);
             self.due.remove(&(tracked.due, id.clone()));
         }
     }
@@ -273,12 +293,31 @@ impl Checker {
         }
     }
 
-    /// Starts the jobs that are due, up to the bound.
+    fn protections_changed(&mut self) {
+        let silent = self.checks.iter().filter(|(_, tracked)| tracked.check.silent);
+        for id in silent.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.hurry_if_kept(&id);
+        }
+    }
+
+    fn hurry_if_kept(&mut self, id: &CheckId) {
+        if self.is_kept_but_critical(id) {
+            self.schedule(id, Instant::now());
+        }
+    }
+
+    /// Whether a check fell silent just before the protection of its service began, and must pass again.
+    fn is_kept_but_critical(&self, id: &CheckId) -> bool {
+        self.checks.get(id).is_some_and(|tracked| tracked.check.silent && tracked.check.status == Health::Critical)
+            && self.discovery.shared().protections.of(&id.0.service).is_some_and(|it| it.silent.contains(&id.0.id))
+    }
+
+    /// Starts the jobs that are due.
     fn start_jobs(&mut self) {
         let now = Instant::now();
-        while self.jobs.len() < JOBS_MAX {
-            let Some((_, id)) = self.due.first().filter(|(due, _)| *due <= now).cloned() else { return };
+        while let Some((_, id)) = self.due.first().filter(|(due, _)| *due <= now).cloned() {
             let mine = assignment::member_for(&id.0, id.1, &self.members) == Some(self.me);
+            let is_kept = self.is_kept_but_critical(&id);
             let Some(tracked) = self.checks.get_mut(&id) else { return };
             let interval = Duration::from_millis(tracked.check.interval_ms).mul_f64(0.9 + 0.2 * chance::fraction());
             let removal = tracked.removal();
@@ -286,41 +325,52 @@ impl Checker {
             if !mine {
                 tracked.reset();
                 next = now + interval.min(ASSIGNMENT_PERIOD);
-            } else if !tracked.busy {
-                tracked.busy = true;
+            } else if tracked.job.is_none() {
                 let job = match tracked.check.kind() {
-                    _ if removal.is_some_and(|at| at <= now) => Job::RemoveInstance,
                     Some(Kind::Ttl(_)) => Job::FindReport,
-                    _ => Job::Probe(Arc::clone(&self.prober)),
+                    _ if is_kept => Job::WriteSilence { note: tracked.check.note.clone() },
+                    _ => Job::Probe {
+                        was_silent: tracked.was_silent,
+                        witnesses: tracked.is_at_stake().then(|| self.members.clone()),
+                    },
                 };
-                let check = tracked.check.clone();
-                self.jobs.push(job.run(self.discovery.clone(), id.clone(), check));
+                self.start(&id, job);
             }
             self.schedule(&id, next);
         }
     }
 
-    fn finished(&mut self, job: FinishedJob) {
-        let FinishedJob { id, check, result } = job;
-        // The document may have another check at this position now.
-        let Some(tracked) = self.checks.get_mut(&id).filter(|tracked| tracked.check.is_same(&check)) else {
-            return;
-        };
-        tracked.busy = false;
-        let next = match result {
-            JobResult::Outcome(outcome) => {
-                tracked.count(outcome).map(|(status, note)| Job::WriteResult { status, note })
+    fn start(&mut self, id: &CheckId, job: Job) {
+        let Some(tracked) = self.checks.get_mut(id) else { return };
+        let (job, handle) =
+            abortable(job.run(self.discovery.clone(), Arc::clone(&self.lanes), id.clone(), tracked.start_job()));
+        tracked.job = Some(handle);
+        self.jobs.push(job);
+    }
+
+    fn finished(&mut self, FinishedJob { id, result }: FinishedJob) {
+        let Some(tracked) = self.checks.get_mut(&id) else { return };
+        tracked.job = None;
+        let (has_failed, write) = match result {
+            JobResult::Probed { outcome, was_silent } => {
+                tracked.was_silent = was_silent;
+                let Some(outcome) = outcome else { return };
+                (outcome.is_failure(), tracked.write_after(outcome))
             }
-            JobResult::MissingReport => Some(Job::WriteMissingReport),
+            JobResult::MissingReport => (true, Some(Job::WriteSilence { note: NO_REPORT.to_owned() })),
+            JobResult::StillCritical => (true, None),
             JobResult::Written(check) => {
                 tracked.finish_write(*check, Instant::now());
-                None
+                return self.hurry_if_kept(&id);
             }
-            JobResult::Nothing => None,
+            JobResult::Nothing => return,
         };
-        if let Some(job) = next {
-            let check = tracked.start_write();
-            self.jobs.push(job.run(self.discovery.clone(), id, check));
+        let is_removed = has_failed
+            && tracked.removal().is_some_and(|at| at <= Instant::now())
+            && !self.outages.is_on()
+            && self.discovery.shared().protections.of(&id.0.service).is_none();
+        if let Some(job) = if is_removed { Some(Job::RemoveInstance) } else { write } {
+            self.start(&id, job);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - The check connects to the very address that was compared, after the DNS lookup.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use quorate_base::config::Networks;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
+use super::probe::ProbeFailure;
 use crate::discovery::check::Check;
 
 /// A registration waits at most this long for DNS.
@@ -26,13 +28,14 @@ impl CheckNetworks {
     }
 
     /// The allowed addresses of a host. The error says why there are none.
-    pub async fn allowed(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    pub async fn allowed(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, ProbeFailure> {
         let found = lookup_host((host, port)).await;
-        let found: Vec<SocketAddr> = found.map_err(|error| format!("{host} cannot be looked up: {error}"))?.collect();
+        let found: Vec<SocketAddr> =
+            found.map_err(|error| ProbeFailure::silence(format!("{host} cannot be looked up: {error}")))?.collect();
         let allowed: Vec<SocketAddr> = found.iter().copied().filter(|address| self.0.allow(address.ip())).collect();
         if allowed.is_empty() {
             let refused = found.first().map_or_else(|| host.to_owned(), |address| address.ip().to_string());
-            return Err(format!("{refused} is not within check-networks: it is not checked"));
+            return Err(format!("{refused} is not within check-networks: it is not checked").into());
         }
         Ok(allowed)
     }
@@ -42,7 +45,7 @@ impl CheckNetworks {
         let looked = checks.iter().filter_map(Check::address).map(|(host, port)| async move {
             let allowed = timeout(LOOKUP_MAX, self.allowed(&host, port)).await;
             // After a timeout, the note of the first check tells it.
-            allowed.ok()?.err()
+            Some(allowed.ok()?.err()?.reason)
         });
         let mut refused: Vec<String> = join_all(looked).await.into_iter().flatten().collect();
         refused.dedup();
@@ -50,13 +53,17 @@ impl CheckNetworks {
     }
 
     /// Connects to the first allowed address of a host that answers.
-    pub async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+    pub async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, ProbeFailure> {
         let allowed = self.allowed(host, port).await?;
-        let mut failed = String::new();
+        let mut failed = ProbeFailure::silence(String::new());
         for address in allowed {
             match TcpStream::connect(address).await {
                 Ok(stream) => return Ok(stream),
-                Err(error) => failed = format!("connecting to {address}: {error}"),
+                Err(error) => {
+                    failed.is_silence &=
+                        !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset);
+                    failed.reason = format!("connecting to {address}: {error}");
+                }
             }
         }
         Err(failed)
@@ -82,8 +89,11 @@ mod tests {
     async fn a_name_is_looked_up_before_it_is_judged() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let refused =
-            CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap()])).connect("localhost", port).await.unwrap_err();
+        let refused = CheckNetworks(Networks(vec!["10.0.0.0/8".parse().unwrap()]))
+            .connect("localhost", port)
+            .await
+            .unwrap_err()
+            .reason;
         assert!(refused.contains("check-networks"), "{refused}");
         let check = |target: &str| Check { tcp: Some(target.to_owned()), ..Check::default() };
         let checks = [check("10.1.2.3:1"), check("localhost:1"), Check { ttl_ms: Some(1), ..Check::default() }];

@@ -12,6 +12,7 @@ use http::{Method, Request, StatusCode, Uri};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -37,11 +38,39 @@ const AGENT: &str = concat!("quorate-check/", env!("CARGO_PKG_VERSION"));
 /// The beginning of the note for a service that answers that it does not serve.
 const NOT_SERVING: &str = "grpc.health.v1 says";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Outcome {
     Pass,
     Warn(String),
+    /// The instance or its host has answered, or the check is not allowed.
     Fail(String),
+    /// Nothing has answered. The cause may be the network of the cluster.
+    Silent(String),
+}
+
+#[derive(Debug)]
+pub struct ProbeFailure {
+    pub reason: String,
+    pub is_silence: bool,
+}
+
+impl Outcome {
+    pub fn is_failure(&self) -> bool {
+        matches!(self, Self::Fail(_) | Self::Silent(_))
+    }
+}
+
+impl ProbeFailure {
+    pub fn silence(reason: String) -> Self {
+        Self { reason, is_silence: true }
+    }
+}
+
+impl From<String> for ProbeFailure {
+    fn from(reason: String) -> Self {
+        Self { reason, is_silence: false }
+    }
 }
 
 #[derive(Default)]
@@ -59,9 +88,9 @@ impl Prober {
     pub async fn probe(&self, check: &Check) -> Outcome {
         let limit = Duration::from_millis(check.timeout_ms);
         let made = async {
-            let (host, port) = check.address().ok_or("there is nothing to ask")?;
+            let (host, port) = check.address().ok_or_else(|| "there is nothing to ask".to_owned())?;
             let stream = self.networks.connect(&host, port).await?;
-            match check.kind() {
+            let outcome = match check.kind() {
                 Some(Kind::Http(url)) => self.http(check, url, host, stream).await,
                 Some(Kind::Grpc { target, service }) if check.grpc_tls => {
                     let stream = self.secure(check, host, stream, Some(b"h2")).await?;
@@ -69,11 +98,14 @@ impl Prober {
                 }
                 Some(Kind::Grpc { target, service }) => ask_health(stream, target, service).await,
                 _ => Ok(Outcome::Pass),
-            }
+            };
+            outcome.map_err(ProbeFailure::from)
         };
         match timeout(limit, made).await {
-            Ok(outcome) => outcome.unwrap_or_else(Outcome::Fail),
-            Err(_) => Outcome::Fail(format!("no answer within {} ms", limit.as_millis())),
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(failure)) if failure.is_silence => Outcome::Silent(failure.reason),
+            Ok(Err(failure)) => Outcome::Fail(failure.reason),
+            Err(_) => Outcome::Silent(format!("no answer within {} ms", limit.as_millis())),
         }
     }
 
@@ -246,7 +278,7 @@ mod tests {
         let prober = Prober::new(loopback());
         let (_listener, address) = listener().await;
         let check = Check { timeout_ms: 100, ..http(format!("http://{address}/")) };
-        assert!(matches!(prober.probe(&check).await, Outcome::Fail(text) if text.contains("within 100 ms")));
+        assert!(matches!(prober.probe(&check).await, Outcome::Silent(text) if text.contains("within 100 ms")));
         let nowhere = Check { tcp: Some("127.0.0.1:1".to_owned()), timeout_ms: 5_000, ..Check::default() };
         assert!(matches!(prober.probe(&nowhere).await, Outcome::Fail(text) if text.contains("127.0.0.1:1")));
     }

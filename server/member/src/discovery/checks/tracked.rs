@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use futures::future::AbortHandle;
 use tokio::time::Instant;
 
+use super::jobs::Job;
 use super::probe::Outcome;
 use crate::discovery::check::{Check, NOT_CHECKED};
 use crate::discovery::document::{Health, note};
@@ -15,8 +17,10 @@ use crate::discovery::document::{Health, note};
 pub struct TrackedCheck {
     /// The check as its document has it.
     pub check: Check,
-    /// A job for this check is running.
-    pub busy: bool,
+    /// The job for this check that runs or waits.
+    pub job: Option<AbortHandle>,
+    /// The last probe of this member got no answer.
+    pub was_silent: bool,
     pub due: Instant,
     passes: u32,
     failures: u32,
@@ -30,8 +34,9 @@ impl TrackedCheck {
     pub fn new(check: Check, due: Instant, now: Instant) -> Self {
         let critical_since = (check.status == Health::Critical).then_some(now);
         Self {
+            was_silent: check.silent,
             check,
-            busy: false,
+            job: None,
             due,
             passes: 0,
             failures: 0,
@@ -59,9 +64,9 @@ impl TrackedCheck {
         }
     }
 
-    /// Notes that a job starts to write a result, and returns the check for it.
-    pub fn start_write(&mut self) -> Check {
-        (self.busy, self.is_read_again) = (true, false);
+    /// Notes that a job starts, which may write a result, and returns the check for it.
+    pub fn start_job(&mut self) -> Check {
+        self.is_read_again = false;
         self.check.clone()
     }
 
@@ -78,12 +83,33 @@ impl TrackedCheck {
         (self.passes, self.failures) = (0, 0);
     }
 
+    /// No result could be written for this long, so the time does not count for the removal.
+    pub fn excuse(&mut self, outage: Duration, now: Instant) {
+        self.critical_since = self.critical_since.map(|since| now.min(since + outage));
+    }
+
+    /// Whether the next failure makes or keeps the check critical.
+    pub fn is_at_stake(&self) -> bool {
+        self.failures.saturating_add(1) >= self.check.failures
+            || self.check.status == Health::Critical
+            || self.check.silent
+    }
+
+    /// Counts an outcome. Returns the write that it needs.
+    pub fn write_after(&mut self, outcome: Outcome) -> Option<Job> {
+        let is_silence = matches!(outcome, Outcome::Silent(_));
+        let (status, note) = self.count(outcome)?;
+        // A protection must not list an instance that had failed before, or that has never answered.
+        let is_loss = is_silence && (self.check.silent || self.check.status != Health::Critical);
+        Some(if is_loss { Job::WriteSilence { note } } else { Job::WriteResult { status, note } })
+    }
+
     /// Counts an outcome. Returns the new status and note if they must be written.
-    pub fn count(&mut self, outcome: Outcome) -> Option<(Health, String)> {
+    fn count(&mut self, outcome: Outcome) -> Option<(Health, String)> {
         let (status, text) = match outcome {
             Outcome::Pass => (Health::Passing, String::new()),
             Outcome::Warn(text) => (Health::Warning, text),
-            Outcome::Fail(text) => (Health::Critical, text),
+            Outcome::Fail(text) | Outcome::Silent(text) => (Health::Critical, text),
         };
         let enough = if status == Health::Critical {
             self.passes = 0;
@@ -98,7 +124,8 @@ impl TrackedCheck {
         let unexplained = self.check.note.is_empty() || self.check.note == NOT_CHECKED;
         let explains = status == Health::Critical && self.check.status == Health::Critical && unexplained;
         let confirms = status == self.check.status && self.check.note == NOT_CHECKED;
-        (explains || confirms || enough && status != self.check.status).then(|| (status, note(&text)))
+        (explains || confirms || enough && (status != self.check.status || self.check.silent))
+            .then(|| (status, note(&text)))
     }
 
     /// The time at which the instance is removed.
@@ -157,16 +184,26 @@ mod tests {
     #[test]
     fn what_was_written_does_not_hide_what_was_said_since() {
         let mut check = tracked(1, 1, Health::Passing);
-        let lapsed = Check { status: Health::Critical, ..check.start_write() };
+        let lapsed = Check { status: Health::Critical, ..check.start_job() };
         // Two newer documents are read before the job that wrote the first of them ends.
         check.update(lapsed.clone(), Instant::now());
         check.update(Check { status: Health::Passing, ..lapsed.clone() }, Instant::now());
         check.finish_write(lapsed.clone(), Instant::now());
         assert_eq!(check.check.status, Health::Passing);
         // A written document counts even before it is read again.
-        assert_eq!(check.start_write().status, Health::Passing);
+        assert_eq!(check.start_job().status, Health::Passing);
         check.finish_write(lapsed, Instant::now());
         assert_eq!(check.check.status, Health::Critical);
+    }
+
+    #[test]
+    fn only_the_silence_of_a_check_that_was_not_critical_is_a_loss() {
+        let silent = || Outcome::Silent("late".to_owned());
+        assert!(matches!(tracked(1, 1, Health::Warning).write_after(silent()), Some(Job::WriteSilence { .. })));
+        assert!(matches!(tracked(1, 1, Health::Passing).write_after(fail()), Some(Job::WriteResult { .. })));
+        let mut new = tracked(1, 1, Health::Critical);
+        new.check.note = NOT_CHECKED.to_owned();
+        assert!(matches!(new.write_after(silent()), Some(Job::WriteResult { .. })));
     }
 
     #[test]

@@ -1,0 +1,156 @@
+//! Instances that some or all members cannot reach.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_proto::v1;
+use quorate_proto::v1::Health;
+use quorate_proto::v1::health_check::Kind;
+use quorate_server::config::Networks;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::consul::TestAgent;
+use crate::discovery_checks::{HealthEndpoint, SILENT, check, register};
+use crate::discovery_support::{client, instance, register_permanently, watch_all};
+use crate::harness::{Options, TestCluster, TestServer, soon, until_true};
+
+/// The shortest time after which a check may remove its instance.
+const REMOVE_AFTER_MS: u64 = 10_000;
+
+fn count(known: &BTreeMap<String, v1::Instance>, health: Health) -> usize {
+    known.values().filter(|instance| instance.health() == health).count()
+}
+
+async fn report(server: &TestServer, id: &str, health: Health) {
+    let request =
+        v1::ReportHealthRequest { service: "web".into(), id: id.into(), health: health.into(), ..Default::default() };
+    client(server).report_health(request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_that_most_members_reach_stays_listed() {
+    let mut cluster = TestCluster::plan(Options::sockets(3));
+    // This member reaches no instance.
+    cluster.config(3).check_networks = Networks(vec!["127.9.9.9/32".parse().unwrap()]);
+    cluster.form().await;
+    cluster.keep_leader().await;
+    let (server, endpoint) = (&cluster[1], HealthEndpoint::start().await);
+    register(server, "first", vec![check(endpoint.http())]).await;
+    let checks = |member: &TestServer| server.version_of(&format!("quorate.checkers/{}", member.id())) > 0;
+    until_true("all members make checks", || cluster.members.values().all(checks)).await;
+    for id in 1..30 {
+        register(server, &format!("i{id}"), vec![check(endpoint.http())]).await;
+    }
+    let mut watch = watch_all(server, 0).await;
+    watch.until(|known, _| count(known, Health::Passing) == 30).await;
+
+    // Failures that two members see count, and start no protection.
+    endpoint.respond_with(500);
+    let known = watch.until(|known, protected| count(known, Health::Critical) == 30 && !protected).await;
+    for instance in known.values() {
+        assert!(instance.health_note.split_once("(probed by ").unwrap().1.contains(", "), "{instance:?}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_falls_silent_is_protected_at_all_members() {
+    let mut cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
+    let [leader, restarted, _] = cluster.roles().await;
+    let [early, late, failing] =
+        [HealthEndpoint::start().await, HealthEndpoint::start().await, HealthEndpoint::start().await];
+    let kinds = [
+        ("early", early.http()),
+        ("a", late.http()),
+        ("b", late.http()),
+        ("failing", failing.http()),
+        ("ttl", Kind::TtlMs(1_000)),
+    ];
+    for (id, kind) in kinds {
+        let remove_after_ms = if id == "failing" { REMOVE_AFTER_MS } else { 0 };
+        register(&cluster[leader], id, vec![v1::HealthCheck { remove_after_ms, ..check(kind) }]).await;
+    }
+    let mut watch = watch_all(&cluster[leader], 0).await;
+    watch.until(|known, _| count(known, Health::Passing) == 4).await;
+
+    // Two silent instances of five are critical. With two more, all four pass.
+    report(&cluster[leader], "ttl", Health::Passing).await;
+    early.respond_with(SILENT);
+    watch.until(|known, _| known["ttl"].health_note.contains("no report") && count(known, Health::Critical) == 2).await;
+    late.respond_with(SILENT);
+    let is_kept = |it: &&v1::Instance| it.health() == Health::Passing && !it.checks[0].note.is_empty();
+    watch.until(|known, protected| protected && known.values().filter(is_kept).count() == 4).await;
+    failing.respond_with(500);
+    watch.until(|known, _| known["failing"].health() == Health::Critical).await;
+
+    cluster.restart(restarted).await;
+    sleep(Duration::from_millis(REMOVE_AFTER_MS + 2_000)).await;
+    for server in cluster.members.values() {
+        let known = watch_all(server, 0).await.until(|_, protected| protected).await;
+        assert_eq!((known.len(), count(&known, Health::Passing)), (5, 4), "{known:?}");
+        let listed = TestAgent::at(server).get("health/service/web?passing").await.json();
+        assert_eq!(listed.as_array().unwrap().len(), 4);
+    }
+
+    late.respond_with(200);
+    watch.until(|known, protected| !protected && known.len() == 4 && count(known, Health::Critical) == 2).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_protection_of_silent_instances_ends_after_its_time() {
+    let server = TestServer::single().await;
+    server.put("/services/web", r#"{"protect_for_s":1}"#, soon()).await.unwrap();
+    for id in ["a", "b", "c"] {
+        register(&server, id, vec![check(Kind::TtlMs(1_000))]).await;
+        report(&server, id, Health::Passing).await;
+    }
+    watch_all(&server, 0).await.until(|known, protected| !protected && count(known, Health::Critical) == 3).await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_without_a_quorum_ends_no_check_and_removes_no_instance() {
+    let cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
+    let leader = cluster.leader().await;
+    let dying = v1::HealthCheck { remove_after_ms: REMOVE_AFTER_MS, ..check(Kind::TtlMs(REMOVE_AFTER_MS)) };
+    register(&cluster[leader], "passing", vec![dying.clone()]).await;
+    register(&cluster[leader], "critical", vec![dying]).await;
+    report(&cluster[leader], "passing", Health::Passing).await;
+    cluster.agree().await;
+    let versions = || ["passing", "critical"].map(|id| cluster[leader].version_of(&format!("/services/web/{id}")));
+    let (before, due) = (versions(), Instant::now() + Duration::from_millis(REMOVE_AFTER_MS));
+
+    cluster.net.partition(&[leader], &cluster.others(leader));
+    sleep_until(due).await;
+    cluster.net.heal();
+    sleep_until(due + Duration::from_secs(2)).await;
+    assert_eq!(versions(), before);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn targets_that_never_answer_delay_no_other_check() {
+    quorate_base::net::open_files::raise_limit();
+    let server = TestServer::single().await;
+    let (dead, sound) = (HealthEndpoint::start().await, HealthEndpoint::start().await);
+    dead.respond_with(SILENT);
+    let slow = v1::HealthCheck { interval_ms: 60_000, timeout_ms: 60_000, ..check(dead.http()) };
+    let dead_instance = |id| v1::Instance { checks: vec![slow.clone(); 16], ..instance("dead", &format!("i{id}")) };
+    join_all((0..6).map(|id| register_permanently(&server, dead_instance(id)))).await;
+    until_true("all probes wait", || dead.connections.load(Ordering::SeqCst) >= 96).await;
+
+    register(&server, "probed", vec![check(sound.http())]).await;
+    register(&server, "ttl", vec![check(Kind::TtlMs(1_000))]).await;
+    report(&server, "ttl", Health::Passing).await;
+    let mut watch = watch_all(&server, 0).await;
+    watch
+        .until(|known, _| known["probed"].health() == Health::Passing && known["ttl"].health() == Health::Critical)
+        .await;
+    assert_eq!(server.version_of("/services/dead/i0"), 1, "no probe of a dead target has ended yet");
+    server.stop().await;
+}
