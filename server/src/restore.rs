@@ -56,8 +56,10 @@ pub enum RestoreError {
     #[error("{} is not empty; move it aside and keep it, or name a new directory", .0.display())]
     NotEmpty(PathBuf),
     #[error(
-        "the clock of this machine is {behind_ms} ms behind the last write of the snapshot, so fencing tokens could go \
-         back; set the clock, or name the highest revision that a client can have seen with --revision-above"
+        "the last write of the snapshot is dated {behind_ms} ms after the clock of this machine, so one of the two is \
+         wrong. If this clock is wrong, fencing tokens could go back: set it, or name the highest revision that a client \
+         can have seen with --revision-above. If it is right, add --revision-above 0, which also corrects the time of \
+         the store"
     )]
     Clock { behind_ms: i64 },
     #[error(transparent)]

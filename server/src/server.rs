@@ -116,8 +116,7 @@ impl Server {
         // The data of an older release has no note of its version.
         check_version(&config, consensus.applied_now().state_version)?;
 
-        let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: config.auto_compaction };
-        jobs.start(&tasks, runtime.handle());
+        LeaderJobs { consensus: Arc::clone(&consensus), lessor }.start(&tasks, runtime.handle());
         let identity = Identity { cluster_id: local.cluster().map_or(0, ClusterId::get), member_id: local.id };
         let owner = MemberOwner::new(MemberParts {
             consensus: Arc::clone(&consensus),
@@ -249,6 +248,7 @@ impl Reloadable {
         parts.apply(config);
         let (tasks, name) = (owner.member().tasks(), || config.name.clone());
         owner.start_jobs(name(), parts.backups.subscribe(), raft);
+        owner.start_compactor(config.auto_compaction, raft);
         // Encoding a message of traces takes milliseconds, which must not delay a heartbeat.
         let own = tasks.own_runtime(Task::Traces, "q-traces")?;
         tasks.spawn_until_stopped(Task::Traces, &own, meters.requests().tracer().export(name()));

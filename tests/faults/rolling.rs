@@ -17,7 +17,7 @@ use quorate_consensus::store::rocks::RocksStore;
 use quorate_proto::peer::HelloRequest;
 use quorate_proto::peer::peer_client::PeerClient;
 use quorate_state::store::Store as _;
-use quorate_state::versions::{HOLDS, NODES, STATE_VERSION};
+use quorate_state::versions::{HOLDS, NODES, STATE_VERSION, UNASKED_MAX};
 use quorate_state::view::View;
 use quorate_tests::certificates::Authority;
 use quorate_tests::chaos::{REPLAYED, RunResult};
@@ -48,7 +48,7 @@ async fn a_rolling_restart_fails_no_retryable_request() {
     end(run, &cluster).await;
 }
 
-/// Each release is upgraded on trial, and returns. A release without Consul's port is then upgraded for good.
+/// Each release is upgraded on trial, and returns. It is then upgraded for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs the programs of released versions"]
 async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_request() {
@@ -78,7 +78,11 @@ async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_r
         assert_eq!(cluster.status(0).await.unwrap().state_version, version);
         if version < HOLDS {
             upgrade_for_good(&run, &mut cluster, version).await;
+        } else {
+            upgrade_until_held_back(&run, &mut cluster).await;
         }
+        finish(&run, &mut cluster, &program, version).await;
+        sessions.assert_alive(&cluster).await;
         sessions.close(&cluster).await;
         end(run, &cluster).await;
         assert_same_scrubs(&cluster).await;
@@ -89,7 +93,8 @@ async fn an_upgrade_from_a_released_program_and_the_way_back_fail_no_retryable_r
 async fn upgrade_on_trial(run: &Run, cluster: &mut Cluster, sessions: &Sessions, version: u32) {
     let old_leader = cluster.wait_for_leader().await;
     let (first, second) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
-    let hold = ["--state-version-max".to_owned(), version.to_string()];
+    let hold =
+        if version < UNASKED_MAX { vec!["--state-version-max".to_owned(), version.to_string()] } else { Vec::new() };
     // A new leader has two old followers. Then an old leader has two new followers.
     for (member, leader) in [(first, first), (second, old_leader)] {
         upgrade(run, cluster, member, &hold).await;
@@ -121,6 +126,41 @@ async fn upgrade_for_good(run: &Run, cluster: &mut Cluster, version: u32) {
     assert_eq!(door.text("GET /v1/kv/upgraded/", "").await.0, 404, "the refused put has no effect");
     assert_eq!(door.text("GET /v1/catalog/services", "").await.0, 200);
     zookeeper::session(cluster.zookeeper(first)).await.unwrap();
+}
+
+/// Upgrades all members. Before the last one, the upgrade cannot be finished.
+async fn upgrade_until_held_back(run: &Run, cluster: &mut Cluster) {
+    upgrade(run, cluster, 0, &[]).await;
+    upgrade(run, cluster, 1, &[]).await;
+    let new = Client::builder().endpoints([&cluster.places[0].client]).deadline(PATIENCE).build().unwrap();
+    let held = new.finish_upgrade().await.unwrap();
+    assert!(held.state_version == UNASKED_MAX && !held.held_back_by.is_empty(), "{held:?}");
+    upgrade(run, cluster, 2, &[]).await;
+}
+
+/// The newest state version waits for the operator. Afterwards the released program refuses the data, and leaves it whole.
+async fn finish(run: &Run, cluster: &mut Cluster, released: &Path, version: u32) {
+    cluster.wait_for_state_version(UNASKED_MAX).await;
+    assert_eq!(cluster.status(0).await.unwrap().state_version, UNASKED_MAX);
+    let client = cluster.client().await;
+    // On a busy machine, a member may answer too late.
+    until("the end of the upgrade", || async {
+        match client.finish_upgrade().await {
+            Ok(upgraded) if upgraded.state_version == STATE_VERSION => Ok(()),
+            other => Err(other),
+        }
+    })
+    .await;
+    cluster.wait_for_state_version(STATE_VERSION).await;
+    let fault = run.load.recorder().fault("0 is killed, and the release refuses its data".to_owned());
+    cluster.kill(0);
+    use_program(&mut cluster.places[0], released, version);
+    cluster.run(0);
+    let refusal = cluster.ended(0).await;
+    assert!(refusal.contains("format 2") && refusal.contains("newer"), "{refusal}");
+    use_program(&mut cluster.places[0], &binary(), STATE_VERSION);
+    cluster.run(0);
+    run.healed(fault, cluster).await;
 }
 
 /// First the members accept TLS too, while programs write without it. Then they need TLS, while a program writes with it.

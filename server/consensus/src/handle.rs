@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::apply::applier::{AppliedMark, AppliedState, Raft};
 use crate::apply::scrub::ScrubStatus;
+use crate::cluster::ages::RevisionAges;
 use crate::cluster::disk_space::DiskSpace;
 use crate::errors::{LEFT_BEHIND, as_unknown, is_passing, no_quorum};
 use crate::leader_call::{EncodedCommand, GuardThreads, LeaderAnswer, LeaderCall, Peers, wrong_answer};
@@ -70,6 +71,9 @@ pub(super) struct Parts {
     pub contacts: Arc<Contacts>,
     /// Log index at which no digest has a majority. Writes are refused while it is set.
     pub diverged: Mutex<Option<u64>>,
+    pub ages: Mutex<RevisionAges>,
+    /// The result of the last comparison of clocks.
+    pub clock_alarm: Mutex<Option<String>>,
     pub tasks: Tasks,
     pub runtime: tokio::runtime::Handle,
 }

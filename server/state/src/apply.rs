@@ -139,6 +139,11 @@ impl<S: Store> Machine<S> {
         self.head.revision
     }
 
+    /// The time of the store, in ms since 1970.
+    pub fn stamp_ms(&self) -> i64 {
+        self.head.stamp_ms
+    }
+
     /// The digest after the last applied entry.
     pub fn digest(&self) -> DigestMark {
         DigestMark { index: self.head.applied.map_or(0, |position| position.index), digest: self.head.digest }

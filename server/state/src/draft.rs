@@ -21,7 +21,7 @@ use crate::outcome::{AccessError, Change, ChangeKind, DeleteDone, Done, Fault, L
 use crate::store::{Overlay, Read, StoreError};
 use crate::txn::Touched;
 use crate::versions::{self, STATE_VERSION};
-use crate::{leases, scan, tree};
+use crate::{leases, scan, stamp, tree};
 
 /// Why a command was not done.
 #[derive(Debug, thiserror::Error)]
@@ -116,7 +116,11 @@ impl<'s, S: Read> Draft<'s, S> {
     }
 
     pub(crate) fn begin_batch(&mut self, stamp_ms: i64) {
-        self.head.stamp_ms = self.head.stamp_ms.max(stamp_ms);
+        self.head.stamp_ms = if self.head.state_version >= versions::FALLING_TIME {
+            stamp::next(self.head.stamp_ms, stamp_ms)
+        } else {
+            self.head.stamp_ms.max(stamp_ms)
+        };
         if Flaw::MembersDiffer.happens(100) {
             self.head.stamp_ms += 1;
         }

@@ -36,6 +36,7 @@ pub mod restore;
 pub mod rewind;
 mod scan;
 pub mod scrub;
+pub mod stamp;
 pub mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

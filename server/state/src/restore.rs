@@ -19,6 +19,7 @@ use crate::apply::{LogPosition, check_format};
 use crate::codec::{keys, records};
 use crate::digest::{self, Digest};
 use crate::outcome::Fault;
+use crate::stamp;
 use crate::store::{Store, WriteBatch, visit_prefix};
 use crate::view::LeaseRecord;
 
@@ -83,7 +84,7 @@ pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, F
     let applied = head.applied.ok_or_else(|| Fault::Corrupt("an empty store cannot be restored".into()))?;
     let revision = head.revision.0.checked_add(options.revision_step.max(1)).map(Revision);
     head.revision = revision.ok_or_else(|| Fault::Corrupt("no revision is left".into()))?;
-    head.stamp_ms = head.stamp_ms.max(options.now_ms);
+    head.stamp_ms = stamp::next(head.stamp_ms, options.now_ms);
     let mut batch = WriteBatch::default();
     let leases = refresh_leases(store, &mut batch)?;
     for prefix in [keys::DIGEST_PREFIX, keys::SCRUB_PREFIX] {

@@ -95,7 +95,8 @@ fn last_put_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Res
             ChangeKind::Put { meta, .. } => Some(meta.modified_ms),
             ChangeKind::Delete { .. } => None,
         });
-        if let Some(put_ms) = times.max() {
+        // A put under a date that has not come yet would hide all later ones.
+        if let Some(put_ms) = times.filter(|put_ms| *put_ms <= view.head.stamp_ms).max() {
             latest_ms = latest_ms.max(put_ms);
             found = if latest_ms <= unix_ms { Some(changes.revision) } else { found };
         }
@@ -147,8 +148,8 @@ fn undo<R: Read>(
 fn apply<S: Store>(machine: &mut Machine<S>, commands: Vec<Command>) -> Result<(), Fault> {
     let last = machine.applied().0.ok_or_else(|| Fault::Corrupt("an empty store has no history".into()))?;
     let envelope = |command| Envelope { request: None, principal: Principal::Cluster, command };
-    // Apply replaces the time 0 by the newest time of the store.
-    let payload = Payload::Batch(Batch { stamp_ms: 0, commands: commands.into_iter().map(envelope).collect() });
+    let payload =
+        Payload::Batch(Batch { stamp_ms: machine.stamp_ms(), commands: commands.into_iter().map(envelope).collect() });
     let applied = machine.apply(&[Entry { position: LogPosition { index: last.index + 1, ..last }, payload }])?;
     match applied.iter().flat_map(|entry| &entry.outcomes).find_map(|outcome| outcome.result.as_ref().err()) {
         Some(rejection) => Err(Fault::Corrupt(format!("an old value cannot be written: {rejection}"))),

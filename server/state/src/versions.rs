@@ -16,16 +16,17 @@
 //! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
+//! | 7 | No command. The time of the store can fall |
 
 use crate::accounts::{AccountChange, ApiToken};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
 /// The highest version that this program knows.
-pub const STATE_VERSION: u32 = 6;
+pub const STATE_VERSION: u32 = 7;
 
 /// For each version, the first release that knows it.
-const RELEASES: [&str; STATE_VERSION as usize] = ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0"];
+const RELEASES: [&str; STATE_VERSION as usize] = ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0"];
 
 /// By default, a running cluster rises to this version by itself, as it did in release 0.3.0. Higher ones wait for an
 /// operator.
@@ -51,6 +52,9 @@ pub const NODES: u32 = 5;
 
 /// The first version with the revisions of prefixes, the records of held keys, and named health checks.
 pub const HOLDS: u32 = 6;
+
+/// The first version in which the time of the store returns from the future.
+pub const FALLING_TIME: u32 = 7;
 
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {

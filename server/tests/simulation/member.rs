@@ -27,7 +27,7 @@ use quorate_member::locks::Cost;
 use quorate_member::watch::Hub;
 use quorate_member::{Identity, MemberOwner, MemberParts};
 use quorate_proto::{MemberId, Revision};
-use quorate_server::config::{AutoCompaction, Limits, Networks, Timing};
+use quorate_server::config::{Limits, Networks, Timing};
 use quorate_state::accounts::AuthStatus;
 use quorate_state::apply::Applied;
 use quorate_state::outcome::{Changes, LeaseChange};
@@ -96,7 +96,6 @@ pub struct Environment {
     pub dir: PathBuf,
     pub caches: Caches,
     pub rules: SnapshotRules,
-    pub retention: AutoCompaction,
     /// The size of the watch window in memory. A small one makes watches fall behind.
     pub window_bytes: usize,
     /// The longest time to read a page of the store.
@@ -228,7 +227,7 @@ impl Machine {
         net.listen(self.id, Endpoint { process, consensus: consensus.clone(), routes: None, zookeeper: None });
         let consensus = Arc::new(consensus);
         hub.begin(Revision(consensus.applied().borrow().revision));
-        let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor, retention: environment.retention };
+        let jobs = LeaderJobs { consensus: Arc::clone(&consensus), lessor };
         jobs.start(&tasks, &Handle::current());
         quorate_member::watch_contact(
             Arc::clone(&consensus),

@@ -17,6 +17,7 @@ mod evicted;
 pub mod grey;
 mod joined;
 mod late;
+mod misdated;
 mod noted;
 mod outage;
 mod overtaken;
@@ -59,6 +60,7 @@ pub enum Scenario {
     Deposed,
     Noted,
     Outage,
+    Misdated,
     Late,
     Unconfirmed,
     Evicted,
@@ -78,13 +80,14 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
         Self::Deposed,
         Self::Noted,
         Self::Outage,
+        Self::Misdated,
         Self::Late,
         Self::Unconfirmed,
         Self::Evicted,
@@ -124,6 +127,7 @@ impl Scenario {
             Self::Deposed => deposed::run(world).await,
             Self::Noted => noted::run(world).await,
             Self::Outage => outage::run(world).await,
+            Self::Misdated => misdated::run(world).await,
             Self::Late => late::run(world).await,
             Self::Unconfirmed => unconfirmed::run(world).await,
             Self::Evicted => evicted::run(world).await,

@@ -18,7 +18,6 @@ use quorate_consensus::Leadership;
 use quorate_consensus::store::read_cache::Caches;
 use quorate_consensus::store::snapshotter::SnapshotRules;
 use quorate_proto::Revision;
-use quorate_server::config::AutoCompaction;
 use quorate_state::accounts::ROOT;
 use quorate_state::command::{Principal, RangeQuery, Span};
 use quorate_state::flaw::Flaw;
@@ -218,7 +217,6 @@ impl World {
             dir: dir.path().to_owned(),
             caches: Caches { blocks: Cache::new_lru_cache(8 << 20), read_cache_bytes: READ_CACHE_BYTES },
             rules,
-            retention: AutoCompaction { age: None, revisions: None },
             window_bytes: settings.window_bytes,
             read_ms_max: settings.read_ms_max,
             zookeeper: settings.zookeeper,

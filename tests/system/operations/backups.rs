@@ -195,3 +195,14 @@ async fn a_restore_stops_at_a_revision_or_a_time() {
     assert_eq!(std::fs::read_dir(&cluster.places[0].data).unwrap().count(), 0, "a refused restore leaves nothing");
     restore(&mut cluster, &file, "--time 2020-01-01T00:00:00").await.assert(2, "a zone");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_a_wrong_date_does_not_outlast_newer_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--backup-dir", dir.path().to_str().unwrap(), "--backup-interval-s", "1", "--backup-keep", "2"];
+    let cluster = Cluster::start_with(1, &flags).await;
+    let misdated = dir.path().join("n1-2999-01-01T000000Z.qsnap");
+    quorate(&cluster, &format!("snapshot save {}", misdated.display())).await.ok();
+    quorate(&cluster, "put /a 1").await.ok();
+    until("the old backup is deleted", || async { if misdated.exists() { Err("it exists") } else { Ok(()) } }).await;
+}

@@ -5,3 +5,4 @@ pub mod chance;
 pub mod due;
 pub mod latest;
 pub mod tasks;
+pub mod wall_clock;

@@ -9,7 +9,7 @@
 use std::future::Future;
 use std::io;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -17,6 +17,7 @@ use tokio::task::JoinError;
 use tokio_util::task::TaskTracker;
 
 use crate::runtime::latest;
+use crate::runtime::wall_clock::WallClock;
 use crate::telemetry::metrics::Metrics;
 
 /// When a member is dropped, its tasks have this long to end.
@@ -58,8 +59,14 @@ table! {
     Barrier,        "q-barrier",      EndsMember;
     /// Keeps the stream of heartbeats to one follower.
     Heartbeats,     "q-heartbeat",    EndsMember;
-    /// Measures the round trips to the other members.
+    /// Greets the other members: measures round trips, and compares clocks and settings.
     Distance,       "q-distance",     EndsMember;
+    /// Brings the time of the store back from the future.
+    StoreTime,      "q-store-time",   EndsMember;
+    /// Notes when this member has seen revisions, and saves these notes.
+    RevisionAges,   "q-ages",         EndsMember;
+    /// Compacts old history while this member leads.
+    Compactor,      "q-compactor",    EndsMember;
     /// Sends calls to the leader.
     LeaderStream,   "q-forward",      EndsMember;
     /// Notices that the leader's process has ended.
@@ -187,6 +194,7 @@ pub struct Tasks {
     stop: Arc<latest::Sender<bool>>,
     failed: Arc<latest::Sender<Option<String>>>,
     simulated: Option<Arc<dyn Simulated>>,
+    pub clock: Arc<WallClock>,
     /// All tasks of a member report here.
     pub metrics: Arc<Metrics>,
 }
@@ -304,13 +312,12 @@ impl Tasks {
         }
     }
 
-    /// The wall clock, in ms since 1970.
+    /// The wall clock, in ms since 1970. A majority of the voters overrules the clock of this machine.
     pub fn wall_ms(&self) -> i64 {
         if let Some(simulated) = &self.simulated {
             return simulated.wall_ms();
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
-        i64::try_from(now).unwrap_or(i64::MAX)
+        self.clock.now_ms()
     }
 
     /// Completes when the member is asked to stop.

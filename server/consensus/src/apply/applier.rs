@@ -59,6 +59,8 @@ pub struct AppliedMark {
     /// Term of the last applied entry.
     pub term: u64,
     pub revision: i64,
+    /// The time of the store, in ms since 1970.
+    pub stamp_ms: i64,
     /// The state version in force.
     pub state_version: u32,
     /// The state of access control.

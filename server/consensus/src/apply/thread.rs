@@ -238,6 +238,7 @@ fn mark_of<S: Store>(machine: &Machine<S>) -> AppliedMark {
         next_index: applied.as_ref().map_or(0, |at| at.index + 1),
         term: applied.as_ref().map_or(0, |at| at.term),
         revision,
+        stamp_ms: machine.stamp_ms(),
         state_version: machine.state_version(),
         auth: machine.auth(),
     }

@@ -2,7 +2,9 @@
 //! entries.
 
 pub mod admission;
+pub mod ages;
 pub mod bootstrap;
+mod clocks;
 mod come_back;
 pub mod disk_space;
 pub(crate) mod founding;

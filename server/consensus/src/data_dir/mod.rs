@@ -24,6 +24,7 @@
 //! - Only the owner may read the subdirectories of a new member. They have all values, and hashes of passwords.
 //! - No message advises deleting a directory, because a member cannot know that it is not the last copy.
 
+mod ages;
 mod marks;
 mod version_note;
 

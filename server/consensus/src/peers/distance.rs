@@ -1,14 +1,17 @@
-//! Measures the round trips to the other members, and compares them with the election timeout.
+//! Greets the other members once a second. The answers give their distances, their clocks, and the ages of revisions.
 //!
 //! Every member measures, because members that are too far apart have no leader. The calls use the connections of
 //! votes. So an election does not have to connect first, which takes several round trips.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_proto::peer::HelloResponse;
+use quorate_base::runtime::wall_clock::Offset;
+use quorate_proto::MemberId;
+use quorate_proto::peer::{HelloRequest, HelloResponse};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 
@@ -16,31 +19,61 @@ use crate::peers::links::{Links, Purpose};
 use crate::{Consensus, MemberRecord};
 
 const PAUSE: Duration = Duration::from_secs(1);
+/// The pause until a majority has answered. Meanwhile, nobody checks this member's clock.
+const PAUSE_AT_FIRST: Duration = Duration::from_millis(100);
 /// A member that needs longer counts as down, not as far away.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// What another member has said last.
+struct Greeting {
+    /// `None`: its program is older.
+    clock: Option<Offset>,
+}
+
 /// Works until the member stops.
 pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(), Infallible> {
+    let mut known = BTreeMap::<MemberId, Greeting>::new();
     loop {
-        sleep(PAUSE).await;
         let members = consensus.status().members;
         let others = members.iter().filter(|member| member.id != consensus.id());
-        join_all(others.map(|member| ask(&consensus, &links, member))).await;
+        let answers =
+            join_all(others.map(|member| ask(&consensus, &links, member, !known.contains_key(&member.id)))).await;
+        known.extend(answers.into_iter().flatten());
+        known.retain(|id, _| members.iter().any(|member| member.id == *id));
+        consensus.compare_clocks(&members, |id| known.get(&id)?.clock);
+        let voters = members.iter().filter(|member| !member.learner);
+        let heard = voters.clone().filter(|voter| voter.id == consensus.id() || known.contains_key(&voter.id)).count();
+        let has_majority = heard > voters.count() / 2;
+        sleep(if has_majority { PAUSE } else { PAUSE_AT_FIRST }).await;
     }
 }
 
-async fn ask(consensus: &Consensus, links: &Links, member: &MemberRecord) {
-    let (id, sent) = (member.id.get(), Instant::now());
+async fn ask(
+    consensus: &Consensus,
+    links: &Links,
+    member: &MemberRecord,
+    is_first: bool,
+) -> Option<(MemberId, Greeting)> {
+    let clock = &consensus.parts.tasks.clock;
+    let (id, sent, sent_ms) = (member.id.get(), Instant::now(), clock.monotonic_ms());
     // The error makes `Links` drop a connection to the wrong member.
     let check = move |answer: Response<HelloResponse>| {
         if answer.get_ref().member_id == id { Ok(answer) } else { Err(Status::not_found("another member answers")) }
     };
-    let answer =
-        links.call((id, &member.peer_address), Purpose::Heartbeat, links.local.hello(), async |mut peer, request| {
-            peer.hello(request).await.and_then(check)
-        });
-    let is_answered = matches!(timeout(PATIENCE, answer).await, Ok(Ok(_)));
-    consensus.contacts().note_round_trip(id, is_answered.then(|| sent.elapsed()));
+    let request = HelloRequest { wants_revision_ages: is_first, ..links.local.hello() };
+    let cluster_id = request.cluster_id;
+    let answer = links.call((id, &member.peer_address), Purpose::Heartbeat, request, async |mut peer, request| {
+        peer.hello(request).await.and_then(check)
+    });
+    let answer = timeout(PATIENCE, answer).await.ok().and_then(Result::ok);
+    consensus.contacts().note_round_trip(id, answer.is_some().then(|| sent.elapsed()));
+    // A member keeps its id when it is forced into a new cluster.
+    let answer = answer.filter(|answer| answer.cluster_id == cluster_id)?;
+    if is_first {
+        consensus.parts.ages.lock().add(&answer.revision_ages);
+    }
+    let clock = answer.now_unix_ms.map(|shown_ms| clock.offset_of(shown_ms, sent_ms));
+    Some((member.id, Greeting { clock }))
 }
 
 impl Consensus {

@@ -131,6 +131,7 @@ impl LocalMember {
             cluster_id: self.cluster().map_or(0, ClusterId::get),
             name: self.name.clone(),
             membership_index: self.membership_index(),
+            wants_revision_ages: false,
         }
     }
 

@@ -165,6 +165,8 @@ impl Peer for PeerService {
         let nodes = || known.iter().flat_map(|known| known.membership().nodes());
         let members: Vec<u64> = nodes().map(|(id, _)| *id).collect();
         let cluster = local.cluster().map_or(0, ClusterId::get);
+        let consensus = self.consensus.get();
+        let ages = consensus.filter(|_| asker.wants_revision_ages && asker.cluster_id == cluster);
         Ok(Response::new(HelloResponse {
             member_id: local.id.get(),
             cluster_id: cluster,
@@ -181,6 +183,8 @@ impl Peer for PeerService {
             state_version_unasked_max: Some(local.versions.unasked_max),
             founds_by_majority: is_open || cluster == 0,
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
+            now_unix_ms: Some(self.tasks.clock.machine_ms()),
+            revision_ages: ages.map(|consensus| consensus.ages().list()).unwrap_or_default(),
         }))
     }
 

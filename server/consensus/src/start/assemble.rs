@@ -121,6 +121,7 @@ impl Assembly {
         tasks.spawn_until_stopped(Task::DigestCompare, &runtime, comparison.clone().run());
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, consensus.clone().raise_unasked(local.versions));
         tasks.spawn_until_stopped(Task::StateVersion, &runtime, self.data_dir.clone().note_versions(consensus.clone()));
+        tasks.spawn(Task::RevisionAges, &runtime, self.data_dir.clone().keep_ages(consensus.clone()));
         tasks.spawn_until_stopped(Task::Distance, &runtime, distance::measure(consensus.clone(), links.clone()));
         tasks.spawn_until_stopped(Task::CommitNote, &runtime, consensus.clone().note_commits());
         consensus.run();

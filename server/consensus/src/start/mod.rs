@@ -145,6 +145,8 @@ impl Consensus {
             witness: OnceLock::new(),
             contacts: params.contacts,
             diverged: Mutex::new(None),
+            ages: Mutex::default(),
+            clock_alarm: Mutex::default(),
             tasks,
             runtime,
         };
@@ -168,6 +170,8 @@ impl Consensus {
         tasks.spawn(Task::Purger, runtime, purge(store.clone(), disk.clone(), tasks.clone()));
         tasks.spawn_until_stopped(Task::MembershipWatch, runtime, self.clone().watch_membership());
         tasks.spawn_until_stopped(Task::StallWatch, runtime, self.clone().watch_for_stalls());
+        tasks.spawn_until_stopped(Task::RevisionAges, runtime, self.clone().note_ages());
+        tasks.spawn_until_stopped(Task::StoreTime, runtime, self.clone().correct_store_time());
     }
 
     /// Takes part in the cluster from now on. Call this once the peer service can pass messages to [`Consensus::raft`].

@@ -4,11 +4,11 @@
 //! Invariants:
 //! - The jobs start when this member leads and has applied the first entry of its own term. They end before the jobs of
 //!   the next term start: all jobs of a term are one future, and dropping it ends them.
-//! - Their proposals are bound to their term.
+//! - Their proposals are bound to their term. The compactor needs no more than that, and has a task of its own.
 
 mod checkpoint;
 mod clocks;
-mod compactor;
+pub(crate) mod compactor;
 mod expiry;
 mod lessor;
 mod listeners;
@@ -19,11 +19,10 @@ mod scrub;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use quorate_base::config::AutoCompaction;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks, Work};
 use quorate_consensus::{Consensus, Leadership, LeaseClock};
-use quorate_proto::{Key, LeaseId, Revision};
+use quorate_proto::{Key, LeaseId};
 use quorate_state::nodes::DueNodes;
 use quorate_state::store::Store as _;
 use quorate_state::versions;
@@ -37,7 +36,6 @@ pub use quorum::Quorum;
 pub struct LeaderJobs {
     pub consensus: Arc<Consensus>,
     pub lessor: Arc<Lessor>,
-    pub retention: AutoCompaction,
 }
 
 impl LeaderJobs {
@@ -85,15 +83,9 @@ impl LeaderJobs {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => {}
         }
-        let newest = || {
-            let store = self.consensus.store();
-            let view = View::new(store.snapshot()).ok()?;
-            Some::<(Revision, Revision)>((view.revision(), view.compact_revision()))
-        };
         tokio::join!(
             expiry::run(&self.lessor, quorum, term),
             checkpoint::run(&self.lessor, quorum, term),
-            compactor::run(quorum, term, self.retention, newest),
             scrub::run(quorum, term, || self.consensus.scrubs().asked()),
             removal::run(quorum, term, |after| self.due_nodes(after, tasks)),
         );
@@ -103,8 +95,10 @@ impl LeaderJobs {
         if self.consensus.applied_now().state_version < versions::NODES {
             return None;
         }
-        let (store, now_ms) = (self.consensus.store(), tasks.wall_ms());
-        let read = move || View::new(store.snapshot())?.due_nodes(now_ms, after.as_ref(), removal::PAGE);
+        let (store, ages) = (self.consensus.store(), self.consensus.ages());
+        let read = move || {
+            View::new(store.snapshot())?.due_nodes(|meta| ages.age_ms(meta.mod_revision), after.as_ref(), removal::PAGE)
+        };
         match tasks.blocking(Work::Read, read).await {
             Ok(due) => due.inspect_err(|error| tracing::error!(%error, "empty nodes cannot be read")).ok(),
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),

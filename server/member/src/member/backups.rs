@@ -145,9 +145,15 @@ impl Schedule {
             path.file_name().and_then(|file| file.to_str()).is_some_and(|file| is_backup(file, &self.name))
         });
         files.sort();
+        let mut files: Vec<_> =
+            files.into_iter().map(|path| (File::open(&path).ok().and_then(archive::origin), path)).collect();
+        // The date in a name may be wrong. Backups from the future must not outlast those with newer data.
+        let own_revision =
+            |origin: &ArchiveOrigin| (origin.cluster_id == self.member.identity.cluster_id).then_some(origin.revision);
+        files.sort_by_key(|(origin, _)| origin.as_ref().and_then(own_revision));
         let mut existing = Existing::default();
-        for path in files {
-            match File::open(&path).ok().and_then(archive::origin) {
+        for (origin, path) in files {
+            match origin {
                 Some(ArchiveOrigin { cluster_id, revision, state_version })
                     if cluster_id == self.member.identity.cluster_id =>
                 {

@@ -72,7 +72,7 @@ impl Member {
             quota_bytes: status.quota_bytes.unwrap_or(0),
             watches: status.watches,
             alarms: status.alarms.iter().map(ToString::to_string).collect(),
-            now_unix_ms: self.tasks.wall_ms(),
+            now_unix_ms: self.tasks.clock.machine_ms(),
             reads: Some(latencies(&self.tasks.metrics.read_seconds)),
             writes: Some(latencies(&self.tasks.metrics.write_seconds)),
         }

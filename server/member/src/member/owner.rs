@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
-use quorate_base::config::{Backups, Limits, Networks};
+use quorate_base::config::{AutoCompaction, Backups, Limits, Networks};
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::MemberTls;
@@ -21,6 +21,7 @@ use crate::access::authenticator::Authenticator;
 use crate::access::sessions::SessionKey;
 use crate::call::request_ids::RequestIds;
 use crate::discovery::Discovery;
+use crate::leader::compactor;
 use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
 use crate::watch::Hub;
@@ -86,6 +87,11 @@ impl MemberOwner {
         let tasks = &self.0.tasks;
         tasks.spawn_until_stopped(Task::SessionKey, on, Arc::clone(&self.0.authenticator).announce_key());
         tasks.spawn_until_stopped(Task::Backups, on, backups::run(Arc::clone(&self.0), name, backups));
+    }
+
+    /// Compacts history whenever this member leads.
+    pub fn start_compactor(&self, retention: AutoCompaction, on: &Handle) {
+        self.0.tasks.spawn_until_stopped(Task::Compactor, on, compactor::run(Arc::clone(&self.0), retention));
     }
 
     /// Starts health checks and the other background work of discovery, on one thread. The job that finishes ended

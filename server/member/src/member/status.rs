@@ -91,6 +91,7 @@ impl Member {
         alarms.extend(disk.is_short().then(|| Alarm::ShortOfSpace { is_over_quota: disk.is_over_quota() }));
         let mut warnings = Vec::from_iter(self.operations.backup_failure.lock().clone());
         warnings.extend(self.consensus.distance_alarms());
+        warnings.extend(self.consensus.clock_alarms());
         warnings.extend(self.tls.alarms());
         warnings.extend(self.consensus.progress_alarms());
         warnings.extend(self.seats.alarm());

@@ -22,16 +22,16 @@ use crate::draft::Stop;
 use crate::outcome::{AccessError, Fault, Rejection};
 use crate::store::{Read, visit_prefix};
 use crate::view::View;
-use crate::{holds, versions};
+use crate::{holds, stamp, versions};
 
 /// The inner result says whether something is allowed.
 pub type Verdict = Result<Result<(), Rejection>, Fault>;
 
 impl<R: Read> View<R> {
-    /// API tokens also end by this time, in ms since 1970. The stamp of the last batch may be much older.
+    /// API tokens end by this time, in ms since 1970. The stamp of the last batch may be much older, or wrong.
     #[must_use]
     pub fn at_time(mut self, now_ms: i64) -> Self {
-        self.head.stamp_ms = self.head.stamp_ms.max(now_ms);
+        self.head.stamp_ms = stamp::next(self.head.stamp_ms, now_ms);
         self
     }
 

@@ -92,8 +92,13 @@ impl<R: Read> View<R> {
     }
 
     /// Looks at up to `limit` containers and nodes with a time to live after the path `after`, and returns the due ones.
-    /// `now_ms` is the wall clock of the leader.
-    pub fn due_nodes(&self, now_ms: i64, after: Option<&Key>, limit: usize) -> Result<DueNodes, Fault> {
+    /// `age_ms` says how long ago a key was written, at least.
+    pub fn due_nodes(
+        &self,
+        age_ms: impl Fn(&Meta) -> i64,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<DueNodes, Fault> {
         let table = [keys::table::REMOVABLE];
         let start = after.map_or_else(|| table.to_vec(), |after| Key::after(&keys::removable(after.as_bytes())));
         let (limit, mut paths) = (limit.max(1), Vec::new());
@@ -104,7 +109,7 @@ impl<R: Read> View<R> {
         let next = paths.last().filter(|_| paths.len() == limit).cloned();
         let mut deletes = Vec::new();
         for path in paths {
-            if let Some(mod_revision) = self.due_revision(&path, now_ms)? {
+            if let Some(mod_revision) = self.due_revision(&path, &age_ms)? {
                 let expect = Expect::ModRevision(mod_revision);
                 deletes.push(Command::Delete(Delete { expect, must_be_empty: true, ..Delete::new(Span::Key(path)) }));
             }
@@ -113,7 +118,7 @@ impl<R: Read> View<R> {
     }
 
     /// The mod revision of a node with a removal rule, if the node is due.
-    fn due_revision(&self, path: &Key, now_ms: i64) -> Result<Option<Revision>, Fault> {
+    fn due_revision(&self, path: &Key, age_ms: impl Fn(&Meta) -> i64) -> Result<Option<Revision>, Fault> {
         let records = records::read(&self.read, path)?.map(|(_, records)| records).unwrap_or_default();
         if records.directory.children > 0 {
             return Ok(None);
@@ -122,9 +127,7 @@ impl<R: Read> View<R> {
         let meta = meta.ok_or_else(|| Fault::Corrupt(format!("{path} has a removal rule, but is no key")))?;
         let is_due = match records.node.removal {
             NodeKind::Container => records.directory.created > 0,
-            NodeKind::Ttl { ttl_ms } => {
-                u64::try_from(now_ms.saturating_sub(meta.modified_ms)).is_ok_and(|age_ms| age_ms > ttl_ms)
-            }
+            NodeKind::Ttl { ttl_ms } => u64::try_from(age_ms(&meta)).is_ok_and(|age_ms| age_ms > ttl_ms),
             NodeKind::Persistent | NodeKind::Ephemeral => false,
         };
         Ok(is_due.then_some(meta.mod_revision))

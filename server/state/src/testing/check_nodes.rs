@@ -56,10 +56,10 @@ pub(super) fn compare_tree<R: Read>(view: &View<R>, state: &State) {
         let (delete, expect) = (Delete::new(Span::Key(path.clone())), Expect::ModRevision(meta.mod_revision));
         wanted.extend(is_due.then_some(Command::Delete(Delete { expect, must_be_empty: true, ..delete })));
     }
-    let mut page = view.due_nodes(state.stamp_ms, None, 1).expect("due nodes");
+    let mut page = view.due_nodes(|meta| state.stamp_ms - meta.modified_ms, None, 1).expect("due nodes");
     let mut found = page.deletes;
     while let Some(after) = page.next {
-        page = view.due_nodes(state.stamp_ms, Some(&after), 2).expect("due nodes");
+        page = view.due_nodes(|meta| state.stamp_ms - meta.modified_ms, Some(&after), 2).expect("due nodes");
         found.extend(page.deletes);
     }
     same("due nodes", found, wanted);

@@ -7,6 +7,7 @@ use quorate_state::codec::encode_outcome;
 use quorate_state::command::{Batch, Command, Envelope, Owner, Principal, Put, RequestId};
 use quorate_state::nodes::*;
 use quorate_state::outcome::{Outcome, Rejection};
+use quorate_state::restore::{RebaseOptions, rebase};
 use quorate_state::rewind::{Point, rewind};
 use quorate_state::store::MemoryStore;
 
@@ -78,4 +79,23 @@ fn the_old_time_of_an_imported_node_does_not_mislead_a_restore_to_a_time() {
     };
     assert_eq!(run(&store, 300, None, nodes(vec![Step::Import(import)])).revision, Revision(4));
     assert_eq!(rewind(&store, Point::Time(150)).unwrap().revision, Revision(2));
+}
+
+#[test]
+fn a_put_under_a_wrong_date_does_not_mislead_a_restore_to_a_time() {
+    let store = store();
+    run(&store, 0, None, Command::SetStateVersion(quorate_state::versions::FALLING_TIME));
+    for stamp_ms in [100_000, 9_000_000, 200_000, 300_000] {
+        run(&store, stamp_ms, None, Command::Put(Put::new(key("/a"), Bytes::new(), Owner::None)));
+    }
+    assert_eq!(rewind(&store, Point::Time(250_000)).unwrap().revision, Revision(4));
+    assert_eq!(Machine::open(&store).unwrap().stamp_ms(), 300_000);
+}
+
+#[test]
+fn a_restore_ends_a_wrong_date_also_at_an_older_state_version() {
+    let store = store();
+    run(&store, 9_000_000, None, Command::Put(Put::new(key("/a"), Bytes::new(), Owner::None)));
+    rebase(&store, &RebaseOptions { revision_step: 1, now_ms: 1_000, membership: Bytes::new() }).unwrap();
+    assert_eq!(Machine::open(&store).unwrap().stamp_ms(), 1_000);
 }

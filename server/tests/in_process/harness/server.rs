@@ -330,7 +330,7 @@ impl Parts {
 
     async fn serve(self, consensus: &Arc<Consensus>, cluster_id: u64) -> Serving {
         let Self { config, tasks, hub, lessor, meters, .. } = self;
-        let jobs = LeaderJobs { consensus: consensus.clone(), lessor, retention: config.auto_compaction };
+        let jobs = LeaderJobs { consensus: consensus.clone(), lessor };
         jobs.start(&tasks, &Handle::current());
         let owner = MemberOwner::new(MemberParts {
             consensus: consensus.clone(),
@@ -343,6 +343,7 @@ impl Parts {
             meters,
             check_networks: config.check_networks,
         });
+        owner.start_compactor(config.auto_compaction, &Handle::current());
         owner.start_discovery().unwrap();
         let listener = until("the client port is free", async || std::net::TcpListener::bind(&config.listen)).await;
         let serve_on = (0..config.door_threads).map(|_| tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap());

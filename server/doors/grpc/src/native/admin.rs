@@ -55,7 +55,7 @@ async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> 
         watches: status.watches,
         alarms: status.alarms.iter().map(ToString::to_string).collect(),
         learner: status.own().is_some_and(|own| own.learner),
-        now_unix_ms: tasks.wall_ms(),
+        now_unix_ms: tasks.clock.machine_ms(),
         slow_watches: status.slow_watches,
         disk_reserve_bytes: status.disk_reserve_bytes,
         quota_bytes: status.quota_bytes.unwrap_or(0),

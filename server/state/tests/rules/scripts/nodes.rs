@@ -129,7 +129,8 @@ pub fn read<R: Read>(view: &View<R>, name: &str, mut words: Words) -> Result<Str
         return Ok(format!("roles allow it: {may}, passes access lists: {passes}\n"));
     }
     if name == "due" {
-        for command in view.due_nodes(number(&first), None, usize::MAX)?.deletes {
+        let now_ms: i64 = number(&first);
+        for command in view.due_nodes(|meta| now_ms - meta.modified_ms, None, usize::MAX)?.deletes {
             let Command::Delete(Delete {
                 span: Span::Key(path),
                 expect: Expect::ModRevision(at),
