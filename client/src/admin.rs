@@ -92,6 +92,8 @@ pub struct Status {
     pub recent_leader_changes: u64,
     /// The highest state version that the member's program knows. Older members report 0.
     pub newest_state_version: u32,
+    /// A client has compacted history at this member within the last hour, and `history-age-min-s` is not set.
+    pub compacted_by_client: bool,
 }
 
 /// The names of the settings whose values have changed; made by [`Client::reload`].
@@ -134,6 +136,7 @@ impl From<v1::StatusResponse> for Status {
             voters: status.voters,
             recent_leader_changes: status.recent_leader_changes,
             newest_state_version: status.newest_state_version,
+            compacted_by_client: status.compacted_by_client,
         }
     }
 }

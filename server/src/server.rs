@@ -33,7 +33,7 @@ use quorate_member::access::Meters;
 use quorate_member::access::sessions::SessionKey;
 use quorate_member::leader::{LeaderJobs, Lessor, Listeners};
 use quorate_member::watch::Hub;
-use quorate_member::{Identity, MemberOwner, MemberParts, Port, Reloaded};
+use quorate_member::{HistoryGuard, Identity, MemberOwner, MemberParts, Port, Reloaded};
 use quorate_proto::{ClusterId, MemberId, Revision};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -233,6 +233,7 @@ impl Server {
 struct Reloadable {
     meters: Arc<Meters>,
     disk: Arc<DiskSpace>,
+    history: Arc<HistoryGuard>,
     backups: Arc<latest::Sender<Option<Backups>>>,
 }
 
@@ -244,7 +245,12 @@ impl Reloadable {
         meters: &Arc<Meters>,
         raft: &Handle,
     ) -> io::Result<Self> {
-        let parts = Self { meters: Arc::clone(meters), disk: Arc::clone(consensus.disk()), backups: Arc::default() };
+        let parts = Self {
+            meters: Arc::clone(meters),
+            disk: Arc::clone(consensus.disk()),
+            history: Arc::clone(owner.history_guard()),
+            backups: Arc::default(),
+        };
         parts.apply(config);
         let (tasks, name) = (owner.member().tasks(), || config.name.clone());
         owner.start_jobs(name(), parts.backups.subscribe(), raft);
@@ -258,6 +264,7 @@ impl Reloadable {
     fn apply(&self, config: &Config) {
         self.meters.requests().configure(config);
         self.disk.set_quota(config.quota_bytes);
+        self.history.set_age_min(config.history_age_min);
         self.backups.send_replace(config.backups.clone());
     }
 }

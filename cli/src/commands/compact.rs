@@ -12,6 +12,7 @@ use crate::output::Output;
 
 pub const EXAMPLES: &str = "\
 After that, reads and watches of revisions before REVISION fail. Current values do not change.
+History that is younger than the setting history-age-min-s cannot be compacted.
 
 Examples:
   quorate compact 1042

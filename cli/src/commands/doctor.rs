@@ -61,6 +61,13 @@ pub async fn run(args: DoctorArgs, connection: &Connection, output: Output) -> R
     if !output.is_json() && !args.quiet {
         // This is no finding, because an operator may try a release for weeks.
         super::upgrade::reminder(&rows).inspect(|text| note(text));
+        // Nor is this one, because the cluster may belong to that client alone.
+        if rows.iter().any(|row| row.status.as_ref().is_ok_and(|status| status.compacted_by_client)) {
+            note(
+                "a client has compacted history within the last hour, which ends `history` and `revert` for all keys; a \
+                 Kubernetes API server does so every five minutes. If others share this cluster, set history-age-min-s",
+            );
+        }
     }
     status::verdict(&rows)?;
     match findings.len() {

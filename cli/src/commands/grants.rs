@@ -41,6 +41,8 @@ pub enum Right {
     Cluster,
     /// Save snapshots, which have all keys
     Snapshot,
+    /// Compact history
+    Compact,
 }
 
 #[derive(Debug, Args)]
@@ -82,11 +84,14 @@ impl GrantArgs {
 
     pub fn grant(self) -> Result<Grant, Failure> {
         let access = match self.right {
-            Right::Cluster | Right::Snapshot if self.keys.is_some() => {
-                return Err(Failure::Usage("cluster and snapshot are rights without keys; leave out KEYS".to_owned()));
+            Right::Cluster | Right::Snapshot | Right::Compact if self.keys.is_some() => {
+                return Err(Failure::Usage(
+                    "compact, cluster and snapshot are rights without keys; leave out KEYS".to_owned(),
+                ));
             }
             Right::Cluster => return Ok(Grant::Cluster),
             Right::Snapshot => return Ok(Grant::Snapshot),
+            Right::Compact => return Ok(Grant::Compact),
             Right::Read => Access::Read,
             Right::Write => Access::Write,
             Right::ReadWrite => Access::ReadWrite,
@@ -137,6 +142,7 @@ pub fn texts(grant: &Grant) -> (&'static str, String) {
         Grant::Keys(access, keys) => (access_text(*access), keys_text(keys)),
         Grant::Cluster => ("cluster", "-".to_owned()),
         Grant::Snapshot => ("snapshot", "-".to_owned()),
+        Grant::Compact => ("compact", "-".to_owned()),
         _ => ("unknown", "-".to_owned()),
     }
 }

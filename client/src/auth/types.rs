@@ -103,6 +103,8 @@ pub enum Grant {
     Cluster,
     /// Save snapshots, which have all keys.
     Snapshot,
+    /// Compact history. [`Grant::Cluster`] includes it.
+    Compact,
 }
 
 /// What a role may do with keys.
@@ -174,6 +176,7 @@ impl Grant {
         let keys = match grant.what? {
             What::Cluster(_) => return Some(Self::Cluster),
             What::Snapshot(_) => return Some(Self::Snapshot),
+            What::Compact(_) => return Some(Self::Compact),
             What::Key(key) => KeySet::Key(key),
             What::Subtree(path) => KeySet::Subtree(path),
             What::Prefix(prefix) => KeySet::Prefix(prefix),
@@ -188,6 +191,7 @@ impl From<Grant> for v1::Grant {
         let (access, what) = match grant {
             Grant::Cluster => (WireAccess::Unspecified, What::Cluster(true)),
             Grant::Snapshot => (WireAccess::Unspecified, What::Snapshot(true)),
+            Grant::Compact => (WireAccess::Unspecified, What::Compact(true)),
             Grant::Keys(access, keys) => {
                 let access = match access {
                     Access::Read => WireAccess::Read,
@@ -292,7 +296,7 @@ mod tests {
         let sets = [KeySet::key("/a"), KeySet::subtree("/a"), KeySet::prefix("/a"), KeySet::range("/a", "")];
         let accesses = [Access::Read, Access::Write, Access::ReadWrite];
         let keys = sets.iter().flat_map(|set| accesses.map(|access| Grant::keys(access, set.clone())));
-        for grant in keys.chain([Grant::Cluster, Grant::Snapshot]) {
+        for grant in keys.chain([Grant::Cluster, Grant::Snapshot, Grant::Compact]) {
             assert_eq!(Grant::of(grant.clone().into()), Some(grant));
         }
         let newer = v1::Grant { access: 77, what: Some(What::Key("/a".into())) };

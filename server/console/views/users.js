@@ -12,7 +12,8 @@ import { badge, card, emptyState, loading, notice, pageHeader, searchBox, table 
 
 /**
  * @typedef {{ name: string, roles: string[], has_password: boolean }} User
- * @typedef {{ access: string, subtree?: string, range?: object, cluster?: boolean, snapshot?: boolean }} Grant
+ * @typedef {{ access: string, subtree?: string, range?: object, cluster?: boolean, snapshot?: boolean,
+ *   compact?: boolean }} Grant
  * @typedef {{ name: string, grants: Grant[] }} Role
  * @typedef {{ id: string, role: string, expires_ms: number, note: string }} Token
  * @typedef {{ users: User[], roles: Role[], tokens: Token[] }} Accounts
@@ -184,7 +185,8 @@ function grants(role) {
     "ul",
     { class: "grants" },
     role.grants.map((grant) => {
-      const right = grant.cluster ? "cluster" : grant.snapshot ? "snapshot" : grant.access.replace("_", "-");
+      const keyless = grant.cluster ? "cluster" : grant.snapshot ? "snapshot" : grant.compact ? "compact" : undefined;
+      const right = keyless ?? grant.access.replace("_", "-");
       return h(
         "li",
         null,
@@ -202,6 +204,7 @@ function subject(grant) {
   const words = (/** @type {string} */ text) => h("span", { class: "muted" }, text);
   if (grant.cluster) return "Change members and settings, and compact history";
   if (grant.snapshot) return "Save snapshots, which have all keys";
+  if (grant.compact) return "Compact history";
   if (grant.subtree !== undefined) return [shown(grant.subtree), words(" and everything below it")];
   if (grant.range) {
     const [start, end] = [bytesOf(grant.range, "start"), bytesOf(grant.range, "end")];

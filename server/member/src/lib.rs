@@ -22,6 +22,7 @@ pub mod watch;
 pub use call::Call;
 pub use call::answer::AnswerRoom;
 pub use call::changes::ChangeWait;
+pub use call::compact::HistoryGuard;
 pub use call::connection::{Connection, RefusedCall};
 pub use call::method::{KnownMethod, Login, Method};
 pub use call::needs::{Needs, SenderRights};

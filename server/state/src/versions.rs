@@ -16,9 +16,9 @@
 //! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
-//! | 7 | No command. The time of the store can fall |
+//! | 7 | No command. The time of the store can fall. [`Right::Compact`] |
 
-use crate::accounts::{AccountChange, ApiToken};
+use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
@@ -55,6 +55,9 @@ pub const HOLDS: u32 = 6;
 
 /// The first version in which the time of the store returns from the future.
 pub const FALLING_TIME: u32 = 7;
+
+/// The first version in which compaction is a right of its own.
+pub(crate) const COMPACT_RIGHT: u32 = 7;
 
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
@@ -119,11 +122,13 @@ fn of_change(change: &AccountChange) -> u32 {
         | AccountChange::UserRevokeRole { name: _, role: _ }
         | AccountChange::RoleAdd { name: _ }
         | AccountChange::RoleDelete { name: _ }
-        | AccountChange::RoleGrant { name: _, right: _ }
-        | AccountChange::RoleRevoke { name: _, right: _ }
         | AccountChange::TokenAdd { id: _, token: ApiToken { hash: _, role: _, expires_ms: _, note: _ } }
         | AccountChange::TokenDelete { id: _ }
         | AccountChange::SessionKey { member: _, public_key: _ } => ACCOUNTS,
+        AccountChange::RoleGrant { name: _, right } | AccountChange::RoleRevoke { name: _, right } => match right {
+            Right::Keys { span: _, access: _ } | Right::Cluster | Right::Snapshot => ACCOUNTS,
+            Right::Compact => COMPACT_RIGHT,
+        },
     }
 }
 

@@ -1,6 +1,10 @@
 //! The age of history: it outlasts members, and decides what is compacted.
 
-use quorate_proto::Revision;
+use std::time::Duration;
+
+use quorate_proto::etcd::etcdserverpb::CompactionRequest;
+use quorate_proto::etcd::etcdserverpb::kv_client::KvClient;
+use quorate_proto::{Revision, v1};
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,5 +44,30 @@ async fn the_age_of_history_outlasts_a_restart_and_reaches_a_new_leader() {
     let transfer = || cluster[1].consensus.transfer_leader(Some(cluster[2].id()), crate::harness::soon());
     quorate_tests::wait::until("the new member leads", transfer).await;
     until_equal("old history is compacted", || compacted(&cluster[2]), Revision(5)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_client_compacts_history_below_its_least_age() {
+    let cluster = with_old_history().await;
+    let server = &cluster[cluster.leader().await];
+    server.owner.history_guard().set_age_min(Duration::from_hours(1));
+    let native = async |revision| server.kv().compact(v1::CompactRequest { id: None, revision }).await;
+    let etcd =
+        async |revision| KvClient::new(server.channel()).compact(CompactionRequest { revision, physical: false }).await;
+    let refusal = native(6).await.unwrap_err();
+    assert!(refusal.message().contains("history-age-min-s; compact up to revision 5"), "{refusal}");
+    native(3).await.unwrap();
+    for revision in [8, 9] {
+        etcd(revision).await.unwrap();
+        assert_eq!(compacted(server), Revision(5));
+    }
+    assert!(etcd(5).await.unwrap_err().message().contains("has been compacted"));
+    assert!(etcd(10).await.unwrap_err().message().contains("future revision"));
+    assert!(!server.member.is_compacted_by_client());
+
+    server.owner.history_guard().set_age_min(Duration::ZERO);
+    etcd(9).await.unwrap();
+    assert_eq!(compacted(server), Revision(9));
     cluster.stop().await;
 }

@@ -11,6 +11,7 @@ mod joining;
 mod json_api;
 mod monitoring;
 mod probes;
+mod shared_settings;
 mod upgrade;
 
 use std::path::{Path, PathBuf};

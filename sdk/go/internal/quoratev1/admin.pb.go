@@ -110,8 +110,10 @@ type StatusResponse struct {
 	ApiLevel uint32 `protobuf:"varint,29,opt,name=api_level,json=apiLevel,proto3" json:"api_level,omitempty"`
 	// The highest state version that the program knows. Older programs say 0.
 	NewestStateVersion uint32 `protobuf:"varint,30,opt,name=newest_state_version,json=newestStateVersion,proto3" json:"newest_state_version,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// A client has compacted history at this member within the last hour, and `history-age-min-s` is not set.
+	CompactedByClient bool `protobuf:"varint,35,opt,name=compacted_by_client,json=compactedByClient,proto3" json:"compacted_by_client,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -338,6 +340,13 @@ func (x *StatusResponse) GetNewestStateVersion() uint32 {
 		return x.NewestStateVersion
 	}
 	return 0
+}
+
+func (x *StatusResponse) GetCompactedByClient() bool {
+	if x != nil {
+		return x.CompactedByClient
+	}
+	return false
 }
 
 type OverviewRequest struct {
@@ -1528,7 +1537,7 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16quorate/v1/admin.proto\x12\n" +
 	"quorate.v1\x1a\x18quorate/v1/cluster.proto\x1a\x17quorate/v1/common.proto\"\x0f\n" +
-	"\rStatusRequest\"\xcd\a\n" +
+	"\rStatusRequest\"\xfd\a\n" +
 	"\x0eStatusResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12*\n" +
 	"\x06member\x18\x02 \x01(\v2\x12.quorate.v1.MemberR\x06member\x12\x1b\n" +
@@ -1560,7 +1569,8 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\x15recent_leader_changes\x18\x1c \x01(\x04R\x13recentLeaderChanges\x12\"\n" +
 	"\rlast_log_term\x18\x18 \x01(\x04R\vlastLogTerm\x12\x1b\n" +
 	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\x120\n" +
-	"\x14newest_state_version\x18\x1e \x01(\rR\x12newestStateVersion\"\x11\n" +
+	"\x14newest_state_version\x18\x1e \x01(\rR\x12newestStateVersion\x12.\n" +
+	"\x13compacted_by_client\x18# \x01(\bR\x11compactedByClient\"\x11\n" +
 	"\x0fOverviewRequest\"\xa7\x02\n" +
 	"\x10OverviewResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +

@@ -71,6 +71,8 @@ pub struct Config {
     pub limits: Limits,
     /// When history is compacted automatically.
     pub auto_compaction: AutoCompaction,
+    /// Younger history is never compacted, whatever clients and `auto_compaction` ask.
+    pub history_age_min: Duration,
     /// The number of threads that serve clients.
     pub door_threads: usize,
     /// If a member that the quorum needs has less free disk space than this, writes that grow the store are refused.

@@ -48,6 +48,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
             age: Some(settings.number("compact-age-s")?).filter(|s| *s > 0).map(Duration::from_secs),
             revisions: Some(settings.number("compact-revisions")?).filter(|n| *n > 0),
         },
+        history_age_min: Duration::from_secs(settings.number("history-age-min-s")?),
         door_threads: door_threads(settings.size("door-threads")?),
         disk_reserve_bytes: settings.number("disk-reserve-bytes")?,
         snapshot_log_bytes: settings.number("snapshot-log-bytes")?,

@@ -28,6 +28,7 @@ impl Setting {
 /// The settings that a reload changes. All others need a restart.
 pub const RELOADABLE: &[&str] = &[
     "quota-bytes",
+    "history-age-min-s",
     "backup-dir",
     "backup-interval-s",
     "backup-keep",
@@ -169,6 +170,13 @@ pub const SETTINGS: &[Setting] = &[
         "0",
         (0, 1_000_000_000_000),
         "Only this many revisions are kept; 0: the number does not matter.",
+    ),
+    number(
+        "history-age-min-s",
+        "SECONDS",
+        "0",
+        (0, 315_360_000),
+        "Younger history is never compacted, whatever clients and other settings ask. Set it if a Kubernetes API server shares the cluster, and give all members the same value.",
     ),
     number("door-threads", "COUNT", "0", (0, 64), "Threads that serve clients; 0: one a core, at most 4."),
     number(

@@ -17,6 +17,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod changes;
+pub(crate) mod compact;
 pub(crate) mod connection;
 mod login;
 pub(crate) mod method;

@@ -29,7 +29,7 @@ pub async fn run(member: Arc<Member>, retention: AutoCompaction) -> Result<(), I
         let Leadership::Leading { term } = *consensus.leadership().borrow() else { continue };
         let read = member.read_unchecked(Weight::Light, |view| Ok((view.revision(), view.compact_revision())));
         let Ok((newest, compacted)) = read.await else { continue };
-        let revision = target(retention, newest, |age| consensus.ages().newest_of_age(age));
+        let revision = member.old_enough(target(retention, newest, |age| consensus.ages().newest_of_age(age)));
         if revision <= compacted.max(Revision::FIRST) {
             continue;
         }

@@ -1,12 +1,13 @@
 //! What operators ask of one member: the state of its disk and its backups, and a reload of its settings.
 
 use std::io::{self, Write as _};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::Member;
+use crate::call::compact::HistoryGuard;
 
 /// Writes in a measurement of the disk. The median of this many ignores a short disturbance.
 const SYNCS: usize = 9;
@@ -25,6 +26,7 @@ type Reload = Box<dyn Fn() -> Result<Reloaded, String> + Send + Sync>;
 #[derive(Default)]
 pub struct Operations {
     reload: OnceLock<Reload>,
+    pub history: Arc<HistoryGuard>,
     /// Why the last scheduled backup has failed.
     pub backup_failure: Mutex<Option<String>>,
 }

@@ -26,7 +26,7 @@ use crate::locks::FollowedQueues;
 use crate::port::seats::Seats;
 use crate::watch::Hub;
 use crate::watch::wake_batcher::WakeBatchers;
-use crate::{Call, Connection, Identity, Member, Reloaded, holds};
+use crate::{Call, Connection, HistoryGuard, Identity, Member, Reloaded, holds};
 
 /// The running parts that a member is made of.
 pub struct MemberParts {
@@ -87,6 +87,10 @@ impl MemberOwner {
         let tasks = &self.0.tasks;
         tasks.spawn_until_stopped(Task::SessionKey, on, Arc::clone(&self.0.authenticator).announce_key());
         tasks.spawn_until_stopped(Task::Backups, on, backups::run(Arc::clone(&self.0), name, backups));
+    }
+
+    pub fn history_guard(&self) -> &Arc<HistoryGuard> {
+        &self.0.operations.history
     }
 
     /// Compacts history whenever this member leads.

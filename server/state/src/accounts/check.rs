@@ -14,7 +14,8 @@
 //! | a step on a node | read on the path and all below it; a change also needs write on the path |
 //! | creation of a node | also read on the parent and all below it, unless it is the root |
 //! | import of a node | the role `root` |
-//! | compaction, scrub | [`Right::Cluster`] |
+//! | compaction | [`Right::Compact`], which [`Right::Cluster`] includes |
+//! | scrub | [`Right::Cluster`] |
 //! | changes of accounts | the role `root`, but users who have a password may replace it |
 //!
 //! Invariants:
@@ -85,6 +86,10 @@ impl<R: Read> Check<'_, R> {
             Command::LeaseClaim(claim) => self.lease(claim.lease(), Access::Write),
             Command::LeaseRevoke { leases, cause: LeaseEnd::Asked } => {
                 leases.iter().try_for_each(|lease| self.lease(*lease, Access::Write))
+            }
+            // A refusal is remembered with its text, so older members must word it alike.
+            Command::Compact { .. } if self.rights.state_version >= versions::COMPACT_RIGHT => {
+                self.right(&Right::Compact)
             }
             Command::Compact { .. } | Command::Scrub => self.right(&Right::Cluster),
         }

@@ -105,6 +105,8 @@ pub enum Right {
     Cluster,
     /// Save snapshots.
     Snapshot,
+    /// Compact history. [`Right::Cluster`] includes it.
+    Compact,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -219,6 +221,7 @@ impl Right {
         let (span, access) = match self {
             Self::Cluster => return Some("cluster".to_owned()),
             Self::Snapshot => return Some("snapshot".to_owned()),
+            Self::Compact => return Some("compact".to_owned()),
             Self::Keys { span, access: Access::Read } => (span, "read"),
             Self::Keys { span, access: Access::Write } => (span, "write"),
             Self::Keys { span, access: Access::ReadWrite } => (span, "read-write"),
@@ -255,6 +258,7 @@ impl Right {
             Self::Keys { span: Span::Subtree(path), .. } => (0, path.as_bytes(), None),
             Self::Cluster => (1, EMPTY, None),
             Self::Snapshot => (2, EMPTY, None),
+            Self::Compact => (3, EMPTY, None),
         }
     }
 }
@@ -321,6 +325,7 @@ impl fmt::Display for Right {
             Self::Keys { span, access } => write!(f, "{access} {}", keys_in_words(span)),
             Self::Cluster => f.write_str("change the cluster"),
             Self::Snapshot => f.write_str("save snapshots"),
+            Self::Compact => f.write_str("compact history"),
         }
     }
 }

@@ -34,6 +34,7 @@ pub(crate) struct Rights {
     pub(super) own_password: bool,
     /// The state version in force has the records of [`holds`].
     pub(super) has_holds: bool,
+    pub(super) state_version: u32,
     pub(super) roles: Vec<Arc<KnownRole>>,
 }
 
@@ -141,7 +142,7 @@ fn without_records(mut ranges: Vec<Bounds>) -> Vec<Bounds> {
 impl Rights {
     /// Applies the rules of a state version.
     pub(super) fn at_version(self, state_version: u32) -> Self {
-        Self { has_holds: state_version >= versions::HOLDS, ..self }
+        Self { has_holds: state_version >= versions::HOLDS, state_version, ..self }
     }
 
     pub(crate) fn has_everything(&self) -> bool {
@@ -191,9 +192,9 @@ impl Rights {
         self.roles.iter().map(|role| role.changeable.reach(at)).max().unwrap_or(Reach::Nowhere)
     }
 
-    /// Whether a role has [`Right::Cluster`] or [`Right::Snapshot`].
+    /// Whether a role has a right that is not on keys.
     pub(super) fn has(&self, right: &Right) -> bool {
-        self.everything || self.roles.iter().any(|role| role.role.rights.contains(right))
+        self.everything || self.roles.iter().any(|role| role.has(right))
     }
 
     /// Explains whether `who` has a right, for people.
@@ -204,7 +205,7 @@ impl Rights {
         let reasons = if let Right::Keys { span, access } = right {
             self.explain_keys(span, *access)
         } else {
-            let role = self.roles.iter().find(|role| role.role.rights.contains(right));
+            let role = self.roles.iter().find(|role| role.has(right));
             role.map(|role| vec![role.may(right)]).ok_or_else(|| "no role allows it".to_owned())
         };
         match reasons {
@@ -254,6 +255,10 @@ impl Rights {
 }
 
 impl KnownRole {
+    fn has(&self, right: &Right) -> bool {
+        self.role.rights.contains(right) || (*right == Right::Compact && self.has(&Right::Cluster))
+    }
+
     fn may(&self, right: &Right) -> String {
         format!("the role {} may {right}", self.name)
     }

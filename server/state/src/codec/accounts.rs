@@ -88,6 +88,7 @@ impl Writer {
             Right::Keys { span, access: Access::ReadWrite } => self.byte(2).span(span),
             Right::Cluster => self.byte(3),
             Right::Snapshot => self.byte(4),
+            Right::Compact => self.byte(5),
         }
     }
 
@@ -163,6 +164,7 @@ fn read_right(reader: &mut Reader<'_>) -> Result<Right, DecodeError> {
         2 => Access::ReadWrite,
         3 => return Ok(Right::Cluster),
         4 => return Ok(Right::Snapshot),
+        5 => return Ok(Right::Compact),
         found => return Err(DecodeError::UnknownKind { what: "a right", found }),
     };
     Ok(Right::Keys { span: read_span(reader)?, access })

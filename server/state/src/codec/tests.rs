@@ -134,6 +134,7 @@ fn golden_changes_of_accounts() {
         (AccountChange::RoleDelete { name: role() }, "090172"),
         (AccountChange::RoleGrant { name: role(), right }, "0a01720102022f61"),
         (AccountChange::RoleRevoke { name: role(), right: Right::Snapshot }, "0b017204"),
+        (AccountChange::RoleRevoke { name: role(), right: Right::Compact }, "0b017205"),
         (AccountChange::TokenAdd { id, token }, "0cac02016801720102016e"),
         (AccountChange::TokenDelete { id }, "0dac02"),
         (AccountChange::SessionKey { member, public_key: Some(Bytes::from("p")) }, "0e07010170"),

@@ -85,12 +85,13 @@ class CanResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., allowed: bool = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Grant(_message.Message):
-    __slots__ = ["access", "cluster", "key", "prefix", "range", "snapshot", "subtree"]
+    __slots__ = ["access", "cluster", "compact", "key", "prefix", "range", "snapshot", "subtree"]
     class Access(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = []
     ACCESS_FIELD_NUMBER: _ClassVar[int]
     ACCESS_UNSPECIFIED: Grant.Access
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    COMPACT_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
@@ -101,12 +102,13 @@ class Grant(_message.Message):
     WRITE: Grant.Access
     access: Grant.Access
     cluster: bool
+    compact: bool
     key: bytes
     prefix: bytes
     range: KeyRange
     snapshot: bool
     subtree: str
-    def __init__(self, access: _Optional[_Union[Grant.Access, str]] = ..., key: _Optional[bytes] = ..., subtree: _Optional[str] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., cluster: bool = ..., snapshot: bool = ...) -> None: ...
+    def __init__(self, access: _Optional[_Union[Grant.Access, str]] = ..., key: _Optional[bytes] = ..., subtree: _Optional[str] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., cluster: bool = ..., snapshot: bool = ..., compact: bool = ...) -> None: ...
 
 class GrantRoleRequest(_message.Message):
     __slots__ = ["id", "role", "user"]

@@ -100,8 +100,7 @@ async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
 }
 
 async fn compact(call: Call, request: pb::CompactionRequest) -> Result<pb::CompactionResponse> {
-    let command = Command::Compact { revision: Revision(request.revision), only_forward: true };
-    match complete(call.write(None, command).await?, false)? {
+    match complete(call.compact_towards(Revision(request.revision)).await?, false)? {
         (Done::Compact, header) => Ok(pb::CompactionResponse { header: Some(header) }),
         (done, _) => Err(unexpected_outcome(&done).into()),
     }

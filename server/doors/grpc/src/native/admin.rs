@@ -63,6 +63,7 @@ async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> 
         recent_leader_changes: tasks.metrics.leader_changes.recent(),
         api_level: API_LEVEL,
         newest_state_version: STATE_VERSION,
+        compacted_by_client: call.member().is_compacted_by_client(),
     })
 }
 

@@ -23,8 +23,9 @@ pub fn right(grant: Option<v1::Grant>) -> Result<Right> {
     let span = match grant.what.ok_or_else(missing)? {
         What::Cluster(true) => return Ok(Right::Cluster),
         What::Snapshot(true) => return Ok(Right::Snapshot),
-        What::Cluster(false) | What::Snapshot(false) => {
-            return Err(Refusal::invalid("cluster and snapshot are true or left out"));
+        What::Compact(true) => return Ok(Right::Compact),
+        What::Cluster(false) | What::Snapshot(false) | What::Compact(false) => {
+            return Err(Refusal::invalid("compact, cluster and snapshot are true or left out"));
         }
         What::Key(key) => Span::Key(Key::new(key)?),
         // The root is a directory, but no path.
@@ -54,6 +55,7 @@ pub fn wire(right: Right) -> v1::Grant {
     let (span, access) = match right {
         Right::Cluster => return v1::Grant { access: 0, what: Some(What::Cluster(true)) },
         Right::Snapshot => return v1::Grant { access: 0, what: Some(What::Snapshot(true)) },
+        Right::Compact => return v1::Grant { access: 0, what: Some(What::Compact(true)) },
         Right::Keys { span, access } => (span, access),
     };
     let access = match access {
@@ -116,7 +118,7 @@ mod tests {
             let read = |what| grant(WireAccess::Read, what);
             assert_eq!(wire(right(Some(read(made))).unwrap()), read(shown));
         }
-        for what in [What::Cluster(true), What::Snapshot(true)] {
+        for what in [What::Cluster(true), What::Snapshot(true), What::Compact(true)] {
             let made = grant(WireAccess::Unspecified, what);
             assert_eq!(wire(right(Some(made.clone())).unwrap()), made);
         }

@@ -95,7 +95,7 @@ async fn compact(call: Call, request: v1::CompactRequest) -> Result<v1::CompactR
     let id = validate::request_id(request.id.as_ref())?;
     let revision = validate::at_revision(request.revision)?
         .ok_or_else(|| Refusal::invalid("revision is 0; name the oldest revision that is to stay readable"))?;
-    let written = call.write(id, Command::Compact { revision, only_forward: false }).await?;
+    let written = call.compact(id, revision).await?;
     let Done::Compact = written.done else { return Err(unexpected_outcome(&written.done)) };
     Ok(v1::CompactResponse { header: Some(written.header), log_index: written.log_index })
 }

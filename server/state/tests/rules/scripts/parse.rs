@@ -259,6 +259,7 @@ pub fn right(words: &mut Words) -> Right {
     let access = match words.next().unwrap().as_str() {
         "cluster" => return Right::Cluster,
         "snapshot" => return Right::Snapshot,
+        "compact" => return Right::Compact,
         "read" => Access::Read,
         "write" => Access::Write,
         "both" => Access::ReadWrite,

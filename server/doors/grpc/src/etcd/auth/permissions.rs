@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | change the cluster | read and write `[cluster, (no key))` | `role revoke-permission ROLE cluster '(no key)'` |
 //! | save snapshots | read `[snapshot, (no key))` | `role revoke-permission ROLE snapshot '(no key)'` |
+//! | compact history | write `[compact, (no key))` | `role revoke-permission ROLE compact '(no key)'` |
 //!
 //! Invariants:
 //! - The right of a permission is shown as the same permission again.
@@ -59,6 +60,7 @@ fn of_right(right: &Right) -> Permission {
     match right {
         Right::Cluster => permission(Access::ReadWrite, Bytes::from_static(b"cluster"), no_key()),
         Right::Snapshot => permission(Access::Read, Bytes::from_static(b"snapshot"), no_key()),
+        Right::Compact => permission(Access::Write, Bytes::from_static(b"compact"), no_key()),
         Right::Keys { span: Span::Range { start, end }, access } => {
             let range_end = end.clone().unwrap_or_else(|| Bytes::from_static(OPEN_END));
             permission(*access, start.clone(), range_end)
@@ -80,9 +82,9 @@ fn permission(access: Access, key: Bytes, range_end: Bytes) -> Permission {
     Permission { perm_type: kind.into(), key, range_end }
 }
 
-/// Finds the right to change the cluster or to save snapshots by its permission.
+/// Finds a right that is not on keys by its permission.
 fn not_about_keys(is_asked: impl Fn(&Permission) -> bool) -> Option<Right> {
-    [Right::Cluster, Right::Snapshot].into_iter().find(|right| is_asked(&of_right(right)))
+    [Right::Cluster, Right::Snapshot, Right::Compact].into_iter().find(|right| is_asked(&of_right(right)))
 }
 
 fn on_keys(access: Access, key: Bytes, range_end: Bytes) -> Right {
@@ -118,6 +120,7 @@ mod tests {
             (asked(2, "\0", "\0"), range("\0", None, Access::ReadWrite)),
             (asked(2, "cluster", "(no key)"), Right::Cluster),
             (asked(0, "snapshot", "(no key)"), Right::Snapshot),
+            (asked(1, "compact", "(no key)"), Right::Compact),
         ] {
             assert_eq!(granted(permission.clone()), right);
             assert_eq!(of_right(&right), permission);
