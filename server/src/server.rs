@@ -22,6 +22,7 @@ use quorate_consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
 use quorate_consensus::cluster::disk_space::DiskSpace;
 use quorate_consensus::cluster::meeting::MAY_NOT_FOUND;
 use quorate_consensus::cluster::meeting::restored::Data;
+use quorate_consensus::cluster::shared_settings::{OwnSetting, SharedSettings};
 use quorate_consensus::data_dir::{DataDir, DataDirError};
 use quorate_consensus::start::assemble::{Assembled, Assembly};
 use quorate_consensus::store::read_cache::Caches;
@@ -234,6 +235,7 @@ struct Reloadable {
     meters: Arc<Meters>,
     disk: Arc<DiskSpace>,
     history: Arc<HistoryGuard>,
+    shared: Arc<SharedSettings>,
     backups: Arc<latest::Sender<Option<Backups>>>,
 }
 
@@ -249,6 +251,7 @@ impl Reloadable {
             meters: Arc::clone(meters),
             disk: Arc::clone(consensus.disk()),
             history: Arc::clone(owner.history_guard()),
+            shared: Arc::clone(consensus.shared_settings()),
             backups: Arc::default(),
         };
         parts.apply(config);
@@ -265,6 +268,7 @@ impl Reloadable {
         self.meters.requests().configure(config);
         self.disk.set_quota(config.quota_bytes);
         self.history.set_age_min(config.history_age_min);
+        self.shared.reload(config);
         self.backups.send_replace(config.backups.clone());
     }
 }
@@ -363,6 +367,7 @@ fn assembly(
         snapshot_rules: SnapshotRules { every_bytes: config.snapshot_log_bytes, ..SnapshotRules::default() },
         state_version_max: config.state_version_max,
         state_version_unasked_max: config.state_version_unasked_max,
+        shared_settings: OwnSetting::all_of(config),
     })
 }
 

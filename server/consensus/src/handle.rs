@@ -25,6 +25,7 @@ use crate::apply::applier::{AppliedMark, AppliedState, Raft};
 use crate::apply::scrub::ScrubStatus;
 use crate::cluster::ages::RevisionAges;
 use crate::cluster::disk_space::DiskSpace;
+use crate::cluster::shared_settings::SharedSettings;
 use crate::errors::{LEFT_BEHIND, as_unknown, is_passing, no_quorum};
 use crate::leader_call::{EncodedCommand, GuardThreads, LeaderAnswer, LeaderCall, Peers, wrong_answer};
 use crate::log::LogReader;
@@ -72,6 +73,7 @@ pub(super) struct Parts {
     /// Log index at which no digest has a majority. Writes are refused while it is set.
     pub diverged: Mutex<Option<u64>>,
     pub ages: Mutex<RevisionAges>,
+    pub shared_settings: Arc<SharedSettings>,
     /// The result of the last comparison of clocks.
     pub clock_alarm: Mutex<Option<String>>,
     pub tasks: Tasks,

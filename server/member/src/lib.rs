@@ -44,4 +44,5 @@ pub use port::{Accepted, Door, Port, PortHandle, PortRules, PortThreads};
 pub use quorate_consensus::MemberRecord;
 pub use quorate_consensus::archive::EtcdEnding;
 pub use quorate_consensus::cluster::admission::was_announced_for;
+pub use quorate_consensus::cluster::shared_settings::SharedDoor;
 pub use watch::nodes::{NodeChange, NodeNotice, NodeWatchEnd};

@@ -10,6 +10,7 @@ pub mod disk_space;
 pub(crate) mod founding;
 pub mod meeting;
 pub(crate) mod membership;
+pub mod shared_settings;
 pub mod stall;
 pub mod state_version;
 pub(crate) mod status;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use quorate_proto::MemberId;
 use tokio::time::Instant;
 
+use crate::cluster::shared_settings::SharedSettings;
 use crate::handle::Consensus;
 use crate::peers::contact::Contacts;
 use crate::types::Membership;
@@ -95,6 +96,10 @@ impl Consensus {
     /// Whether a member belongs to the cluster, as far as this member has applied its log.
     pub fn has_member(&self, id: MemberId) -> bool {
         self.parts.applied.positions.lock().1.membership().get_node(&id.get()).is_some()
+    }
+
+    pub fn shared_settings(&self) -> &Arc<SharedSettings> {
+        &self.parts.shared_settings
     }
 
     pub fn contacts(&self) -> &Arc<Contacts> {

@@ -1,4 +1,4 @@
-//! Greets the other members once a second. The answers give their distances, their clocks, and the ages of revisions.
+//! Greets the other members once a second. The answers give their distances, clocks and settings, and the ages of revisions.
 //!
 //! Every member measures, because members that are too far apart have no leader. The calls use the connections of
 //! votes. So an election does not have to connect first, which takes several round trips.
@@ -11,15 +11,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_base::runtime::wall_clock::Offset;
 use quorate_proto::MemberId;
-use quorate_proto::peer::{HelloRequest, HelloResponse};
-use tokio::time::{Instant, sleep, timeout};
+use quorate_proto::peer::{HelloRequest, HelloResponse, SharedSetting};
+use tokio::time::{Instant, timeout};
 use tonic::{Response, Status};
 
 use crate::peers::links::{Links, Purpose};
 use crate::{Consensus, MemberRecord};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// The pause until a majority has answered. Meanwhile, nobody checks this member's clock.
+/// The pause until a majority has answered. Meanwhile, nobody checks this member's clock, and its doors wait.
 const PAUSE_AT_FIRST: Duration = Duration::from_millis(100);
 /// A member that needs longer counts as down, not as far away.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -28,12 +28,15 @@ const PATIENCE: Duration = Duration::from_secs(3);
 struct Greeting {
     /// `None`: its program is older.
     clock: Option<Offset>,
+    settings: Vec<SharedSetting>,
 }
 
 /// Works until the member stops.
 pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(), Infallible> {
     let mut known = BTreeMap::<MemberId, Greeting>::new();
+    let mut begun = consensus.shared_settings().has_begun();
     loop {
+        let has_begun = *begun.borrow_and_update();
         let members = consensus.status().members;
         let others = members.iter().filter(|member| member.id != consensus.id());
         let answers =
@@ -44,7 +47,14 @@ pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(
         let voters = members.iter().filter(|member| !member.learner);
         let heard = voters.clone().filter(|voter| voter.id == consensus.id() || known.contains_key(&voter.id)).count();
         let has_majority = heard > voters.count() / 2;
-        sleep(if has_majority { PAUSE } else { PAUSE_AT_FIRST }).await;
+        if has_majority && has_begun {
+            let told =
+                members.iter().filter_map(|member| Some((member.name.as_str(), &known.get(&member.id)?.settings)));
+            let told: Vec<_> = told.flat_map(|(name, all)| all.iter().map(move |setting| (name, setting))).collect();
+            consensus.shared_settings().compare(&told);
+        }
+        // The opening of the doors ends the pause, and so does a reload.
+        let _ = timeout(if has_majority { PAUSE } else { PAUSE_AT_FIRST }, begun.changed()).await;
     }
 }
 
@@ -73,7 +83,7 @@ async fn ask(
         consensus.parts.ages.lock().add(&answer.revision_ages);
     }
     let clock = answer.now_unix_ms.map(|shown_ms| clock.offset_of(shown_ms, sent_ms));
-    Some((member.id, Greeting { clock }))
+    Some((member.id, Greeting { clock, settings: answer.settings }))
 }
 
 impl Consensus {

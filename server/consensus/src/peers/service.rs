@@ -183,6 +183,7 @@ impl Peer for PeerService {
             state_version_unasked_max: Some(local.versions.unasked_max),
             founds_by_majority: is_open || cluster == 0,
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
+            settings: consensus.map(|consensus| consensus.shared_settings().told()).unwrap_or_default(),
             now_unix_ms: Some(self.tasks.clock.machine_ms()),
             revision_ages: ages.map(|consensus| consensus.ages().list()).unwrap_or_default(),
         }))

@@ -19,6 +19,7 @@ use crate::apply::digests::Comparison;
 use crate::cluster::bootstrap::{Bootstrap, stop_when_removed};
 use crate::cluster::disk_space::DiskSpace;
 use crate::cluster::founding::Acceptor;
+use crate::cluster::shared_settings::OwnSetting;
 use crate::cluster::state_version::AllowedVersions;
 use crate::data_dir::DataDir;
 use crate::leader_call::stream::LeaderStream;
@@ -60,6 +61,7 @@ pub struct Assembly {
     pub state_version_max: u32,
     /// Above this state version, only an operator raises it.
     pub state_version_unasked_max: u32,
+    pub shared_settings: Vec<OwnSetting>,
 }
 
 /// A running consensus. The member belongs to a cluster once `bootstrap` has run.
@@ -110,6 +112,7 @@ impl Assembly {
             snapshot_rules: self.snapshot_rules,
         })
         .await?;
+        consensus.shared_settings().declare(self.shared_settings);
         service.open(consensus.clone());
         let (raft, contacts) = (consensus.raft().clone(), consensus.contacts().clone());
         tasks.spawn(Task::LeaderStream, &runtime, leader_stream.run(raft.clone(), disk, tasks.clone()));

@@ -146,6 +146,7 @@ impl Consensus {
             contacts: params.contacts,
             diverged: Mutex::new(None),
             ages: Mutex::default(),
+            shared_settings: Arc::default(),
             clock_alarm: Mutex::default(),
             tasks,
             runtime,

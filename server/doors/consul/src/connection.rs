@@ -16,7 +16,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_member::access::LoginError;
 use quorate_member::port::http::{BodyReader, WebRules, basic_credentials, bearer_token, guard_response};
-use quorate_member::{Accepted, Call, Connection, KnownMethod};
+use quorate_member::{Accepted, Call, Connection, KnownMethod, SharedDoor};
 use quorate_state::versions;
 use tonic::Code;
 use tonic::body::Body;
@@ -72,6 +72,7 @@ impl AgentConnection {
         let call = self.call(method, head, &query).await?;
         let answered = async {
             admit(&call, route.kind).await?;
+            check_settings(&call, &head.method).await?;
             let body = read_body(&call, body).await?;
             let request = ConsulRequest::new(&self.door, call.clone(), &route, head, (rest, query), body)?;
             let reply = (route.handler)(&request).await?;
@@ -167,6 +168,18 @@ async fn admit(call: &Call, kind: RouteKind) -> Answered<()> {
         Box::pin(call.until_state_version(versions::HOLDS, VERSION_PATIENCE)).await?;
     }
     Ok(())
+}
+
+/// Refuses each request while the root or the datacenter differs from that of the other members.
+async fn check_settings(call: &Call, method: &Method) -> Answered<()> {
+    let (member, settings) = (call.member(), call.member().shared_settings());
+    // A member that has started without a quorum cannot compare, but still serves stale reads.
+    let refusal = if method == Method::GET && !member.has_leader() {
+        settings.difference(SharedDoor::Consul)
+    } else {
+        settings.refusal(SharedDoor::Consul).await
+    };
+    refusal.map_or(Ok(()), |reason| Err(ConsulError::failed(reason)))
 }
 
 async fn read_body(call: &Call, body: Incoming) -> Answered<Bytes> {

@@ -38,6 +38,7 @@ use quorate_base::net::open_files::Caller;
 use quorate_base::telemetry::requests::MethodKind;
 use quorate_member::{
     Accepted, Connection, Door, KnownMethod, Login, Member, Method, Port, PortHandle, PortRules, PortThreads,
+    SharedDoor,
 };
 use quorate_proto::Path;
 use quorate_zookeeper_wire::{ConnectAnswer, ConnectRequest, Op, Opening};
@@ -162,6 +163,14 @@ impl ZooKeeperDoor {
             ConnectAnswer::expired(&request).encode(socket.frame());
             return Err(Hangup::Because("the session has expired, or its password is wrong"));
         };
+        let member = Arc::clone(connection.member());
+        let closing = pin!(async move {
+            tokio::select! {
+                biased;
+                () = closing => {}
+                () = member.shared_settings().closed(SharedDoor::ZooKeeper) => {}
+            }
+        });
         let logins = Logins::begin(connection, Arc::clone(&self.login_rules)).await;
         let logins = logins.map_err(|_| Hangup::Because("the certificate could not be checked"))?;
         SessionConnection::open(self, socket, logins, session, &request).await?.serve(closing).await

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::runtime::chance;
-use quorate_member::{Call, Freshness, Needs, Position, RunResult, Weight, new_lease_id};
+use quorate_member::{Call, Freshness, Needs, Position, RunResult, SharedDoor, Weight, new_lease_id};
 use quorate_proto::LeaseId;
 use quorate_state::command::Command;
 use quorate_state::nodes::{Claim, LeaseClaim, LeaseSecret};
@@ -53,6 +53,9 @@ impl ClientSession {
     pub async fn find(call: &Call, request: &ConnectRequest) -> Result<Option<Self>, Hangup> {
         if *call.member().contact_lost().borrow() {
             return Err(Hangup::Because("this member has no leader"));
+        }
+        if call.member().shared_settings().refusal(SharedDoor::ZooKeeper).await.is_some() {
+            return Err(Hangup::Because("the other members have not confirmed zookeeper-root"));
         }
         let asked = Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0));
         let timeout = asked.clamp(*TIMEOUTS.start(), *TIMEOUTS.end());

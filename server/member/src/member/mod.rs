@@ -17,6 +17,7 @@ use quorate_base::error::ConsensusError;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::Tasks;
 use quorate_base::tls::MemberTls;
+use quorate_consensus::cluster::shared_settings::SharedSettings;
 use quorate_consensus::{Consensus, Leadership};
 use quorate_proto::v1::Header;
 use quorate_proto::{MemberId, Revision};
@@ -95,6 +96,11 @@ impl Member {
     /// The state version in force, as far as this member has applied its log.
     pub fn state_version(&self) -> u32 {
         self.consensus.applied_now().state_version
+    }
+
+    /// Says whether a door may serve with its settings.
+    pub fn shared_settings(&self) -> &SharedSettings {
+        self.consensus.shared_settings()
     }
 
     /// Makes this member collect the events for node watches, which costs time in apply. It holds for all changes

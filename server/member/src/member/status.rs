@@ -92,6 +92,7 @@ impl Member {
         let mut warnings = Vec::from_iter(self.operations.backup_failure.lock().clone());
         warnings.extend(self.consensus.distance_alarms());
         warnings.extend(self.consensus.clock_alarms());
+        warnings.extend(self.shared_settings().alarms());
         warnings.extend(self.tls.alarms());
         warnings.extend(self.consensus.progress_alarms());
         warnings.extend(self.seats.alarm());

@@ -318,6 +318,7 @@ impl Parts {
             snapshot_rules,
             state_version_max: config.state_version_max,
             state_version_unasked_max: config.state_version_unasked_max,
+            shared_settings: Vec::new(),
         }
     }
 
