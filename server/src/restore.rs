@@ -30,7 +30,7 @@ use quorate_member::access::sessions::forget_key;
 use quorate_proto::{MemberId, Revision};
 use quorate_state::apply::{Entry, Machine};
 use quorate_state::outcome::Fault;
-use quorate_state::restore::{RebaseOptions, Rebased, Rise, rebase};
+use quorate_state::restore::{RebaseOptions, Rebased, RestoreNote, Rise, rebase};
 use quorate_state::rewind::{RewindError, rewind};
 use quorate_state::store::{Store as _, StoreError};
 use quorate_state::view::View;
@@ -165,9 +165,9 @@ fn restore_into(
     if let (Some(behind_ms), None) = (too_far, options.revision_above) {
         return Err(RestoreError::Clock { behind_ms });
     }
-    let restored = begin_cluster(&dir, &store, &log, first_member, options)?;
+    let restored = begin_cluster(&dir, &store, &log, first_member, options, rewound)?;
     dir.set(Mark::Restored)?;
-    Ok(Restored { rewound, ..restored })
+    Ok(restored)
 }
 
 /// Begins a new cluster from the data of one member. All entries of its log are applied, because any of them may have
@@ -189,7 +189,7 @@ pub fn force_new_cluster(config: &Config, revision_above: Option<Revision>) -> R
     };
     // A clock that is behind is no reason to refuse: this data is not used twice, and is newer than any backup of it.
     let options = RestoreOptions { now_ms: now_ms(), until: None, revision_above };
-    let restored = begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured), options)?;
+    let restored = begin_cluster(&dir, &store, &log, known.unwrap_or_else(configured), options, None)?;
     Mark::Restored.clear(dir.path())?;
     Mark::Outdated.clear(dir.path())?;
     // This comes last, so that the same command finishes an interrupted attempt.
@@ -232,6 +232,7 @@ fn begin_cluster(
     log: &RocksLogDisk,
     node: Node,
     options: RestoreOptions,
+    rewound: Option<Rewound>,
 ) -> Result<Restored, RestoreError> {
     let member = dir.identity().member;
     // This comes first: if the process is interrupted later, members of the old cluster ignore this member, and the
@@ -247,14 +248,16 @@ fn begin_cluster(
     let (now_ms, membership) = (options.now_ms, codec::encode_membership(&membership));
     let Rise { revision_step, clock_behind_ms, .. } =
         Rise::of(store, now_ms, options.revision_above.unwrap_or(Revision::ZERO))?;
+    let from = rewound.map_or(View::new(store.snapshot())?.revision(), |rewound| rewound.revision);
     let rebased = rebase(store, &RebaseOptions { revision_step, now_ms, membership })?;
+    RestoreNote { from, to: rebased.revision }.write(store)?;
     store.flush(true)?;
     continue_log(log, &rebased)?;
     let view = View::new(store.snapshot())?;
     dir.note_version(&VersionNote::of(view.state_version()))?;
     let has_access_control = view.auth().enabled;
     let Rebased { revision, leases, .. } = rebased;
-    Ok(Restored { member, revision, leases, rewound: None, clock_behind_ms, has_access_control })
+    Ok(Restored { member, revision, leases, rewound, clock_behind_ms, has_access_control })
 }
 
 /// Removes the content of a directory.

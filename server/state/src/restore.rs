@@ -20,8 +20,8 @@ use crate::codec::{keys, records};
 use crate::digest::{self, Digest};
 use crate::outcome::Fault;
 use crate::stamp;
-use crate::store::{Store, WriteBatch, visit_prefix};
-use crate::view::LeaseRecord;
+use crate::store::{Read, Store, WriteBatch, visit_prefix};
+use crate::view::{LeaseRecord, View};
 
 /// The revision rises at least by this much if the clock is behind the store. The number is a guess.
 const BLIND_STEP: i64 = 1_000_000_000;
@@ -105,6 +105,34 @@ pub fn rebase<S: Store>(store: &S, options: &RebaseOptions) -> Result<Rebased, F
     batch.put(keys::HEAD, head.encode());
     store.write(batch)?;
     Ok(Rebased { revision: head.revision, applied, leases })
+}
+
+/// The last restore of a store, or its last forced start. Apply does not read it, and older releases ignore it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestoreNote {
+    /// The keys had their values of this revision of the old cluster.
+    pub from: Revision,
+    /// The first revision of the new cluster.
+    pub to: Revision,
+}
+
+impl RestoreNote {
+    pub fn write<S: Store>(self, store: &S) -> Result<(), Fault> {
+        let mut batch = WriteBatch::default();
+        batch.put(keys::RESTORED_FROM, records::number(self.from.0.cast_unsigned()));
+        batch.put(keys::RESTORED_TO, records::number(self.to.0.cast_unsigned()));
+        Ok(store.write(batch)?)
+    }
+}
+
+impl<R: Read> View<R> {
+    pub fn restore_note(&self) -> Result<Option<RestoreNote>, Fault> {
+        let revision = |key: &[u8]| -> Result<_, Fault> {
+            let number = self.read.get(key)?.map(|bytes| records::read_number(&bytes)).transpose()?;
+            Ok(number.map(|number| Revision(number.cast_signed())))
+        };
+        Ok(revision(keys::RESTORED_FROM)?.zip(revision(keys::RESTORED_TO)?).map(|(from, to)| RestoreNote { from, to }))
+    }
 }
 
 /// Gives all leases their full time, and removes their claims. Returns how many there are.

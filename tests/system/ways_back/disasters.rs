@@ -11,7 +11,7 @@ use quorate_server::config::Config;
 use quorate_server::restore::{RestoreOptions, now_ms, restore};
 use quorate_tests::cluster::{Cluster, Place};
 use quorate_tests::foreign;
-use quorate_tests::wait::until;
+use quorate_tests::wait::{PATIENCE, until};
 use quorate_tests::web::Web;
 
 use super::rehearsal::{EXISTING, Rehearsal, advice_to_delete};
@@ -219,6 +219,74 @@ async fn a_snapshot_that_is_restored_on_every_member_makes_one_cluster() {
         rehearsal.cluster.assert_same_digests().await;
         let mut parts = fs::read_dir(&rehearsal.cluster.places[2].data).unwrap().map(|part| part.unwrap().path());
         assert!(parts.any(|part| part.join("identity").exists()), "the unused data is gone");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_are_restored_from_different_snapshots_name_both_revisions() {
+    let mut rehearsal = Rehearsal { cluster: Cluster::start(3).await, token: 0 };
+    let mut saved = Vec::new();
+    for value in ["not yet", "yes"] {
+        let revision = rehearsal.cluster.client().await.put("/kept", value).await.unwrap().header.revision;
+        saved.push((rehearsal.save(0, value, &[]), revision));
+    }
+    rehearsal.kill_all();
+    rehearsal.lose_disks(&ALL);
+    for i in [0, 1] {
+        rehearsal.restore(i, &saved[i].0, &[]);
+    }
+    let both = |other: usize, own: usize| {
+        format!("revision {}, but this member from revision {}", saved[other].1, saved[own].1)
+    };
+    rehearsal.serve(1, &[]);
+    rehearsal.logs(1, "waits so that no second cluster begins").await;
+    rehearsal.serve(0, &[]);
+    rehearsal.logs(0, &both(1, 0)).await;
+    rehearsal.serves_nothing().await;
+
+    // Alone, the first member begins. The other one then keeps its newer data.
+    rehearsal.cluster.kill(1);
+    rehearsal.row(0).await;
+    rehearsal.serve(1, &[]);
+    let refusal = rehearsal.cluster.ended(1).await;
+    assert!(refusal.contains("has begun") && refusal.contains(&both(0, 1)), "{refusal}");
+
+    rehearsal.cluster.kill(0);
+    rehearsal.lose_disks(&[0]);
+    for i in [1, 0] {
+        rehearsal.serve(i, &EXISTING);
+    }
+    rehearsal.serves(&[0, 1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_ends_the_blocking_queries_of_consul_clients() {
+    let mut rehearsal = Rehearsal { cluster: Cluster::start_with_consul(1, &[]).await, token: 0 };
+    rehearsal.ok(0, &["put", "/app/a", "saved"]);
+    let file = rehearsal.save(0, "backup.qsnap", &[]);
+    let lost = rehearsal.cluster.client().await.put("/app/a", "lost").await.unwrap().header.revision;
+    rehearsal.kill_all();
+    rehearsal.lose_disks(&[0]);
+    rehearsal.restore(0, &file, &[]);
+    rehearsal.cluster.run_all().await;
+    let restored = rehearsal.cluster.status(0).await.unwrap().compact_revision;
+    let door = Web::new(rehearsal.cluster.consul(0));
+    for path in [
+        "kv/app/a?",
+        "kv/app/b?",
+        "kv/app?recurse&",
+        "kv/app?keys&",
+        "catalog/services?",
+        "health/service/a?",
+        "session/list?",
+    ] {
+        let line = format!("GET /v1/{path}index={lost}&wait=10m");
+        let reply = tokio::time::timeout(PATIENCE, door.send(&line, "")).await.expect(path).unwrap();
+        assert!(reply.headers["x-consul-index"].to_str().unwrap().parse::<i64>().unwrap() >= restored, "{path}");
+    }
+    assert_eq!(door.ok("GET /v1/kv/app/a", "").await[0]["ModifyIndex"], restored);
+    for wins in [true, false] {
+        assert_eq!(door.ok(&format!("PUT /v1/kv/app/a?cas={restored}"), "new").await, wins);
     }
 }
 

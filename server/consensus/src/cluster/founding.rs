@@ -33,6 +33,8 @@ use crate::data_dir::{DataDir, DataDirError};
 
 /// Metadata of a refused `hello`, with the kind of [`Starting`].
 const STARTING: &str = "quorate-starting";
+/// More metadata of a restored member: the revision of its snapshot.
+const RESTORED_FROM: &str = "quorate-restored-from";
 
 /// Why a running member cannot say yet to which cluster it belongs. It may have data, so no cluster is founded meanwhile.
 ///
@@ -41,24 +43,28 @@ const STARTING: &str = "quorate-starting";
 pub(crate) enum Starting {
     /// It opens its databases.
     Opening,
-    /// It was restored, and waits for its turn.
-    Restored,
+    /// It was restored, and waits for its turn. Older programs do not tell the revision of their snapshot.
+    Restored(Option<i64>),
 }
 
 impl Starting {
     pub(crate) fn refusal(self) -> Status {
         let (kind, message) = match self {
             Self::Opening => ("opening", "it is starting"),
-            Self::Restored => ("restored", "it is starting from a restored snapshot"),
+            Self::Restored(_) => ("restored", "it is starting from a restored snapshot"),
         };
         let mut refusal = Status::unavailable(message);
         refusal.metadata_mut().insert(STARTING, MetadataValue::from_static(kind));
+        if let Self::Restored(Some(revision)) = self {
+            refusal.metadata_mut().insert(RESTORED_FROM, revision.into());
+        }
         refusal
     }
 
     pub(crate) fn of(refusal: &Status) -> Option<Self> {
         let kind = refusal.metadata().get(STARTING)?;
-        Some(if kind.as_bytes() == b"restored" { Self::Restored } else { Self::Opening })
+        let revision = refusal.metadata().get(RESTORED_FROM).and_then(|text| text.to_str().ok()?.parse().ok());
+        Some(if kind.as_bytes() == b"restored" { Self::Restored(revision) } else { Self::Opening })
     }
 }
 

@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::MemberId;
+use quorate_state::restore::RestoreNote;
+use quorate_state::store::Store as _;
+use quorate_state::view::View;
 use tokio::time::Instant;
 
 use crate::cluster::shared_settings::SharedSettings;
@@ -96,6 +99,13 @@ impl Consensus {
     /// Whether a member belongs to the cluster, as far as this member has applied its log.
     pub fn has_member(&self, id: MemberId) -> bool {
         self.parts.applied.positions.lock().1.membership().get_node(&id.get()).is_some()
+    }
+
+    /// The restore with which this cluster began, if any. It reads the store.
+    pub fn restore_note(&self) -> Option<RestoreNote> {
+        let store = self.store();
+        let note = View::new(store.snapshot()).and_then(|view| view.restore_note());
+        note.inspect_err(|error| tracing::error!(%error, "the note of the last restore cannot be read")).ok()?
     }
 
     pub fn shared_settings(&self) -> &Arc<SharedSettings> {

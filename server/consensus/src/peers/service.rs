@@ -108,13 +108,17 @@ impl PeerService {
 
     /// Why this member cannot say yet whether it has a cluster.
     fn starting(&self) -> Option<Starting> {
-        if self.data_dir.has(Mark::Restored) {
-            return Some(Starting::Restored);
+        if self.data_dir.has(Mark::Restored) && self.consensus.get().is_some() {
+            return Some(Starting::Restored(self.restored_from()));
         }
         // Raft reports the members of its log only once it runs.
         let is_known =
             |consensus: &Consensus| consensus.last_log_id().is_none() || !consensus.status().members.is_empty();
         (!self.consensus.get().is_some_and(is_known)).then_some(Starting::Opening)
+    }
+
+    fn restored_from(&self) -> Option<i64> {
+        Some(self.consensus.get()?.restore_note()?.from.get())
     }
 
     /// Checks a call for Raft, and takes it apart.
@@ -184,6 +188,7 @@ impl Peer for PeerService {
             founds_by_majority: is_open || cluster == 0,
             awaited: nodes().filter(|(_, node)| node.is_awaited()).map(|(_, node)| node.name.clone()).collect(),
             settings: consensus.map(|consensus| consensus.shared_settings().told()).unwrap_or_default(),
+            restored_from: if asker.cluster_id == cluster { None } else { self.restored_from() },
             now_unix_ms: Some(self.tasks.clock.machine_ms()),
             revision_ages: ages.map(|consensus| consensus.ages().list()).unwrap_or_default(),
         }))

@@ -107,8 +107,7 @@ impl ConsulRequest {
             let reread_since = first_index.is_some().then(Instant::now);
             let found = read(call, fresh).await?;
             let Some((known, end, changes)) = &mut waiting else { return Ok(shown(found)) };
-            // Clients never see the index 0.
-            let index = found.index.max(Revision(1));
+            let index = found.index.max(self.door().index_min);
             if index > *known || *first_index.get_or_insert(found.index) != found.index {
                 return Ok(shown(found));
             }

@@ -33,7 +33,7 @@ use plan::OpRefusal;
 const PLAIN_PUT_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) async fn get(request: &ConsulRequest) -> Answered {
-    let root = KvRoot::of(request.settings());
+    let root = KvRoot::of(request.door());
     let found = if request.has("keys") {
         // Consul still accepts its old misspelling.
         let separator = request.param("separator").or_else(|| request.param("seperator")).unwrap_or_default();
@@ -91,7 +91,7 @@ async fn list(request: &ConsulRequest, root: KvRoot, separator: Option<Bytes>) -
 
 pub(crate) async fn put(request: &ConsulRequest) -> Answered {
     refuse_conflict(request, &["cas", "acquire", "release"])?;
-    let key = key_in_path(request, &KvRoot::of(request.settings()))?;
+    let key = key_in_path(request, &KvRoot::of(request.door()))?;
     let condition = match (request.number("cas")?, request.param("acquire"), request.param("release")) {
         (Some(index), _, _) => KeyCondition::Index(index),
         (_, Some(session), _) => KeyCondition::Acquire(SessionText::new(session)),
@@ -112,7 +112,7 @@ pub(crate) async fn put(request: &ConsulRequest) -> Answered {
 
 pub(crate) async fn delete(request: &ConsulRequest) -> Answered {
     refuse_conflict(request, &["cas", "recurse"])?;
-    let root = KvRoot::of(request.settings());
+    let root = KvRoot::of(request.door());
     let spans = if request.has("recurse") {
         root.prefix(request.rest())?.spans().collect()
     } else {

@@ -46,7 +46,7 @@ use quorate_base::net::open_files::Caller;
 use quorate_base::tls::socket::Socket;
 use quorate_member::port::http::{Exchange, PendingResponse, serve_http};
 use quorate_member::{Accepted, Door, Member, Port, PortRules, PortThreads};
-use quorate_proto::Path;
+use quorate_proto::{Path, Revision};
 
 use blocking::Indexed;
 use connection::AgentConnection;
@@ -74,6 +74,9 @@ struct DoorParts {
     access: HttpAccess,
     methods: RouteMethods,
     turns: kv::WriterTurns,
+    /// No index of an answer is lower. After a restore, clients wait with indexes of lost writes, and only a higher one ends
+    /// their wait. It is at least 1, because some clients refuse 0.
+    index_min: Revision,
 }
 
 impl Default for ConsulSettings {
@@ -92,7 +95,9 @@ impl ConsulDoor {
         threads: PortThreads,
     ) -> io::Result<Port> {
         let methods = RouteMethods::register(member);
-        let parts = DoorParts { settings, access: access.clone(), methods, turns: kv::WriterTurns::default() };
+        let index_min = member.restored_revision().max(Revision::FIRST);
+        let parts =
+            DoorParts { settings, access: access.clone(), methods, turns: kv::WriterTurns::default(), index_min };
         let tls = member.tls().clients.clone();
         let rules = PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls, threads };
         member.port(listener, rules, Self(Arc::new(parts)))

@@ -72,8 +72,10 @@ impl ConsulReply {
         };
         let mut response = self.into_plain_response();
         let headers = response.headers_mut();
-        // Some clients refuse the index 0.
-        headers.insert(const { HeaderName::from_static("x-consul-index") }, index.get().max(1).into());
+        headers.insert(
+            const { HeaderName::from_static("x-consul-index") },
+            index.max(request.door().index_min).get().into(),
+        );
         let has_leader = HeaderValue::from_static(if has_leader { "true" } else { "false" });
         headers.insert(const { HeaderName::from_static("x-consul-knownleader") }, has_leader);
         headers.insert(const { HeaderName::from_static("x-consul-lastcontact") }, silence_ms.into());

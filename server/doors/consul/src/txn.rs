@@ -83,7 +83,7 @@ fn operations_of(request: &ConsulRequest, sent: Vec<SentOperation>) -> Answered<
             "Transaction contains too many operations ({count} > {count_max}); split it, or raise txn-ops-max"
         )));
     }
-    let root = KvRoot::of(request.settings());
+    let root = KvRoot::of(request.door());
     let mut operations = Vec::with_capacity(count);
     for SentOperation { kv, node, service, check, session } in sent {
         if node.or(service).or(check).or(session).is_some() {

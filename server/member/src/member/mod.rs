@@ -98,6 +98,11 @@ impl Member {
         self.consensus.applied_now().state_version
     }
 
+    /// The revision at which this cluster began after a restore, or zero. It reads the store, and never changes.
+    pub fn restored_revision(&self) -> Revision {
+        self.consensus.restore_note().map_or(Revision::ZERO, |note| note.to)
+    }
+
     /// Says whether a door may serve with its settings.
     pub fn shared_settings(&self) -> &SharedSettings {
         self.consensus.shared_settings()

@@ -47,6 +47,8 @@ pub(crate) const FORMAT: &[u8] = b"sformat";
 pub(crate) const HEAD: &[u8] = b"shead";
 pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
 pub(crate) const HOLDS_SINCE: &[u8] = b"sholds";
+pub(crate) const RESTORED_FROM: &[u8] = b"srestored-from";
+pub(crate) const RESTORED_TO: &[u8] = b"srestored-to";
 pub(crate) const PURGED: &[u8] = b"spurged";
 pub(crate) const DIGEST_PREFIX: &[u8] = b"sdigest/";
 /// Has the number of the scrub's definition.

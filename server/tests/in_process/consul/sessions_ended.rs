@@ -316,10 +316,10 @@ async fn a_session_keeps_its_keys_in_a_restored_cluster() {
     let created = old.ask("PUT", "session/create", json!({"Behavior": "delete", "TTL": "1h"})).await.1;
     let id = created["ID"].as_str().unwrap();
     assert_eq!(old.ask("PUT", &format!("kv/a?acquire={id}"), json!(1)).await.1, true);
-    let held = old.ask("GET", "kv/a", Value::Null).await.1;
+    let mut held = old.ask("GET", "kv/a", Value::Null).await.1;
     server.stop().await;
 
-    force_new_cluster(&config, None).unwrap();
+    held[0]["ModifyIndex"] = force_new_cluster(&config, None).unwrap().revision.get().into();
     let server = Server::start(config).await.unwrap();
     let mut new = client(&server);
     assert_eq!(new.ask("PUT", &format!("session/renew/{id}"), Value::Null).await.0, 200);

@@ -8,6 +8,7 @@
 //! - A restored member begins only after each listed name before its own has answered that it is empty. So of two
 //!   restored members, the later one never begins, even if they cannot reach each other.
 //! - It does not begin while a listed member answers for another cluster.
+//! - It neither begins nor follows while a listed member answers for a snapshot of another revision.
 //! - Until it begins, it serves no client. To the other members it says that it is starting, so that they found no
 //!   cluster without it.
 
@@ -55,7 +56,7 @@ impl Bootstrap {
                 ));
             }
             Start::Cluster(listed) => {
-                if self.wait_for_turn(listed).await == Data::SetAside {
+                if self.wait_for_turn(listed).await? == Data::SetAside {
                     self.data_dir.set_aside()?;
                     return Ok(Data::SetAside);
                 }
@@ -67,20 +68,26 @@ impl Bootstrap {
     }
 
     /// Waits until this member may begin, or until another restored member has begun.
-    async fn wait_for_turn(&self, listed: &[(String, String)]) -> Data {
+    async fn wait_for_turn(&self, listed: &[(String, String)]) -> Result<Data, BootstrapError> {
         let (own, mut logged) = (&self.local().name, String::new());
+        let own_revision = self.consensus.restore_note().map(|note| note.from.get());
         loop {
             let answers = join_all(self.others(listed).map(|(_, address)| self.links.hello(address))).await;
             // Empty members that were started first may have founded a cluster. It must not replace the restored data.
-            if answers.iter().flatten().any(|answer| answer.awaited.contains(own) && is_recovered(answer.cluster_id)) {
-                return Data::SetAside;
+            if let Some(begun) =
+                answers.iter().flatten().find(|answer| answer.awaited.contains(own) && is_recovered(answer.cluster_id))
+            {
+                return match other_snapshot(own_revision, begun.restored_from) {
+                    Some(difference) => refused(format!("{} has begun the cluster: {difference}", begun.name)),
+                    None => Ok(Data::SetAside),
+                };
             }
             let obstacles = self.others(listed).zip(&answers).filter_map(|((name, address), answer)| {
-                Some(format!("{name} at {address}: {}", obstacle(answer, name < own)?))
+                Some(format!("{name} at {address}: {}", obstacle(answer, name < own, own_revision)?))
             });
             let obstacles = obstacles.collect::<Vec<_>>().join("; ");
             if obstacles.is_empty() {
-                return Data::Kept;
+                return Ok(Data::Kept);
             }
             if obstacles != logged {
                 tracing::warn!(obstacles, "this member was restored, and waits so that no second cluster begins");
@@ -107,7 +114,13 @@ impl Bootstrap {
 }
 
 /// Why the answer of a listed member keeps a restored one from beginning. `goes_first`: its name sorts before.
-fn obstacle(answer: &Result<HelloResponse, Status>, goes_first: bool) -> Option<String> {
+fn obstacle(answer: &Result<HelloResponse, Status>, goes_first: bool, own_revision: Option<i64>) -> Option<String> {
+    // Both members wait. If one ended instead, the other could begin, perhaps with the older data.
+    if let Some(Starting::Restored(revision)) = answer.as_ref().err().and_then(Starting::of)
+        && let Some(difference) = other_snapshot(own_revision, revision)
+    {
+        return Some(difference);
+    }
     match answer {
         Ok(answer) => ClusterId::new(answer.cluster_id).map(|cluster| {
             format!(
@@ -122,4 +135,13 @@ fn obstacle(answer: &Result<HelloResponse, Status>, goes_first: bool) -> Option<
         )),
         Err(_) => None,
     }
+}
+
+/// Says so if two members were restored from different revisions.
+fn other_snapshot(own: Option<i64>, other: Option<i64>) -> Option<String> {
+    let (own, other) = own.zip(other).filter(|(own, other)| own != other)?;
+    Some(format!(
+        "it was restored from revision {other}, but this member from revision {own}; choose one, usually the higher. Stop \
+         the members that have the other, move their directories aside, and start them again"
+    ))
 }

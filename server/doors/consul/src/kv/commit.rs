@@ -91,7 +91,7 @@ pub(crate) async fn commit(
     let limits = request.call.member().limits();
     operations.iter().try_for_each(|operation| operation.check_size(limits))?;
     let queue = operations.iter().find_map(KeyOperation::written_key).map(|key| request.door().turns.queue(key));
-    let (operations, root) = (Arc::<[_]>::from(operations), KvRoot::of(request.settings()));
+    let (operations, root) = (Arc::<[_]>::from(operations), KvRoot::of(request.door()));
     let call = request.call.clone();
     let call = if operations.iter().any(KeyOperation::adds_data) { call } else { call.vital() };
     let end = Instant::now() + RACE_PATIENCE;

@@ -10,6 +10,7 @@ use quorate_state::outcome::KeyValue;
 use quorate_state::view::ReadError;
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
 
+use super::names::KvRoot;
 use crate::ConsulError;
 
 /// The API has no pages, so a whole answer is in memory. This is enough for about 400 000 short entries.
@@ -25,6 +26,7 @@ pub(crate) struct KeyEntry {
     /// In a plan, zero stands for the revision of its write, here and in `modified`.
     pub(super) created: Revision,
     pub(super) modified: Revision,
+    pub(super) index_min: Revision,
 }
 
 /// Counts the size of an answer while it is read.
@@ -35,12 +37,20 @@ impl KeyEntry {
     /// An entry without a value that no revision has written yet.
     pub(super) fn blank(name: &str) -> Self {
         let (created, modified) = (Revision::ZERO, Revision::ZERO);
-        Self { name: name.to_owned(), value: Bytes::new(), record: FlagsRecord::default(), created, modified }
+        Self {
+            name: name.to_owned(),
+            value: Bytes::new(),
+            record: FlagsRecord::default(),
+            created,
+            modified,
+            index_min: Revision::ZERO,
+        }
     }
 
     /// `record` is the flags record of the key, also a void one.
     pub(super) fn of(
         view: &StoreView<'_>,
+        root: &KvRoot,
         name: &str,
         kv: &KeyValue,
         record: Option<&KeyValue>,
@@ -52,7 +62,13 @@ impl KeyEntry {
             record: record.unwrap_or_default(),
             created: kv.meta.create_revision,
             modified: kv.meta.mod_revision,
+            index_min: root.index_min,
         })
+    }
+
+    /// The `ModifyIndex`. It equals the index of the answer, because clients use either for `cas` and for waits.
+    pub(super) fn index(&self) -> Revision {
+        if self.modified == Revision::ZERO { Revision::ZERO } else { self.modified.max(self.index_min) }
     }
 
     pub(super) fn json_bytes(&self) -> usize {
@@ -71,7 +87,7 @@ impl Serialize for KeyEntry {
             entry.serialize_field("Session", &holder.session.to_string())?;
         }
         entry.serialize_field("CreateIndex", &self.created.get())?;
-        entry.serialize_field("ModifyIndex", &self.modified.get())?;
+        entry.serialize_field("ModifyIndex", &self.index().get())?;
         entry.end()
     }
 }

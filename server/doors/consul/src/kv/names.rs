@@ -7,10 +7,10 @@
 use bytes::Bytes;
 use quorate_member::Needs;
 use quorate_member::watch::Scope;
-use quorate_proto::{Key, Path};
+use quorate_proto::{Key, Path, Revision};
 use quorate_state::command::Span;
 
-use crate::{Answered, ConsulError, ConsulSettings};
+use crate::{Answered, ConsulError, DoorParts};
 
 const INSTANCES: &[u8] = b"/services/";
 /// The first key after all instances: `0` follows `/`.
@@ -21,7 +21,11 @@ pub(super) type KeyRange = (Bytes, Bytes);
 
 /// The setting `consul-kv-root`.
 #[derive(Debug, Clone)]
-pub(crate) struct KvRoot(Option<Path>);
+pub(crate) struct KvRoot {
+    path: Option<Path>,
+    /// No key shows a lower `ModifyIndex`.
+    pub(super) index_min: Revision,
+}
 
 /// All keys that a client means with a prefix.
 #[derive(Debug, Clone)]
@@ -34,12 +38,12 @@ pub(crate) struct KeyPrefix {
 }
 
 impl KvRoot {
-    pub fn of(settings: &ConsulSettings) -> Self {
-        Self(settings.kv_root.clone())
+    pub fn of(door: &DoorParts) -> Self {
+        Self { path: door.settings.kv_root.clone(), index_min: door.index_min }
     }
 
     fn directory(&self) -> &[u8] {
-        self.0.as_ref().map_or(b"", Path::as_bytes)
+        self.path.as_ref().map_or(b"", Path::as_bytes)
     }
 
     pub fn key(&self, name: &str) -> Answered<Key> {

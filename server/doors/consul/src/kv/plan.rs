@@ -121,7 +121,7 @@ impl KeyPlan {
             Entry::Vacant(vacant) => vacant,
         };
         let (name, record) = (root.name(key.as_bytes()).unwrap_or_default(), record_at(view, flags_key(key))?);
-        let stored = view.get(key, None)?.map(|kv| KeyEntry::of(view, name, &kv, record.as_ref())).transpose()?;
+        let stored = view.get(key, None)?.map(|kv| KeyEntry::of(view, root, name, &kv, record.as_ref())).transpose()?;
         let was_deleted = is_within(&self.deleted_trees, key);
         Ok(vacant.insert(PlannedKey {
             name: name.to_owned(),
@@ -204,8 +204,8 @@ impl PlannedKey {
             KeyVerb::CheckIndex(index) => match self.look(Reliance::Content) {
                 None => unmet(format!("failed to check index, key {name:?} doesn't exist")),
                 Some(entry) if has_index(entry, *index) => Ok(Some(without_value(entry))),
-                Some(KeyEntry { modified, .. }) => {
-                    let current = if *modified == Revision::ZERO { view.revision().next() } else { *modified };
+                Some(entry) => {
+                    let current = if entry.modified == Revision::ZERO { view.revision().next() } else { entry.index() };
                     unmet(format!("failed index check for key {name:?}, current modify index {current} != {index}"))
                 }
             },
@@ -327,7 +327,7 @@ impl PlannedKey {
 
 /// No client knows the index of a key that the plan has put.
 fn has_index(entry: &KeyEntry, index: u64) -> bool {
-    index != 0 && u64::try_from(entry.modified.get()) == Ok(index)
+    index != 0 && u64::try_from(entry.index().get()) == Ok(index)
 }
 
 fn without_value(entry: &KeyEntry) -> PlannedResult {

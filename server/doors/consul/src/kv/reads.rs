@@ -32,7 +32,7 @@ pub(super) fn one(view: &StoreView<'_>, root: &KvRoot, key: &Key) -> Result<Inde
         return Ok(Indexed { value: None, index: view.home_revision(key.as_bytes())?, revision });
     };
     let record = record_at(view, flags_key(key))?;
-    let entry = KeyEntry::of(view, root.name(key.as_bytes()).unwrap_or_default(), &kv, record.as_ref())?;
+    let entry = KeyEntry::of(view, root, root.name(key.as_bytes()).unwrap_or_default(), &kv, record.as_ref())?;
     Ok(Indexed { value: Some(entry), index: kv.meta.mod_revision, revision })
 }
 
@@ -96,7 +96,10 @@ pub(super) fn visit_entries(
             for kv in &step.kvs {
                 let Some(name) = prefix.root.name(kv.key.as_bytes()) else { continue };
                 let record = if records.is_empty() { None } else { flags_key(&kv.key) };
-                if !visit(&kv.key, KeyEntry::of(view, name, kv, record.and_then(|record| records.get(&record)))?) {
+                if !visit(
+                    &kv.key,
+                    KeyEntry::of(view, &prefix.root, name, kv, record.and_then(|record| records.get(&record)))?,
+                ) {
                     return Ok(());
                 }
             }
