@@ -16,7 +16,7 @@
 //! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
-//! | 7 | No command. The time of the store can fall. [`Right::Compact`] |
+//! | 7 | No command. The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
@@ -58,6 +58,9 @@ pub const FALLING_TIME: u32 = 7;
 
 /// The first version in which compaction is a right of its own.
 pub(crate) const COMPACT_RIGHT: u32 = 7;
+
+/// The first version in which a node can be created without a right on its parent.
+pub(crate) const WAY_TO_GRANT: u32 = 7;
 
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {

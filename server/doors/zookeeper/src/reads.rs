@@ -3,6 +3,7 @@
 //! Invariants:
 //! - All answers of one request, and the checks of its roles and ACLs, come from one view.
 //! - A node is read only if the caller's roles allow it. The built-in nodes need only a login.
+//! - Any other node on the way to a grant of the caller is present, with an empty `Stat`.
 //! - A request reads no more data and names once it has read [`REPLY_BYTES_MAX`] bytes of them.
 
 use std::cell::Cell;
@@ -35,6 +36,8 @@ pub(crate) enum Query {
     /// The `Stat` without the length of the data, whatever the ACL says. Watches need only the caller's roles.
     Watch,
     Exists,
+    /// `exists` without a watch. Clients ask so for each parent of a node that they want to create.
+    Presence,
     Data,
     Acl,
     Children {
@@ -62,8 +65,11 @@ impl NodeReader {
         queries: Vec<(Option<NodeTarget>, Query)>,
     ) -> Result<(Vec<NodeAnswer>, Position), RequestError> {
         let is_light = queries.len() == 1 && !matches!(queries[0].1, Query::Children { .. } | Query::Descendants);
-        let stored = queries.iter().filter_map(|(target, _)| target.as_ref().filter(|it| it.built_in.is_none()));
-        let (needs, reader) = (stored.map(|target| Needs::Node(target.key.to_bytes())).collect(), Arc::clone(self));
+        let needs = queries.iter().filter_map(|(target, query)| {
+            let key = &target.as_ref().filter(|target| target.built_in.is_none())?.key;
+            Some(if *query == Query::Presence { Needs::NodeOrWay(key.clone()) } else { Needs::Node(key.to_bytes()) })
+        });
+        let (needs, reader, sender) = (needs.collect(), Arc::clone(self), call.sender());
         let weight = if is_light { Weight::Light } else { Weight::Heavy };
         let read = call.read_nodes(needs, weight, move |view, who, verdicts| {
             let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
@@ -73,6 +79,11 @@ impl NodeReader {
                 let Some(target) = target else { return Ok(Ok(Err(ErrorCode::NoNode))) };
                 match target.built_in.is_none().then(|| verdicts.next()).flatten() {
                     Some(Err(refused)) => Ok(Err(refused.clone())),
+                    Some(Ok(()))
+                        if *query == Query::Presence && !sender.has(view, &Needs::Node(target.key.to_bytes()))? =>
+                    {
+                        Ok(Ok(Ok(Response::Stat(stat(&Node::default().stat, false)))))
+                    }
                     _ => lookup.answer(target, *query).map(Ok),
                 }
             });
@@ -125,7 +136,7 @@ impl NodeLookup<'_, '_> {
         }
         let stat = stat(&node.stat, is_root);
         let response = match query {
-            Query::Watch | Query::Exists => Some(Response::Stat(stat)),
+            Query::Watch | Query::Exists | Query::Presence => Some(Response::Stat(stat)),
             Query::Data => has_room.then_some(Response::Data { data: node.data, stat }),
             Query::Acl => Some(Response::Acl {
                 acl: acl::shown(node.access.entries(), self.allows(&node, permission::ADMIN)),

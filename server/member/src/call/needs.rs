@@ -27,6 +27,8 @@ pub enum Needs {
     Keys(Span),
     /// The right to read a node and everything below it, because a node tells of its children.
     Node(Bytes),
+    /// The same, or a grant below the node. With only that grant, the answer must not depend on the store.
+    NodeOrWay(Key),
     Right(Right),
     /// All rights that apply would ask of this command.
     Command(Box<Command>),
@@ -79,6 +81,10 @@ impl SenderRights {
                 self.role.map_or_else(|| view.may_read(who, span), |role| view.role_may_read(role, span))
             }
             Needs::Node(path) => self.verdict(view, &Needs::Keys(node_span(path))),
+            Needs::NodeOrWay(path) => match self.verdict(view, &Needs::Keys(read_span(path)))? {
+                Err(_) if view.is_on_the_way(who, path)? => Ok(Ok(())),
+                verdict => Ok(verdict),
+            },
             Needs::Right(right) => view.may(who, right),
             Needs::Command(command) => view.may_run(who, command),
             Needs::Lease(lease) => view.may_see_lease(who, *lease),
@@ -101,7 +107,12 @@ impl Needs {
     /// Whether the metrics count the request as a read of keys.
     pub(super) fn is_of_keys(&self) -> bool {
         match self {
-            Self::Listing(_) | Self::Keys(_) | Self::Node(_) | Self::Right(Right::Keys { .. }) | Self::All(_) => true,
+            Self::Listing(_)
+            | Self::Keys(_)
+            | Self::Node(_)
+            | Self::NodeOrWay(_)
+            | Self::Right(Right::Keys { .. })
+            | Self::All(_) => true,
             Self::Command(command) => matches!(**command, Command::Txn(_)),
             _ => false,
         }
@@ -123,6 +134,7 @@ impl Needs {
         match self {
             Self::Listing(span) | Self::Keys(span) | Self::Right(Right::Keys { span, .. }) => names.add(span),
             Self::Node(path) => names.add_path(path),
+            Self::NodeOrWay(path) => names.add_path(&path.to_bytes()),
             Self::Command(command) => {
                 if let Command::Txn(txn) = &**command {
                     names.add_read(txn);

@@ -12,7 +12,7 @@
 //! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
 //! | grant of a lease | a user |
 //! | a step on a node | read on the path and all below it; a change also needs write on the path |
-//! | creation of a node | also read on the parent and all below it, unless it is the root |
+//! | creation of a node | also read on the parent and all below it, unless it is the root or on the way to a grant |
 //! | import of a node | the role `root` |
 //! | compaction | [`Right::Compact`], which [`Right::Cluster`] includes |
 //! | scrub | [`Right::Cluster`] |
@@ -249,6 +249,10 @@ impl<R: Read> Check<'_, R> {
 
     fn create(&self, root: &Key, create: &Create) -> Result<(), Stop> {
         let parent = nodes::parent_of(root, &create.path);
+        if !create.sequential && self.rights.is_on_the_way(&create.path) {
+            // The step fails whatever the store has.
+            return Ok(());
+        }
         if create.sequential {
             // Apply chooses the name.
             self.keys(Access::ReadWrite, &Span::below(parent.as_bytes()))?;
@@ -257,7 +261,11 @@ impl<R: Read> Check<'_, R> {
             self.keys(Access::Read, &nodes::read_span(&create.path))?;
         }
         // The answer tells whether the parent exists.
-        if parent == *root { Ok(()) } else { self.keys(Access::Read, &nodes::read_span(&parent)) }
+        if parent == *root || self.rights.is_on_the_way(&parent) {
+            Ok(())
+        } else {
+            self.keys(Access::Read, &nodes::read_span(&parent))
+        }
     }
 
     fn copy_tree(&self, copy: &CopyTree) -> Result<(), Stop> {

@@ -141,7 +141,7 @@ fn without_records(mut ranges: Vec<Bounds>) -> Vec<Bounds> {
 
 impl Rights {
     /// Applies the rules of a state version.
-    pub(super) fn at_version(self, state_version: u32) -> Self {
+    pub(crate) fn at_version(self, state_version: u32) -> Self {
         Self { has_holds: state_version >= versions::HOLDS, state_version, ..self }
     }
 
@@ -151,6 +151,17 @@ impl Rights {
 
     pub(crate) fn may_write(&self, key: &Key) -> bool {
         self.reach_of_changes(key.as_bytes()) != Reach::Nowhere
+    }
+
+    /// Whether a node is above the keys of a grant, and is not the principal's to create. ZooKeeper's clients
+    /// create each parent of a node. For them, such a node always exists, and it comes into being with its first child.
+    pub(crate) fn is_on_the_way(&self, path: &Key) -> bool {
+        if self.state_version < versions::WAY_TO_GRANT || self.may_write(path) {
+            return false;
+        }
+        let below = history::below(path.as_bytes()).0;
+        let mut granted = self.roles.iter().flat_map(|role| role.readable.0.iter().chain(&role.writable.0));
+        granted.any(|(start, _)| start.starts_with(&below))
     }
 
     pub(super) fn allow(&self, access: Access, span: &Span) -> bool {

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_proto::{ApiTokenId, LeaseId, MemberId};
+use quorate_proto::{ApiTokenId, Key, LeaseId, MemberId};
 
 use super::check::Check;
 use super::rights::{KnownRole, Rights};
@@ -46,6 +46,11 @@ impl<R: Read> View<R> {
     /// revisions.
     pub fn may_read(&self, who: &Principal, span: &Span) -> Verdict {
         self.check(who, |check| check.keys(Access::Read, span))
+    }
+
+    /// Whether a node is above a grant of a principal, who may not create it. It counts as existing for that principal.
+    pub fn is_on_the_way(&self, who: &Principal, path: &Key) -> Result<bool, Fault> {
+        Ok(self.head.auth.enabled && Stop::split(self.rights(who))?.is_ok_and(|rights| rights.is_on_the_way(path)))
     }
 
     /// Whether access lists do not bind a principal: access control is enabled, and it has the role `root`.

@@ -78,6 +78,7 @@ impl<S: Read> Draft<'_, S> {
         }
         let (revision, stamp_ms) = (self.revision(), self.head.stamp_ms);
         let rights = self.head.auth.enabled.then(|| self.accounts.rights(who, stamp_ms)).transpose()?;
+        let rights = rights.map(|rights| rights.at_version(self.head.state_version));
         let (nodes, events) = (BTreeMap::new(), Vec::new());
         let mut run = Run { store: &self.store, command, rights, revision, stamp_ms, nodes, events };
         let mut results = Vec::with_capacity(command.steps.len());
@@ -127,6 +128,10 @@ impl<R: Read> Run<'_, R> {
     fn create(&mut self, create: &Create) -> Result<StepDone, Failed> {
         check_access_list(&create.access)?;
         let parent = parent_of(&self.command.root, &create.path);
+        if !create.sequential && self.is_on_the_way(&create.path) {
+            return Err(StepFailure::NodeExists.into());
+        }
+        self.make_way(&parent)?;
         let sequence = self.allowed(&parent, CREATE)?.records.directory.created;
         let path = if create.sequential {
             let number = format!("{sequence:0SEQUENCE_DIGITS$}");
@@ -153,6 +158,33 @@ impl<R: Read> Run<'_, R> {
         let stat = node.records.stat(Some(&meta), create.data.as_ref().map_or(0, Bytes::len));
         self.events.push((path.clone(), NodeEventKind::Created));
         Ok(StepDone::Created { path, stat })
+    }
+
+    /// Adds the missing nodes on the way to a grant as implied ones, as a put does. So the sender gives them neither data
+    /// nor an access list, which would bind the owners of their other children.
+    fn make_way(&mut self, parent: &Key) -> Result<(), Failed> {
+        // A further step could delete the only child again.
+        if self.command.steps.len() > 1 {
+            return Ok(());
+        }
+        let (mut missing, mut above) = (Vec::new(), parent.clone());
+        while !self.node(&above)?.exists && self.is_node_path(&above) && self.is_on_the_way(&above) {
+            let next = parent_of(&self.command.root, &above);
+            missing.push(std::mem::replace(&mut above, next));
+        }
+        for path in missing.into_iter().rev() {
+            self.allowed(&above, CREATE)?;
+            let directory = &mut self.add_child(&above)?.records.directory;
+            directory.created = directory.created.saturating_add(1);
+            self.node(&path)?.exists = true;
+            self.events.push((path.clone(), NodeEventKind::Created));
+            above = path;
+        }
+        Ok(())
+    }
+
+    fn is_on_the_way(&self, path: &Key) -> bool {
+        self.rights.as_ref().is_some_and(|rights| rights.is_on_the_way(path))
     }
 
     fn set(&mut self, path: &Key, data: Option<&Bytes>, version: Option<i32>) -> Result<StepDone, Failed> {

@@ -117,7 +117,7 @@ fn operations() -> Vec<(Request, &'static [&'static str], Vec<Native>)> {
         (&reads, &["node", "reader", "lister", "owner"], &[Native::Stat(NODE)]),
         (&changes, &["node", "owner"], &[Native::Stat(NODE), Native::Put(NODE)]),
         (&deletes, &["node", "owner"], &[Native::Stat(NODE), Native::Delete(NODE)]),
-        (&creates, &["lister", "owner"], &[Native::Stat("/app"), Native::Put(NEW)]),
+        (&creates, &["node", "lister", "owner"], &[Native::Stat(NEW), Native::Put(NEW)]),
         (&sequential, &["owner"], &[Native::Stat("/app"), Native::Put("/app/new0000000099")]),
     ];
     let rows = groups.iter().flat_map(|(requests, roles, native)| {
@@ -164,6 +164,38 @@ async fn no_operation_gives_more_than_the_native_api() {
                 assert!(secured.allows(&login, call).await, "{role} may {request:?}, but not {call:?}");
             }
             secured.restore().await;
+        }
+    }
+    secured.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_lets_a_client_make_the_way_to_it() {
+    let mut secured = Secured::start().await;
+    let exists = |path: &str| Request::Exists { path: path.to_owned(), watch: false };
+    let roles = [
+        ("app", vec![below("/app/new", Access::ReadWrite)]),
+        ("absent", vec![below("/absent/new", Access::ReadWrite)]),
+        ("seen", vec![below("/seen/new", Access::ReadWrite), below("/seen", Access::Read)]),
+    ];
+    for (role, rights) in roles {
+        let mut session = Session::of(&secured.port, &secured.login_with(role, &rights).await).await;
+        let (top, leaf) = (format!("/{role}"), format!("/{role}/new/a"));
+        // As kazoo and Curator do it.
+        for path in ["/", &top, &format!("{top}/new"), &leaf] {
+            match session.ask(exists(path)).await {
+                Ok(shown) => assert_eq!(shown, Response::Stat(Stat::default()), "{path}"),
+                Err(ErrorCode::NoNode) => {
+                    assert!(matches!(session.ask(create(path)).await, Ok(_) | Err(ErrorCode::NodeExists)))
+                }
+                Err(error) => panic!("{path}: {error}"),
+            }
+        }
+        secured.root.data(&leaf).await;
+        for request in
+            [exists("/secret"), exists(NODE), watch("/app"), get("/app"), set(&top, ""), create(&format!("{top}/b"))]
+        {
+            assert_eq!(session.ask(request.clone()).await, Err(ErrorCode::NoAuth), "{request:?}");
         }
     }
     secured.server.stop().await;

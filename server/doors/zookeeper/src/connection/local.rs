@@ -223,6 +223,7 @@ impl RestoredList {
 fn as_query(request: &Request) -> Option<(&str, Query, Kinds)> {
     let once = |kind, watch: &bool| if *watch { kind } else { 0 };
     Some(match request {
+        Request::Exists { path, watch: false } if !path.contains('\0') => (path, Query::Presence, 0),
         Request::Exists { path, watch } if !path.contains('\0') => (path, Query::Exists, once(DATA, watch)),
         Request::GetData { path, watch } => (path, Query::Data, once(DATA, watch)),
         Request::GetAcl { path } => (path, Query::Acl, 0),
