@@ -116,7 +116,7 @@ impl Sizes {
         for v1::sizes_response::Subtree { name, keys, stored_bytes } in page.subtrees {
             match self.subtrees.iter_mut().find(|known| known.name == name) {
                 Some(known) => {
-                    (known.keys, known.stored_bytes) = (known.keys + keys, known.stored_bytes + stored_bytes)
+                    (known.keys, known.stored_bytes) = (known.keys + keys, known.stored_bytes + stored_bytes);
                 }
                 None => self.subtrees.push(SubtreeSize { name, keys, stored_bytes }),
             }

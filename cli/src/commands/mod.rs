@@ -57,8 +57,7 @@ use crate::failure::Failure;
 use crate::output::{Output, note};
 
 pub fn run(cli: Cli) -> Result<(), Failure> {
-    let output = Output::new(cli.global.output);
-    let global = &cli.global;
+    let (output, global) = (Output::new(cli.global.output), &cli.global);
     match cli.command {
         Command::Serve(args) => serve::run(*args, output),
         Command::Manual(args) => manual::run(&args),

@@ -195,7 +195,7 @@ async fn top_adds_up_the_members_and_names_a_silent_one() {
         if load.missing.len() == 1 { Ok(load) } else { Err(load) }
     });
     let load = load.await;
-    let watching = |rows: Vec<v1::LoadRow>| Vec::from_iter(rows.into_iter().map(|row| (row.name, row.watches)));
+    let watching = |rows: Vec<v1::LoadRow>| rows.into_iter().map(|row| (row.name, row.watches)).collect::<Vec<_>>();
     assert_eq!(watching(load.callers), [("127.0.0.1".into(), 2)]);
     assert_eq!(watching(load.subtrees), [("/team/a/".into(), 2)]);
     drop(watches);
@@ -223,7 +223,7 @@ async fn top_names_only_subtrees_that_its_caller_may_read() {
         assert!(futures::poll!(&mut many).is_pending());
         assert!(top(1).await.unwrap_err().to_string().contains("8 other callers"));
     }
-    assert_eq!(Vec::from_iter(top(1).await.unwrap().subtrees.into_iter().map(|row| row.name)), ["/open/a/"]);
+    assert_eq!(top(1).await.unwrap().subtrees.into_iter().map(|row| row.name).collect::<Vec<_>>(), ["/open/a/"]);
     let sizes = |prefix: &'static str, cursor: &'static str| {
         operator.sizes(v1::SizesRequest { prefix: prefix.into(), depth: 0, cursor: cursor.into() })
     };

@@ -78,7 +78,7 @@ impl Places {
     fn channel(&self, i: usize, mode: Mode) -> Channel {
         let tls = Tls::open(PortKind::Clients, self.tls(mode).as_ref()).unwrap();
         let endpoint = Endpoint::new(format!("http://{}", self.addresses[i].0)).unwrap();
-        tls.channel(endpoint, Duration::from_secs(5))
+        tls.channel(&endpoint, Duration::from_secs(5))
     }
 
     async fn put(&self, i: usize, mode: Mode, value: &str) -> Result<(), tonic::Status> {

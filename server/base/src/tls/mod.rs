@@ -241,7 +241,7 @@ impl Tls {
 
     /// A channel that connects when it is first used. A TCP connection is made within `patience`, after the lookup of
     /// the name.
-    pub fn channel(&self, endpoint: Endpoint, patience: Duration) -> Channel {
+    pub fn channel(&self, endpoint: &Endpoint, patience: Duration) -> Channel {
         let port = self.0.clone();
         endpoint.connect_with_connector_lazy(tower::service_fn(move |address: Uri| {
             let port = port.clone();

@@ -169,7 +169,7 @@ impl Bootstrap {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .or_else(|_| refused(format!("{address:?} is no address; write the host:port of a client port")))?
             .timeout(ATTEMPT);
-        Ok(self.links.tls.clients.channel(endpoint, ANSWER_MAX))
+        Ok(self.links.tls.clients.channel(&endpoint, ANSWER_MAX))
     }
 
     /// Joins through the peer port of the member behind this client port.

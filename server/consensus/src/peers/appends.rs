@@ -8,6 +8,7 @@
 use std::future::ready;
 use std::sync::Arc;
 
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use openraft::raft::AppendEntriesRequest;
 use quorate_proto::MemberId;
@@ -40,7 +41,7 @@ pub(super) fn serve<S>(
     data_dir: Arc<DataDir>,
     from: MemberId,
     frames: S,
-) -> impl Stream<Item = Result<Frame, Status>> + Send + use<S>
+) -> BoxStream<'static, Result<Frame, Status>>
 where
     S: Stream<Item = Result<Frame, Status>> + Send + 'static,
 {
@@ -58,7 +59,7 @@ where
         Ok(answer) => Ok(Frame { body: encode_appended(&answer), vitals: Some(answering.vitals()) }),
         Err(fatal) => Err(Status::unavailable(fatal.to_string())),
     });
-    answers.chain(futures::stream::once(refusal).filter_map(|refusal| ready(refusal.ok().map(Err))))
+    answers.chain(futures::stream::once(refusal).filter_map(|refusal| ready(refusal.ok().map(Err)))).boxed()
 }
 
 impl AppendReader {

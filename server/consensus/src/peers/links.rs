@@ -327,7 +327,7 @@ impl Links {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let channel = self.tls.peers.channel(endpoint, self.timing.election_max.max(Duration::from_millis(300)));
+        let channel = self.tls.peers.channel(&endpoint, self.timing.election_max.max(Duration::from_millis(300)));
         let client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         Ok(client.max_encoding_message_size(MESSAGE_BYTES_MAX))
     }

@@ -109,7 +109,7 @@ pub fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
 /// overrides the receiver's lease only if `own`, the receiver's vote, has that term.
 pub fn decode_vote_request(input: Bytes, own: Vote) -> Result<VoteRequest<TypeConfig>, CodecError> {
     decode("a vote request", input, |reader| {
-        let mut request = VoteRequest::new(read_vote(reader)?, reader.option(read_log_id)?);
+        let mut request = VoteRequest::<TypeConfig>::new(read_vote(reader)?, reader.option(read_log_id)?);
         let is_next_term = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
         request.leadership_transfer_from = (reader.boolean()? && is_next_term).then_some(own);
         Ok(request)

@@ -77,9 +77,8 @@ pub struct Assembled {
 impl Assembly {
     /// Starts all parts. Clients may be served before or after [`Bootstrap::run`] returns.
     pub async fn start(self) -> Result<Assembled, ConsensusStartError> {
-        let (tasks, runtime) = (self.tasks.clone(), self.runtime.clone());
         self.data_dir.refuse_outdated()?;
-        let identity = self.data_dir.identity();
+        let (tasks, runtime, identity) = (self.tasks.clone(), self.runtime.clone(), self.data_dir.identity());
         let mut local = LocalMember::new(identity.member, identity.name, self.client_address, identity.cluster);
         local.versions = AllowedVersions { max: self.state_version_max, unasked_max: self.state_version_unasked_max };
         let local = Arc::new(local);

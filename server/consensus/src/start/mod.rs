@@ -119,8 +119,7 @@ impl Consensus {
             contacts: params.contacts.clone(),
         });
         let barrier = || BarrierHandle::new(raft.clone(), params.contacts.clone(), params.peers.clone());
-        let (barrier_here, barrier_here_task) = barrier();
-        let (barrier_at_leader, barrier_at_leader_task) = barrier();
+        let ((barrier_here, barrier_here_task), (barrier_at_leader, barrier_at_leader_task)) = (barrier(), barrier());
 
         tasks.spawn(Task::RaftObserver, &runtime, observer.run(tasks.clone()));
         tasks.spawn(Task::Proposer, &runtime, proposer_task.run(tasks.clone()));

@@ -75,25 +75,36 @@ impl Budget {
     }
 
     /// For portions that a client can keep for ever. `None`: the party has made no progress for `patience`. A party
-    /// that holds nothing exceeds the budget instead, because other parties are the cause.
-    pub async fn take_unless_stalled(&self, party: Party, amount: usize, patience: Duration) -> Option<Portion> {
+    /// that holds nothing exceeds the budget instead, because other parties are the cause. Time in which the member
+    /// `is_working` for the party counts as progress.
+    pub async fn take_unless_stalled(
+        &self,
+        party: Party,
+        amount: usize,
+        patience: Duration,
+        is_working: impl Fn() -> bool,
+    ) -> Option<Portion> {
         let mut taken = pin!(self.take(party, amount));
         let mut seen = self.0.lock().lines.get(&party).map_or(0, |line| line.progress);
         loop {
             if let Ok(portion) = timeout(patience, &mut taken).await {
                 return Some(portion);
             }
-            let mut ledger = self.0.lock();
+            let (is_working, mut ledger) = (is_working(), self.0.lock());
             if ledger.shares.held(party) == 0 {
                 return Some(self.portion(&mut ledger, party, amount));
             }
             match ledger.lines.get(&party) {
-                Some(line) if line.progress == seen => return None,
+                Some(line) if line.progress == seen && !is_working => return None,
                 Some(line) => seen = line.progress,
                 // The portion is on its way.
                 None => {}
             }
         }
+    }
+
+    pub fn is_used_by(&self, party: Party) -> bool {
+        self.0.lock().shares.held(party) > 0
     }
 
     fn portion(&self, ledger: &mut Ledger, party: Party, amount: usize) -> Portion {
@@ -159,7 +170,7 @@ mod tests {
     async fn parties_take_turns_and_wait_as_long_as_there_is_progress() {
         let (budget, served) = (Budget::new(10), Mutex::new(Vec::new()));
         let call = async |party| {
-            let _portion = budget.take_unless_stalled(Party(party), 20, PATIENCE).await.unwrap();
+            let _portion = budget.take_unless_stalled(Party(party), 20, PATIENCE, || false).await.unwrap();
             served.lock().push(party);
             sleep(Duration::from_millis(700)).await;
         };
@@ -173,12 +184,13 @@ mod tests {
         let budget = Budget::new(10);
         let stalled = budget.try_take(Party(1), 20).unwrap();
         let began = tokio::time::Instant::now();
-        let (refused, ()) = tokio::join!(budget.take_unless_stalled(Party(1), 1, PATIENCE), async {
+        let (refused, ()) = tokio::join!(budget.take_unless_stalled(Party(1), 1, PATIENCE, || false), async {
             sleep(PATIENCE / 2).await;
             stalled.note_progress();
         });
         assert!(refused.is_none() && began.elapsed() >= 2 * PATIENCE);
-        assert!(budget.take_unless_stalled(Party(2), 1, PATIENCE).await.is_some());
+        assert!(budget.take_unless_stalled(Party(2), 1, PATIENCE, || false).await.is_some());
+        assert!(timeout(9 * PATIENCE, budget.take_unless_stalled(Party(1), 1, PATIENCE, || true)).await.is_err());
         drop(stalled);
         let ledger = budget.0.lock();
         assert!(ledger.lines.is_empty() && ledger.shares.free() == 20);

@@ -86,7 +86,10 @@ impl Call {
     async fn wait_for_room(&self, meter: &Meter, bytes: usize) -> Result<Portion, LimitReached> {
         let _step = self.step("waiting for room for the answer");
         self.member.tasks.metrics.answers_delayed.inc();
-        let room = self.member.meters.answer_bytes.take_unless_stalled(meter.party(), bytes, STALL_MAX).await;
+        let (meters, party) = (&self.member.meters, meter.party());
+        // The calls that have the room may still be waiting for a thread.
+        let is_reading = || meters.long_reads.is_used_by(party);
+        let room = meters.answer_bytes.take_unless_stalled(party, bytes, STALL_MAX, is_reading).await;
         room.ok_or_else(|| LimitReached {
             reason: "clients of this user or address do not read their large answers, which fill their share of memory"
                 .to_owned(),

@@ -153,7 +153,7 @@ impl Rights {
         self.reach_of_changes(key.as_bytes()) != Reach::Nowhere
     }
 
-    /// Whether a node is above the keys of a grant, and is not the principal's to create. ZooKeeper's clients
+    /// Whether a node is above the keys of a grant, and is not the principal's to create. Clients of nodes
     /// create each parent of a node. For them, such a node always exists, and it comes into being with its first child.
     pub(crate) fn is_on_the_way(&self, path: &Key) -> bool {
         if self.state_version < versions::WAY_TO_GRANT || self.may_write(path) {

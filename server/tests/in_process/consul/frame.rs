@@ -144,7 +144,8 @@ async fn with_tls_the_door_speaks_http2_and_a_certificate_names_the_user() {
             .sign(&quorate_tests::certificates::wanted(user, &["127.0.0.1"]))
             .write(&tls(user).dir, &authority.certificate());
         let endpoint = Endpoint::new(format!("http://{address}")).unwrap();
-        let client = Tls::open(PortKind::Clients, Some(&tls(user))).unwrap().channel(endpoint, Duration::from_secs(20));
+        let client =
+            Tls::open(PortKind::Clients, Some(&tls(user))).unwrap().channel(&endpoint, Duration::from_secs(20));
         let request =
             http::Request::put(format!("http://{address}/v1/kv/a")).body(tonic::body::Body::new("1".to_owned()));
         let answer = client.oneshot(request.unwrap()).await.unwrap();

@@ -186,7 +186,7 @@ async fn a_grant_lets_a_client_make_the_way_to_it() {
             match session.ask(exists(path)).await {
                 Ok(shown) => assert_eq!(shown, Response::Stat(Stat::default()), "{path}"),
                 Err(ErrorCode::NoNode) => {
-                    assert!(matches!(session.ask(create(path)).await, Ok(_) | Err(ErrorCode::NodeExists)))
+                    assert!(matches!(session.ask(create(path)).await, Ok(_) | Err(ErrorCode::NodeExists)));
                 }
                 Err(error) => panic!("{path}: {error}"),
             }

@@ -59,20 +59,20 @@ pub async fn run(world: &mut World) {
             faults = ALL.into_iter().filter(|_| rng.happens(300)).collect();
             members.rotate_left(usize::from(rng.happens(300)));
         }
-        let (faulty, sound) = members.split_at(if episode > 1 { members.len() / 2 } else { 1 });
+        let (victims, sound) = members.split_at(if episode > 1 { members.len() / 2 } else { 1 });
         let (at, lease) = (&*world.running[&sound[0]].consensus, LeaseId::new(episode).unwrap());
         if !submit(at, Command::LeaseGrant { lease, ttl_ms: TTL_MS }, PAUSE_MAX).await {
             stuck(world, "the lease is not granted");
         }
         let outage = if episode > 1 && rng.happens(300) { Duration::from_millis(3 * TTL_MS) } else { Duration::ZERO };
-        let pause_max = PAUSE_MAX * faulty.len() as u32;
+        let pause_max = PAUSE_MAX * victims.len() as u32;
         let end = Instant::now() + outage + pause_max + 4 * PROBE;
         let strike = async {
             world.environment.net.cut(between(&members, &members).into_iter().filter(|_| !outage.is_zero()));
             sleep(outage).await;
             world.environment.net.heal();
             for fault in faults {
-                fault.begin(world, *rng.choose(faulty), end, &rng);
+                fault.begin(world, *rng.choose(victims), end, &rng);
             }
             probe_writes(at, pause_max, end).await
         };

@@ -82,8 +82,8 @@ pub struct FinishedJob {
 
 impl JobLanes {
     pub fn new(prober: Arc<Prober>) -> Self {
-        let probes = || Semaphore::new(usize::try_from(open_files::share(PROBES_MAX, FILES_PART)).unwrap_or(0).max(1));
-        Self { prober, store: Semaphore::new(STORE_JOBS_MAX), answering: probes(), silent: probes() }
+        let lane = || Semaphore::new(usize::try_from(open_files::share(PROBES_MAX, FILES_PART)).unwrap_or(0).max(1));
+        Self { prober, store: Semaphore::new(STORE_JOBS_MAX), answering: lane(), silent: lane() }
     }
 }
 
