@@ -176,6 +176,7 @@ async fn addresses_that_leak_connections_keep_no_other_address_out() {
     assert_eq!(second.len(), 5, "the rest of the reserve, and then up to half as many as the first address");
     assert!(is_served(&mut connect(&port, 5).await).await && is_served(&mut silent).await);
     assert!(is_served(&mut first[0]).await && !is_served(&mut first[15]).await, "the newest ones make room");
+    drop((first, second, silent));
     server.stop().await;
 }
 

@@ -123,6 +123,7 @@ impl Needs {
         match self {
             Self::Listing(span) | Self::Keys(span) | Self::Right(Right::Keys { span, .. }) => Some(span.clone()),
             Self::Node(path) => Key::new(path.clone()).ok().map(Span::Key),
+            Self::NodeOrWay(path) => Some(Span::Key(path.clone())),
             Self::Command(command) => first_keys(command),
             Self::All(all) => all.iter().find_map(Self::first_keys),
             _ => None,
