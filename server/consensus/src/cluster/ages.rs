@@ -27,11 +27,11 @@ const PRECISION: i64 = 50;
 #[derive(Debug, Clone)]
 pub struct RevisionAges {
     began: Instant,
-    notes: Vec<Note>,
+    notes: Vec<AgeNote>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Note {
+struct AgeNote {
     /// The time since `began`. Negative for notes from before this start.
     seen_ms: i64,
     revision: Revision,
@@ -74,7 +74,7 @@ impl RevisionAges {
     pub(crate) fn list(&self) -> Vec<RevisionAge> {
         let now_ms = self.now_ms();
         let age =
-            |note: &Note| RevisionAge { revision: note.revision.get(), age_ms: now_ms.saturating_sub(note.seen_ms) };
+            |note: &AgeNote| RevisionAge { revision: note.revision.get(), age_ms: now_ms.saturating_sub(note.seen_ms) };
         self.notes.iter().map(age).collect()
     }
 
@@ -82,7 +82,7 @@ impl RevisionAges {
     pub(crate) fn add(&mut self, ages: &[RevisionAge]) {
         let (now_ms, mut all) = (self.now_ms(), std::mem::take(&mut self.notes));
         all.extend(
-            ages.iter().map(|age| Note { seen_ms: now_ms - age.age_ms.max(0), revision: Revision(age.revision) }),
+            ages.iter().map(|age| AgeNote { seen_ms: now_ms - age.age_ms.max(0), revision: Revision(age.revision) }),
         );
         all.sort_unstable();
         for note in all {
