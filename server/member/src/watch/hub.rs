@@ -6,6 +6,7 @@
 //! - A watch goes live at a revision only if the window has everything from there on. This is decided under the lock
 //!   that publishing takes, so no change is lost between history and the window.
 //! - A watch gets no change from after a change of accounts before the rights of its client are checked again.
+//! - No work under the lock grows with the size of a large revision. A thread that waits for the lock renews no lease.
 //! - Lock order: the hub's state, then a watcher's queue.
 
 mod marks;
@@ -19,7 +20,7 @@ use quorate_proto::Revision;
 use quorate_state::accounts::AuthStatus;
 use quorate_state::command::Span;
 use quorate_state::flaw::Flaw;
-use quorate_state::outcome::{Changes, RevisionChanges};
+use quorate_state::outcome::Changes;
 
 use super::index::Index;
 use super::interest::Interest;
@@ -172,15 +173,9 @@ impl Hub {
             queue.next = from;
             queue.live = true;
         }
-        for item in state.window.since(from) {
-            for (at, change) in (0..).zip(&item.changes) {
-                if watcher.interest().wants(change)
-                    && !watcher.offer(WindowPosition { revision: item.revision, change: at })
-                {
-                    watcher.queue().next = from;
-                    return None;
-                }
-            }
+        if !state.window.since(from).all(|item| watcher.offer_revision(item)) {
+            watcher.queue().next = from;
+            return None;
         }
         state.index.insert(watcher);
         Some(newest)
@@ -232,11 +227,15 @@ impl Hub {
         if changes.revisions.is_empty() {
             return;
         }
+        let items: Vec<_> = changes.revisions.into_iter().map(|it| Arc::new(Published::indexed(it))).collect();
         let mut state = self.state.lock();
-        for revision in changes.revisions {
-            state.publish(revision);
+        // Only the newest revision can be larger than the window. It is freed outside the lock.
+        let _newest = state.window.get(state.window.revision()).cloned();
+        for item in &items {
+            state.publish(item);
         }
         self.newest.store(state.window.revision().get(), Ordering::Release);
+        drop(state);
     }
 
     /// A snapshot has replaced the store. Live watches read history from the first revision that they have not
@@ -266,24 +265,27 @@ fn flawed(from: Revision, first: Revision) -> Revision {
 }
 
 impl HubState {
-    fn publish(&mut self, revision: RevisionChanges) {
+    fn publish(&mut self, item: &Arc<Published>) {
         if self.base == Revision::ZERO {
-            self.base = Revision(revision.revision.get() - 1);
+            self.base = Revision(item.revision.get() - 1);
             self.window.reset(self.base);
         }
-        if revision.revision <= self.base {
+        if item.revision <= self.base {
             return;
         }
-        let item = Arc::new(Published::new(revision));
-        self.window.push(Arc::clone(&item));
+        self.window.push(Arc::clone(item));
         let mut behind = Vec::new();
-        for (at, change) in (0..).zip(&item.changes) {
-            self.index.matching(&change.key, |watcher| {
-                let position = WindowPosition { revision: item.revision, change: at };
-                if watcher.interest().wants_kind(change) && !watcher.offer(position) {
-                    behind.push(Arc::clone(watcher));
-                }
-            });
+        if item.is_indexed() {
+            behind.extend(self.index.all().filter(|watcher| !watcher.offer_revision(item)).cloned());
+        } else {
+            for (at, change) in (0..).zip(&item.changes) {
+                self.index.matching(&change.key, |watcher| {
+                    let position = WindowPosition { revision: item.revision, change: at };
+                    if watcher.interest().wants_kind(change) && !watcher.offer(position) {
+                        behind.push(Arc::clone(watcher));
+                    }
+                });
+            }
         }
         for watcher in behind {
             self.index.remove(&watcher);

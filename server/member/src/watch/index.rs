@@ -74,6 +74,10 @@ impl Index {
         }
     }
 
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Watcher>> {
+        self.all.values()
+    }
+
     pub fn of_clients(&self) -> Vec<Arc<Watcher>> {
         self.all.values().filter(|watcher| !watcher.is_internal).cloned().collect()
     }

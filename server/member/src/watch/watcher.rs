@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use quorate_proto::Revision;
 
 use super::interest::Interest;
+use super::window::Published;
 use crate::watch::wake_batcher::WakeBatcher;
 
 /// The pending changes of one watch: 64 KiB of positions.
@@ -74,6 +75,26 @@ impl Watcher {
             queue.in_mailbox = true;
             self.mailbox.put(self.tag);
         }
+    }
+
+    /// Adds the matching changes of a revision. False: the watch must read history.
+    pub fn offer_revision(&self, item: &Published) -> bool {
+        let offer = |change: u32| {
+            !self.interest.wants(&item.changes[change as usize])
+                || self.offer(WindowPosition { revision: item.revision, change })
+        };
+        if !item.is_indexed() {
+            return (0..).take(item.changes.len()).all(offer);
+        }
+        if let Some(near) = item.near(&self.interest.scope, PENDING_MAX) {
+            return near.into_iter().all(offer);
+        }
+        let mut queue = self.queue();
+        if item.revision >= queue.next {
+            queue.fall_behind(item.revision);
+            self.wake(&mut queue);
+        }
+        queue.live
     }
 
     /// Adds a matching change. False: too many are pending, and the watch must read history.

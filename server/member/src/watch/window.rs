@@ -8,15 +8,19 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use quorate_proto::Revision;
+use quorate_proto::{Key, Revision};
+use quorate_state::command::Span;
 use quorate_state::outcome::{Change, ChangeKind, RevisionChanges};
 
 use super::encoded::{Encoded, WIRES, Wire};
+use super::interest::Scope;
 
 /// The memory of a revision without its changes: the struct, the counters of its [`Arc`], and its entry in the window.
 const REVISION_BYTES: usize = size_of::<Published>() + 4 * size_of::<usize>();
 /// The memory of a change without its key and value: the struct, and the reference counters of both.
 const CHANGE_BYTES: usize = size_of::<Change>() + 2 * 4 * size_of::<usize>();
+/// Only a range delete or the end of a lease has more changes. Watches then find theirs by key.
+const SCANNED_CHANGES_MAX: usize = 10_000;
 
 /// The changes of one revision, shared by all watches.
 #[derive(Debug)]
@@ -26,6 +30,8 @@ pub struct Published {
     pub changes: Vec<Change>,
     /// Its approximate size in memory.
     pub bytes: usize,
+    /// The positions of the changes, in the order of their keys. Empty unless the revision is large and indexed.
+    by_key: Vec<u32>,
     /// By [`Wire`]. Boxed, because most revisions are never encoded.
     encoded: [OnceLock<Box<Encoded>>; WIRES],
 }
@@ -33,7 +39,48 @@ pub struct Published {
 impl Published {
     pub fn new(revision: RevisionChanges) -> Self {
         let bytes = REVISION_BYTES + revision.changes.iter().map(change_bytes).sum::<usize>();
-        Self { revision: revision.revision, changes: revision.changes, bytes, encoded: Default::default() }
+        Self {
+            revision: revision.revision,
+            changes: revision.changes,
+            bytes,
+            by_key: Vec::new(),
+            encoded: Default::default(),
+        }
+    }
+
+    /// Sorts the keys of a large revision.
+    pub(super) fn indexed(revision: RevisionChanges) -> Self {
+        let mut item = Self::new(revision);
+        if item.changes.len() > SCANNED_CHANGES_MAX {
+            item.by_key = (0..).take(item.changes.len()).collect();
+            item.by_key.sort_by_key(|at| item.changes[*at as usize].key.as_bytes());
+        }
+        item
+    }
+
+    pub(super) fn is_indexed(&self) -> bool {
+        !self.by_key.is_empty()
+    }
+
+    /// The positions of the changes that may be in a scope, in order. `None`: they are more than `count_max`.
+    pub(super) fn near(&self, scope: &Scope, count_max: usize) -> Option<Vec<u32>> {
+        let first_from = |key: &[u8]| self.by_key.partition_point(|at| self.changes[*at as usize].key.as_bytes() < key);
+        let mut found = Vec::new();
+        for span in scope.spans() {
+            let (start, end) = match &span {
+                Span::Key(key) => (first_from(key.as_bytes()), first_from(&Key::after(key.as_bytes()))),
+                Span::Range { start, end } => (first_from(start), end.as_deref().map_or(self.by_key.len(), first_from)),
+                Span::Subtree(_) => return None,
+            };
+            let part = self.by_key.get(start..end).unwrap_or_default();
+            if found.len() + part.len() > count_max {
+                return None;
+            }
+            found.extend_from_slice(part);
+        }
+        found.sort_unstable();
+        found.dedup();
+        Some(found)
     }
 
     /// Its events as an API encodes them. Only the first call runs `encode`.
@@ -106,7 +153,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watch::tests::put;
+    use crate::watch::tests::{put, puts, watcher_of};
 
     #[test]
     fn old_revisions_are_dropped_when_the_window_is_over_its_bound() {
@@ -121,6 +168,49 @@ mod tests {
         assert!(window.get(Revision(16)).is_none());
         assert_eq!(window.since(Revision(14)).count(), 2);
         assert_eq!(window.since(Revision(16)).count(), 0);
+    }
+
+    #[test]
+    fn a_watch_finds_its_changes_in_a_large_revision_by_key() {
+        let item = Published::indexed(puts(2, 12_000, ""));
+        let range = |start: &'static str, end: Option<&'static str>| Scope::Range {
+            start: start.into(),
+            end: end.map(Into::into),
+        };
+        let key = || Scope::Key(Key::new("/k/7").unwrap());
+        for scope in [
+            key(),
+            Scope::Subtree("/k/70".into()),
+            Scope::Children("/other".into()),
+            range("/k/5", Some("/k/4")),
+            Scope::AnyOf(vec![range("/k/9", None), key(), range("/k/11", Some("/k/12"))]),
+        ] {
+            let wanted = (0..).zip(&item.changes).filter(|(_, change)| scope.holds(&change.key)).map(|(at, _)| at);
+            assert_eq!(item.near(&scope, 4_000), Some(wanted.collect()), "{scope:?}");
+        }
+        assert_eq!(item.near(&Scope::Subtree("/".into()), 4_000), None);
+    }
+
+    #[test]
+    fn a_large_revision_sends_only_the_watches_with_many_changes_to_history() {
+        let hub = crate::watch::Hub::default();
+        hub.begin(Revision(1));
+        let few = |id| watcher_of(id, Scope::Key(Key::new("/k/7").unwrap()));
+        let many = |id| watcher_of(id, Scope::Subtree("/k".into()));
+        let (live, late) = ([few(1), many(2), many(3)], [few(4), many(5), many(6)]);
+        let join = |all: &[Arc<_>; 3]| {
+            [(0, 2), (1, 2), (2, 3)].map(|(at, from)| hub.join(&all[at], Some(Revision(from))).is_some())
+        };
+        assert_eq!(join(&live), [true; 3]);
+        hub.publish(quorate_state::outcome::Changes { log_index: 1, revisions: vec![puts(2, 12_000, "")] });
+        assert_eq!(join(&late), [true, false, true]);
+        for watchers in [live, late] {
+            let states = watchers.map(|watcher| {
+                let queue = watcher.queue();
+                (queue.live, queue.next.get(), queue.pending.iter().map(|at| at.change).collect::<Vec<_>>())
+            });
+            assert_eq!(states, [(true, 2, vec![7]), (false, 2, vec![]), (true, 3, vec![])]);
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::{LeaseId, Revision};
 use quorate_state::apply::Applied;
 use quorate_state::nodes::{NodeEvent, NodeEventKind};
@@ -28,6 +28,9 @@ use quorate_state::outcome::LeaseChange;
 use crate::Position;
 pub use queue::{NodeChange, NodeNotice, NodeWatchEnd};
 use queue::{NoticeQueue, QUEUE_BYTES_MAX};
+
+/// Other threads get the lock after this many events, which take about a millisecond.
+const EVENTS_PER_TURN: usize = 1_024;
 
 /// Each member has one.
 #[derive(Default)]
@@ -78,13 +81,19 @@ impl NodeIndex {
         if applied.node_events.is_empty() && applied.leases.is_empty() && applied.auth.is_none() {
             return;
         }
-        let (tables, log_index) = (self.0.lock(), applied.changes.log_index);
+        let (mut tables, log_index) = (self.0.lock(), applied.changes.log_index);
         if applied.auth.is_some() {
             let first = Position { log_index, revision: Revision::ZERO };
             tables.queues.values().for_each(|queue| queue.push(first, NodeNotice::AccountsChanged));
         }
         if !tables.exact.is_empty() || !tables.recursive.is_empty() {
-            applied.node_events.iter().for_each(|event| tables.publish_event(log_index, event));
+            for events in applied.node_events.chunks(EVENTS_PER_TURN) {
+                for event in events {
+                    tables.publish_event(log_index, event);
+                }
+                // An entry that comes now gets only the later events. Its read sees all, because the store has them.
+                MutexGuard::bump(&mut tables);
+            }
         }
         let revision = applied.outcomes.iter().map(|outcome| outcome.revision).max().unwrap_or_default();
         for change in &applied.leases {
