@@ -25,7 +25,7 @@ use crate::peers::rpc_codec::{decode_append, encode_appended};
 use crate::peers::snapshot_send::invalid;
 use crate::types::TypeConfig;
 
-type Append = AppendEntriesRequest<TypeConfig>;
+type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
 struct AppendReader {
     consensus: Consensus,
@@ -64,7 +64,7 @@ where
 
 impl AppendReader {
     /// `None`: the request is dropped.
-    fn read(&mut self, frame: Frame) -> Result<Option<Append>, Status> {
+    fn read(&mut self, frame: Frame) -> Result<Option<AppendRequest>, Status> {
         let request = decode_append(frame.body).map_err(|error| {
             tracing::error!(from = %self.from, %error, "an append cannot be read");
             invalid(error)
@@ -79,7 +79,7 @@ impl AppendReader {
         Ok((!self.is_dropping).then_some(request))
     }
 
-    fn check_acknowledged(&self, heartbeat: &Append) -> Result<(), Status> {
+    fn check_acknowledged(&self, heartbeat: &AppendRequest) -> Result<(), Status> {
         let (log, tasks) = (&self.consensus.parts.log, &self.consensus.parts.tasks);
         // A snapshot reaches the store before the log notes it.
         let next = log.last().map_or(0, |id| id.index + 1).max(self.consensus.applied_now().next_index);

@@ -28,19 +28,19 @@ pub struct Progress {
     /// The peer port counts here.
     pub(crate) arrived_bytes: Arc<AtomicU64>,
     pub(crate) condition: latest::Sender<Condition>,
-    own: Mutex<Option<Reported>>,
-    pub(crate) others: latest::Sender<BTreeMap<u64, Reported>>,
+    own: Mutex<Option<DatedVitals>>,
+    pub(crate) others: latest::Sender<BTreeMap<u64, DatedVitals>>,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Reported {
+pub(crate) struct DatedVitals {
     vitals: Vitals,
     at: Instant,
     /// When `arrived_bytes` last changed.
     arrival: Option<Instant>,
 }
 
-impl Reported {
+impl DatedVitals {
     fn after(before: Option<Self>, vitals: Vitals) -> Self {
         let at = Instant::now();
         let has_changed = before.is_some_and(|before| before.vitals.arrived_bytes != vitals.arrived_bytes);
@@ -57,12 +57,12 @@ impl Progress {
     pub(crate) fn note_own(&self, applied_next: u64, is_unfit: bool) {
         let vitals = Vitals { applied_next, arrived_bytes: self.arrived_bytes.load(Ordering::Relaxed), is_unfit };
         let mut own = self.own.lock();
-        *own = Some(Reported::after(*own, vitals));
+        *own = Some(DatedVitals::after(*own, vitals));
     }
 
     pub fn note(&self, member: u64, vitals: Vitals) {
         self.others.send_modify(|others| {
-            others.insert(member, Reported::after(others.get(&member).copied(), vitals));
+            others.insert(member, DatedVitals::after(others.get(&member).copied(), vitals));
         });
     }
 
