@@ -282,6 +282,8 @@ async fn a_removal_interrupted_by_a_leader_change_is_unknown_and_the_next_leader
     let cluster = TestCluster::with(Options { members: 5, ..Options::default() }).await;
     let old = cluster.leader().await;
     cluster[old].put("/a", "1", soon()).await.unwrap();
+    // The leader refuses a removal unless it has heard from enough of the others.
+    cluster.agree().await;
     let rest = cluster.others(old);
     // The old leader's proposals arrive, but it receives no answers.
     for other in &rest {
