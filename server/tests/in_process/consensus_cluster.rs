@@ -280,24 +280,24 @@ async fn installing_a_snapshot_keeps_the_old_store_for_its_open_readers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_interrupted_by_a_leader_change_is_unknown_and_the_next_leader_finishes_it() {
     let cluster = TestCluster::with(Options { members: 5, ..Options::default() }).await;
+    cluster.keep_leader().await;
     let old = cluster.leader().await;
     cluster[old].put("/a", "1", soon()).await.unwrap();
-    // The leader refuses a removal unless it has heard from enough of the others.
     cluster.agree().await;
     let rest = cluster.others(old);
-    // The old leader's proposals arrive, but it receives no answers.
-    for other in &rest {
-        cluster.net.cut(*other, old);
+    let (gone, heir, asked) = (rest[0], cluster[rest[3]].consensus.raft(), cluster[old].consensus.clone());
+    // Only one member gets the entry of the removal, so it is not committed.
+    for other in &rest[..3] {
+        cluster.net.drop_entries_to(*other);
     }
-    let (gone, asked) = (rest[0], cluster[old].consensus.clone());
     let asked = tokio::spawn(async move { asked.remove(member_id(gone), soon()).await });
-    // Members without the entry could elect one of themselves, and drop it.
-    for other in &rest {
-        let mut metrics = cluster[*other].consensus.raft().metrics();
-        let joint = metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == 2);
-        timeout(PATIENCE, joint).await.expect("the first entry of the removal arrives").unwrap();
-    }
+    let mut metrics = heir.metrics();
+    let arrived = metrics.wait_for(|now| now.membership_config.voter_ids().count() == 4);
+    timeout(PATIENCE, arrived).await.expect("the entry of the removal arrives").unwrap();
     cluster.net.partition(&[old], &rest);
+    cluster.net.carry_entries();
+    // Any other leader would drop the entry.
+    heir.runtime_config().elect(true);
     let new = &cluster[cluster.leader_among(&rest).await];
     // The list has the members of the last change that was applied.
     let is_listed = || new.consensus.status().members.iter().any(|member| member.id.get() == gone);

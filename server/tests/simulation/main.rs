@@ -288,7 +288,7 @@ const PANICS: [(Bug, &str); 6] = [
     (Bug::Inside(Flaw::VoteNotSaved), "does not follow"),
     (Bug::Inside(Flaw::PurgesBeforeFlush), "the snapshot has None"),
     (Bug::Inside(Flaw::KeyOutlivesLease), "which does not exist"),
-    (Bug::Inside(Flaw::ReusesRevision), "the apply thread has ended"),
+    (Bug::Inside(Flaw::ReusesRevision), "would change twice"),
     (Bug::Inside(Flaw::CompactsTooMuch), "has no version at its revision"),
     (Bug::Inside(Flaw::AcksBeforeWrite), "Failed to get log entries"),
 ];

@@ -110,9 +110,13 @@ impl Net {
         self.without_entries.lock().insert(id);
     }
 
+    pub fn carry_entries(&self) {
+        self.without_entries.lock().clear();
+    }
+
     pub fn heal(&self) {
         self.cut.lock().clear();
-        self.without_entries.lock().clear();
+        self.carry_entries();
     }
 
     fn open(&self, from: u64, to: u64) -> Option<Consensus> {

@@ -1,10 +1,11 @@
 //! A leader's followers store an entry, but their responses are delayed. The followers elect another leader, which
 //! acknowledges a write. A read waits at the old leader while the responses arrive one by one. The first response
 //! commits the entry, so the old leader sends the new commit index. The second response confirms only the entry.
-//! openraft counts it for the newer request as well, and so takes the old leader for confirmed.
+//! The followers do not wait for a timeout, so openraft's lease of the old leader still holds, by older responses.
 
 use std::time::Duration;
 
+use openraft::raft::TransferLeaderRequest;
 use tokio::time::sleep;
 
 use super::{between, entry_reaches, leads, revision, roles, until};
@@ -27,9 +28,16 @@ pub async fn run(world: &mut World) {
     let written = tokio::spawn(async move { first.put(&key(0)).await });
     entry_reaches(world, last, others[0], others[1]).await;
     net.cut(between(&[old], &others));
+    let raft = world.running[&others[0]].consensus.raft();
+    let vote = raft.server_metrics().borrow().vote;
+    raft.handle_transfer_leader(TransferLeaderRequest::new(vote, others[0], None)).await.unwrap().unwrap();
     until(world, "another leads", || others.iter().any(|id| leads(world, *id))).await;
     let (new, follower) = if leads(world, others[0]) { (others[0], others[1]) } else { (others[1], others[0]) };
-    world.client(1002).at(new, PATIENCE).put(&key(0)).await;
+    // The client may repeat its write a second later, when that lease is over.
+    let (mut third, before) = (world.client(1002).at(new, PATIENCE), revision(world, new));
+    let overwritten = tokio::spawn(async move { third.put(&key(0)).await });
+    until(world, "the new leader has written", || revision(world, new) > before).await;
+    sleep(ARRIVED).await;
 
     let read = tokio::spawn(async move { second.get(&key(0), false).await });
     sleep(ARRIVED).await;
@@ -42,5 +50,6 @@ pub async fn run(world: &mut World) {
     net.heal();
     net.set_quality(NetworkQuality::GOOD);
     written.await.unwrap();
+    overwritten.await.unwrap();
     read.await.unwrap();
 }
