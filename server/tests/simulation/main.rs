@@ -256,7 +256,7 @@ const FOUND: [(Bug, By); 48] = [
     (Bug::Inside(Flaw::ForgetsRequestIds), By::Seed(1)),
     (Bug::Inside(Flaw::EarlyMark), By::Seed(1)),
     (Bug::Inside(Flaw::ServesCompacted), By::Seed(1)),
-    (Bug::Inside(Flaw::RenewsEnded), By::Seed(11)),
+    (Bug::Inside(Flaw::RenewsEnded), By::Scenario(Scenario::Expiring)),
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::OutageCounts), By::Scenario(Scenario::Outage)),

@@ -14,6 +14,7 @@ mod discarded;
 mod distant;
 mod edge;
 mod evicted;
+mod expiring;
 pub mod grey;
 mod joined;
 mod late;
@@ -64,6 +65,7 @@ pub enum Scenario {
     Late,
     Unconfirmed,
     Evicted,
+    Expiring,
     Edge,
     Grey,
     Joined,
@@ -80,7 +82,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| format!("{scenario:?}").eq_ignore_ascii_case(name))
     }
 
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Unheard,
         Self::Discarded,
         Self::Overtaken,
@@ -91,6 +93,7 @@ impl Scenario {
         Self::Late,
         Self::Unconfirmed,
         Self::Evicted,
+        Self::Expiring,
         Self::Edge,
         Self::Grey,
         Self::Joined,
@@ -131,6 +134,7 @@ impl Scenario {
             Self::Late => late::run(world).await,
             Self::Unconfirmed => unconfirmed::run(world).await,
             Self::Evicted => evicted::run(world).await,
+            Self::Expiring => expiring::run(world).await,
             Self::Edge => edge::run(world, &mut watches).await,
             Self::Grey => watches = world.under_load(grey::run).await,
             Self::Joined => joined::run(world).await,
