@@ -278,7 +278,7 @@ async fn installing_a_snapshot_keeps_the_old_store_for_its_open_readers() {
 /// A removal writes two log entries. If the leader changed between them, the caller got "did not happen", although the
 /// removal had begun. It stayed half done until the next change of membership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_interrupted_by_a_leader_change_is_unknown_and_the_next_leader_finishes_it() {
+async fn a_removal_interrupted_by_a_leader_change_is_not_refused_and_the_next_leader_finishes_it() {
     let cluster = TestCluster::with(Options { members: 5, ..Options::default() }).await;
     cluster.keep_leader().await;
     let old = cluster.leader().await;
@@ -303,8 +303,11 @@ async fn a_removal_interrupted_by_a_leader_change_is_unknown_and_the_next_leader
     let is_listed = || new.consensus.status().members.iter().any(|member| member.id.get() == gone);
     until_equal("the next leader finishes the removal", || (voter_sets(new), is_listed()), (1, false)).await;
     cluster.net.heal();
-    let error = asked.await.unwrap().expect_err("the leader changed during the removal");
-    assert_eq!(error.happened(), Happened::Unknown, "{error}");
+    // The old leader learns of the commit, unless its deadline passes first.
+    match asked.await.unwrap() {
+        Ok(left) => assert_eq!(left.len(), 4),
+        Err(error) => assert_eq!(error.happened(), Happened::Unknown, "{error}"),
+    }
     // A repeated removal succeeds. The removal of an unknown member is refused.
     new.consensus.remove(member_id(gone), soon()).await.unwrap();
     let refused = new.consensus.remove(member_id(99), soon()).await.unwrap_err();
