@@ -275,7 +275,7 @@ async fn installing_a_snapshot_keeps_the_old_store_for_its_open_readers() {
     cluster.agree().await;
 }
 
-/// A removal writes two log entries. If the leader changed between them, the caller got "did not happen", although the
+/// If the leader changed during a removal, the caller got "did not happen", although the
 /// removal had begun. It stayed half done until the next change of membership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_interrupted_by_a_leader_change_is_not_refused_and_the_next_leader_finishes_it() {

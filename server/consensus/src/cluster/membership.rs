@@ -7,7 +7,8 @@
 //! - The leader finishes a change even if its caller is gone.
 //! - A learner gets a vote only once it has caught up. A removal never takes away the reachable quorum.
 //! - A leader does not remove itself. It first hands over leadership.
-//! - A change of voters takes two log entries. If it fails between them, the error says that it may have happened.
+//! - A change of one voter takes one log entry, but a leader of release 0.3.0 writes two. After the first entry, an error
+//!   says that the change may have happened.
 //! - After an unknown outcome, the caller may ask for the same change again. If it is already in force and committed,
 //!   it succeeds.
 
