@@ -8,10 +8,14 @@ use futures::future::join_all;
 use quorate_proto::v1;
 use quorate_proto::v1::Health;
 use quorate_proto::v1::health_check::Kind;
+use quorate_proto::{Key, LeaseId};
 use quorate_server::config::Networks;
+use quorate_state::command::{Command, Owner, Put};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::authentication::run;
 use crate::consul::TestAgent;
+use crate::consul::sessions::expire;
 use crate::discovery_checks::{HealthEndpoint, SILENT, check, register};
 use crate::discovery_support::{client, instance, register_permanently, watch_all};
 use crate::harness::{Options, TestCluster, TestServer, soon, until_true};
@@ -97,6 +101,48 @@ async fn a_service_that_falls_silent_is_protected_at_all_members() {
 
     late.respond_with(200);
     watch.until(|known, protected| !protected && known.len() == 4 && count(known, Health::Critical) == 2).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_instances_stay_in_the_lists_of_consul_and_after_a_restart_until_the_protection_ends() {
+    let mut cluster = TestCluster::start().await;
+    cluster.keep_leader().await;
+    let [leader, restarted, _] = cluster.roles().await;
+    let mut leases = Vec::new();
+    for id in 1..=3 {
+        let (key, lease) = (Key::new(format!("/services/web/i{id}")).unwrap(), LeaseId::new(id).unwrap());
+        let put = Put::new(key, r#"{"address":"10.0.0.1","port":80}"#.into(), Owner::Ttl { lease, ttl_ms: 600_000 });
+        run(&cluster[leader], Command::Put(put)).await;
+        leases.push(lease);
+    }
+    let (agent, path) = (TestAgent::at(&cluster[leader]), "health/service/web?passing");
+    let before = agent.get(path).await.json();
+    assert_eq!(before.as_array().unwrap().len(), 3);
+    let record = format!("quorate.protected/web/{:016x}", cluster[leader].revision() + 1);
+    for lease in leases {
+        expire(&cluster[leader], lease).await;
+    }
+    until_true("all members protect", || cluster[restarted].version_of("quorate.protections") >= 3).await;
+
+    cluster.restart(restarted).await;
+    for server in cluster.members.values() {
+        watch_all(server, 0).await.until(|known, protected| protected && known.len() == 3).await;
+        let agent = TestAgent::at(server);
+        assert_eq!(agent.get(path).await.json(), before);
+        assert!(agent.get("catalog/services").await.json().get("web").is_some());
+    }
+
+    // The end changes no key of the service, but a blocking query must see it.
+    let mut answer = agent.get(path).await;
+    expire(&cluster[leader], cluster[leader].local(&record).unwrap().meta.lease.unwrap()).await;
+    while answer.json() == before {
+        let index = answer.index();
+        answer = agent.get(&format!("{path}&index={index}&wait=30s")).await;
+        assert!(answer.index() > index);
+    }
+    assert_eq!(answer.text(), "[]");
+    watch_all(&cluster[restarted], 0).await.until(|known, protected| !protected && known.is_empty()).await;
     cluster.stop().await;
 }
 

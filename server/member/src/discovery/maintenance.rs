@@ -171,6 +171,12 @@ impl Services {
             let compares = vec![unchanged_since(name, at), unchanged(name, record.as_ref())];
             let txn = Txn { compares, then, otherwise: Vec::new() };
             if let Some(written) = self.vital().call.write_if(txn).await? {
+                if at == Revision::ZERO
+                    && is_listed()
+                    && let Err(error) = self.raise_indexes().await
+                {
+                    tracing::debug!(%error, "blocking queries were not told of the maintenance of an expired instance");
+                }
                 return Ok((written.header, health));
             }
         }

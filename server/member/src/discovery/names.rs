@@ -7,6 +7,8 @@
 //! | `quorate.ttl/<service>/<instance>/<check>` | exists while the reports for a TTL check are in time |
 //! | `quorate.maintenance/<service>/<instance>` | exists while the instance is in maintenance |
 //! | `quorate.checkers/<member>` | exists while the member makes health checks |
+//! | `quorate.protected/<service>/<revision>` | exists while a protection that began with this expiry may last |
+//! | `quorate.protections` | is written when a protection of expired instances begins or ends |
 //! | `quorate.claims/<number>` | is written whenever an id of Consul's API with this hash is taken |
 //!
 //! Invariants:
@@ -15,7 +17,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_proto::{Key, MemberId};
+use quorate_proto::{Key, MemberId, Revision};
 use quorate_state::command::Span;
 
 use super::error::DiscoveryError;
@@ -25,6 +27,8 @@ pub const ROOT: &str = "/services";
 pub const TTL_PREFIX: &str = "quorate.ttl/";
 pub const MAINTENANCE_PREFIX: &str = "quorate.maintenance/";
 pub const CHECKERS_PREFIX: &str = "quorate.checkers/";
+pub const PROTECTED_PREFIX: &str = "quorate.protected/";
+pub const PROTECTIONS_KEY: &str = "quorate.protections";
 const CLAIMS_PREFIX: &str = "quorate.claims/";
 /// The longest label of a DNS name.
 const LABEL_BYTES_MAX: usize = 63;
@@ -91,6 +95,11 @@ impl ServiceName {
     /// The keys below the service: `[start, end)`.
     pub fn span(&self) -> (Bytes, Bytes) {
         span_of_prefix(&format!("{ROOT}/{}/", self.0))
+    }
+
+    /// The record of the protection whose first expiry has this revision.
+    pub fn protected_key(&self, since: Revision) -> Key {
+        key(format!("{PROTECTED_PREFIX}{}/{:016x}", self.0, since.get()))
     }
 
     /// The maintenance records of its instances: `[start, end)`.
@@ -171,6 +180,18 @@ pub fn checker(member: MemberId) -> Key {
 /// One of the keys that order the claims of ids.
 pub fn claims_key(number: u64) -> Key {
     key(format!("{CLAIMS_PREFIX}{number:04x}"))
+}
+
+/// No service has an index below the revision of this key.
+pub fn protections_key() -> Key {
+    key(PROTECTIONS_KEY.to_owned())
+}
+
+/// The inverse of [`ServiceName::protected_key`].
+pub fn protected_of(key: &Key) -> Option<(ServiceName, Revision)> {
+    let text = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(PROTECTED_PREFIX)?;
+    let (service, since) = text.split_once('/')?;
+    Some((ServiceName::new(service).ok()?, Revision(i64::from_str_radix(since, 16).ok()?)))
 }
 
 pub fn checker_of(key: &Key) -> Option<MemberId> {

@@ -5,12 +5,14 @@
 //! than `protect_share` of all. Instances that are back do not count, and neither do those that were deregistered. The
 //! protection ends when enough instances exist again, or after `protect_for_s` with a quorum.
 //!
-//! Each member finds out by itself, from a watch. After a restart it does not know about earlier expiries. A silent check
+//! Each member finds out by itself, from a watch. After a restart, a [`record`] leads to earlier expiries. A silent check
 //! is marked in its document, and passes there during the protection. So all members and doors show it alike.
 //!
 //! Invariants:
 //! - The document of an expired instance is read from history. If it is compacted, the instance is not listed.
 //! - Live instances take no memory here: the store counts them by directory.
+
+mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,10 +25,12 @@ use quorate_state::view::ReadError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::document::{Document, Health};
-use super::names::{InstanceName, ROOT, ServiceKey, ServiceName, instance_of, parse_key, span_of_prefix};
+use super::names::{
+    InstanceName, PROTECTED_PREFIX, ROOT, ServiceKey, ServiceName, instance_of, parse_key, protected_of, span_of_prefix,
+};
 use super::resolve::settings;
 use super::settings::ServiceSettings;
-use super::{DiscoveryError, Services, instance};
+use super::{DiscoveryError, ListedInstance, Services, instance};
 use crate::member::contact::Outages;
 use crate::watch::{MatchedRevision, OnContactLoss, Scope, WatchNotice, WatchSession, WatchSpec};
 use crate::{StoreView, Weight, scan};
@@ -46,6 +50,10 @@ pub struct Protection {
     pub expired: Arc<BTreeMap<String, Arc<v1::Instance>>>,
     /// The ids of the instances whose silent checks pass.
     pub silent: Arc<BTreeSet<String>>,
+    /// The readable ones of `expired`, as the catalog lists them.
+    pub listed: Arc<[Arc<ListedInstance>]>,
+    /// The revision of the first expiry.
+    since: Option<Revision>,
 }
 
 impl PartialEq for Protection {
@@ -76,15 +84,19 @@ impl Protections {
         self.protected.borrow().get(service).cloned()
     }
 
+    pub fn all(&self) -> Protected {
+        Arc::clone(&self.protected.borrow())
+    }
+
     pub fn changes(&self) -> latest::Receiver<Protected> {
         self.protected.subscribe()
     }
 
-    /// Waits until the task has seen all changes up to a revision, but not longer than `patience`.
+    /// Waits until the task has started and seen all changes up to a revision, but not longer than `patience`.
     pub async fn reached(&self, revision: Revision, patience: Duration) {
         let mut seen = self.seen.subscribe();
         // After a timeout, a watcher gets the expired instances later.
-        let _ = timeout(patience, seen.wait_for(|seen| *seen >= revision)).await;
+        let _ = timeout(patience, seen.wait_for(|seen| *seen >= revision.max(Revision::FIRST))).await;
     }
 }
 
@@ -137,7 +149,14 @@ struct Lost {
     /// The loss counts until [`WINDOW`] after this time.
     at: Instant,
     /// Read as soon as the service is protected.
-    document: Option<Arc<v1::Instance>>,
+    document: Option<LastDocument>,
+}
+
+#[derive(Debug, Clone)]
+struct LastDocument {
+    wire: Arc<v1::Instance>,
+    /// `None`: the instance is malformed.
+    listed: Option<Arc<ListedInstance>>,
 }
 
 /// The instances of one service that were lost recently.
@@ -146,12 +165,19 @@ struct Losses {
     lost: BTreeMap<String, Lost>,
     /// The service is protected until this time.
     until: Option<Instant>,
+    /// The first expiry of the protection, also after that instance is back. It names the record.
+    since: Option<Revision>,
 }
 
 /// Watches services. Never completes.
 pub async fn run(discovery: Services) -> Result<(), std::convert::Infallible> {
+    tokio::join!(track(&discovery), record::run(&discovery));
+    Ok(())
+}
+
+async fn track(discovery: &Services) {
     let outages = Outages::of(&discovery.call.member);
-    let mut tracker = Tracker { discovery: &discovery, losses: BTreeMap::new(), silent: BTreeSet::new(), outages };
+    let mut tracker = Tracker { discovery, losses: BTreeMap::new(), silent: BTreeSet::new(), outages };
     loop {
         let Some(mut session) = tracker.open().await else {
             sleep(RETRY_PAUSE).await;
@@ -193,19 +219,24 @@ struct Tracker<'a> {
 }
 
 impl Tracker<'_> {
-    /// Reads the silent instances, and watches from there. A protection that keeps some of them goes on.
+    /// Reads the silent and the expired instances, and watches from there. A protection that keeps some of them goes on.
     async fn open(&mut self) -> Option<WatchSession> {
-        let read = self.discovery.call.member.read_unchecked(Weight::Heavy, |view| {
+        let now = Instant::now();
+        let read = self.discovery.call.member.read_unchecked(Weight::Heavy, move |view| {
             let mut silent = BTreeMap::new();
             scan(view, span_of_prefix(&format!("{ROOT}/")), None, |kv| {
                 silent.extend(Silence::of(&kv.value).and_then(|silence| Some((instance_of(&kv.key)?, silence))));
                 true
             })?;
-            Ok((silent, view.revision()))
+            Ok((silent, record::load(view, now)?, view.revision()))
         });
-        let (silent, revision) =
+        let (silent, recorded, revision) =
             read.await.inspect_err(|error| tracing::warn!(%error, "the instances cannot be read")).ok()?;
-        let now = Instant::now();
+        for (service, mut losses) in recorded {
+            // The history may be compacted by now, so the losses that this member has seen stay.
+            losses.lost.extend(self.losses.remove(&service).unwrap_or_default().lost);
+            self.losses.insert(service, losses);
+        }
         for name in self.silent.clone().into_iter().filter(|name| !silent.contains_key(name)) {
             self.set(name, None, now);
         }
@@ -219,7 +250,9 @@ impl Tracker<'_> {
         self.look(now).await;
         self.saw(revision);
         let mut session = self.discovery.call.session(OnContactLoss::Wait).internal();
-        session.create(TAG, WatchSpec::new(Scope::Subtree(ROOT.into()), Some(revision.next())));
+        let (start, end) = span_of_prefix(PROTECTED_PREFIX);
+        let scope = Scope::AnyOf(vec![Scope::Subtree(ROOT.into()), Scope::Range { start, end: Some(end) }]);
+        session.create(TAG, WatchSpec::new(scope, Some(revision.next())));
         Some(session)
     }
 
@@ -266,6 +299,12 @@ impl Tracker<'_> {
         for matched in items {
             newest = matched.item.revision;
             for change in matched.matching() {
+                if matches!(change.kind, ChangeKind::Delete { lease_ended: true })
+                    && let Some((service, since)) = protected_of(&change.key)
+                    && let Some(losses) = self.losses.get_mut(&service).filter(|it| it.first_expiry() == Some(since))
+                {
+                    losses.until = Some(now);
+                }
                 let Some(ServiceKey::Instance(service, id)) = parse_key(&change.key) else { continue };
                 let name = InstanceName { service, id: id.to_owned() };
                 match &change.kind {
@@ -300,6 +339,7 @@ impl Tracker<'_> {
             if !losses.update(stored, settings, now) {
                 self.losses.remove(&service);
             } else if losses.until.is_some() {
+                losses.since = losses.first_expiry();
                 self.read_documents(&service).await;
             }
         }
@@ -324,7 +364,7 @@ impl Tracker<'_> {
             match document {
                 Some(document) => {
                     if let Some(lost) = losses.lost.get_mut(&id) {
-                        lost.document = Some(Arc::new(document));
+                        lost.document = Some(document);
                     }
                 }
                 // The document is compacted or was never readable, so there is nothing to list.
@@ -335,8 +375,10 @@ impl Tracker<'_> {
 
     fn publish(&self) {
         let protection = |losses: &Losses| {
-            let documents = losses.lost.iter().filter_map(|(id, lost)| Some((id.clone(), lost.document.clone()?)));
-            Protection { expired: Arc::new(documents.collect()), silent: Arc::new(losses.silent().cloned().collect()) }
+            let documents = losses.lost.iter().filter_map(|(id, lost)| Some((id, lost.document.as_ref()?)));
+            let listed = documents.clone().filter_map(|(_, last)| last.listed.clone()).collect();
+            let expired = Arc::new(documents.map(|(id, last)| (id.clone(), Arc::clone(&last.wire))).collect());
+            Protection { expired, listed, since: losses.since, silent: Arc::new(losses.silent().cloned().collect()) }
         };
         let protected = self.losses.iter().filter(|(_, losses)| losses.until.is_some());
         let new: BTreeMap<_, _> = protected.map(|(service, losses)| (service.clone(), protection(losses))).collect();
@@ -353,6 +395,10 @@ impl Tracker<'_> {
 impl Losses {
     fn silent(&self) -> impl Iterator<Item = &String> {
         self.lost.iter().filter(|(_, lost)| lost.revision.is_none()).map(|(id, _)| id)
+    }
+
+    fn first_expiry(&self) -> Option<Revision> {
+        self.since.or_else(|| self.lost.values().filter_map(|lost| lost.revision).min())
     }
 
     /// No instance could come back for this long.
@@ -396,14 +442,18 @@ fn before(
     service: &ServiceName,
     id: &str,
     revision: Revision,
-) -> Result<Option<v1::Instance>, ReadError> {
+) -> Result<Option<LastDocument>, ReadError> {
     let Ok(key) = quorate_proto::Key::new(format!("{}/{id}", service.directory())) else { return Ok(None) };
     let kv = match view.get(&key, Some(Revision(revision.get() - 1))) {
         Err(ReadError::Compacted { .. }) => None,
         read => read?,
     };
-    let found = kv.and_then(|kv| instance::at(&kv.key, &kv.value, kv.meta));
-    Ok(found.map(|found| v1::Instance { expired: true, ..found }))
+    Ok(kv.and_then(|kv| {
+        let wire = Arc::new(v1::Instance { expired: true, ..instance::at(&kv.key, &kv.value, kv.meta)? });
+        let readable = instance_of(&kv.key).zip(Document::read(&kv.value).ok());
+        let listed = readable.map(|(name, document)| Arc::new(ListedInstance::new(name, document, kv.meta, None)));
+        Some(LastDocument { wire, listed })
+    }))
 }
 
 #[cfg(test)]
@@ -426,16 +476,16 @@ mod tests {
         let lost = |count: usize, at| {
             (0..count).map(move |id| (format!("{id}"), Lost { revision: Some(Revision(5)), at, document: None }))
         };
-        let mut slow = Losses { lost: lost(2, began).collect(), until: None };
+        let mut slow = Losses { lost: lost(2, began).collect(), ..Losses::default() };
         slow.lost.insert("late".to_owned(), Lost { revision: Some(Revision(9)), at: began + WINDOW, document: None });
         assert!(slow.update(0, settings, began + WINDOW) && slow.until.is_none(), "never three at once");
         assert_eq!(slow.lost.len(), 1);
-        let mut quick = Losses { lost: lost(3, began).collect(), until: None };
+        let mut quick = Losses { lost: lost(3, began).collect(), ..Losses::default() };
         assert!(quick.update(1, settings, began) && quick.until.is_some());
         assert!(quick.update(1, settings, began + Duration::from_secs(59)), "they are kept while it lasts");
         quick.lost.pop_first();
         assert!(!quick.update(2, settings, began + Duration::from_secs(59)), "enough are back");
-        let mut over = Losses { lost: lost(3, began).collect(), until: None };
+        let mut over = Losses { lost: lost(3, began).collect(), ..Losses::default() };
         assert!(over.update(1, settings, began));
         assert!(!over.update(1, settings, began + Duration::from_mins(1)), "its time is over");
     }

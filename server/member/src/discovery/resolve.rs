@@ -35,7 +35,7 @@ const ANSWER_BYTES_MAX: usize = 3 << 20;
 /// A page of services ends when it has counted this many instances.
 const COUNTED_MAX: u64 = 50_000;
 /// How long a read waits until the protection task has seen the newest expiries. The store has them already.
-const EXPIRY_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const EXPIRY_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {

@@ -20,7 +20,8 @@ use crate::discovery::document::{Document, note};
 use crate::discovery::error::DiscoveryError;
 use crate::discovery::maintenance::Record;
 use crate::discovery::names::{
-    InstanceName, MAINTENANCE_PREFIX, ROOT, ServiceName, instance_of, maintenance_of, service_above, span_of_prefix,
+    InstanceName, MAINTENANCE_PREFIX, PROTECTIONS_KEY, ROOT, ServiceName, instance_of, maintenance_of, protections_key,
+    service_above, span_of_prefix,
 };
 use crate::{StoreView, scan};
 
@@ -57,6 +58,10 @@ struct IdHolders(HashMap<String, Vec<Arc<ListedInstance>>>);
 pub struct CatalogContents {
     pub revision: Revision,
     pub index: Revision,
+    /// A protection last began or ended here. No listing has a lower index.
+    pub index_min: Revision,
+    /// The last change of an instance since the load. It may have begun or ended a protection.
+    pub instance_changed: Revision,
     pub services: BTreeMap<ServiceName, Arc<ListedService>>,
     records: HashMap<InstanceName, Record>,
     by_id: IdHolders,
@@ -64,7 +69,12 @@ pub struct CatalogContents {
 }
 
 impl ListedInstance {
-    fn new(name: InstanceName, mut document: Document, meta: Meta, record: Option<&Record>) -> Self {
+    pub(in crate::discovery) fn new(
+        name: InstanceName,
+        mut document: Document,
+        meta: Meta,
+        record: Option<&Record>,
+    ) -> Self {
         document.consul.take_if(|origin| origin.is_misplaced(&name));
         let mut stored = None;
         if let Some(record) = record.filter(|_| document.maintenance.is_none()) {
@@ -87,6 +97,11 @@ impl ListedInstance {
 }
 
 impl ListedService {
+    fn empty(name: &ServiceName) -> Arc<Self> {
+        let (index, instances, tags) = Default::default();
+        Arc::new(Self { name: name.clone(), index, instances, tags })
+    }
+
     pub fn name(&self) -> &ServiceName {
         &self.name
     }
@@ -156,7 +171,8 @@ impl CatalogContents {
         let below = only.map(|service| format!("{service}/")).unwrap_or_default();
         let prefix = format!("{ROOT}/{below}");
         let index = view.names_revision(prefix.as_bytes(), None)?;
-        let mut contents = Self { revision: view.revision(), index, ..Self::default() };
+        let index_min = view.get(&protections_key(), None)?.map_or(Revision::ZERO, |kv| kv.meta.mod_revision);
+        let mut contents = Self { revision: view.revision(), index, index_min, ..Self::default() };
         scan(view, span_of_prefix(&format!("{MAINTENANCE_PREFIX}{below}")), None, |kv| {
             contents.records.extend(maintenance_of(&kv.key).map(|name| (name, Record::new(&kv.value, kv.meta))));
             true
@@ -179,8 +195,15 @@ impl CatalogContents {
         Ok(contents)
     }
 
-    /// Applies a change of a key below `/services/`, or of a maintenance record.
+    /// Applies a change of a key below `/services/`, of a maintenance record, or of the key of protections.
     pub fn apply(&mut self, revision: Revision, change: &Change) {
+        if change.key.as_bytes() == PROTECTIONS_KEY.as_bytes() {
+            self.index_min = revision;
+            return;
+        }
+        if instance_of(&change.key).is_some() {
+            self.instance_changed = revision;
+        }
         let value = match &change.kind {
             ChangeKind::Put { meta, value } => Some((&value[..], *meta)),
             ChangeKind::Delete { .. } => None,
@@ -199,6 +222,21 @@ impl CatalogContents {
         if let Some(service) = service.and_then(|service| self.services.get_mut(&service)) {
             Arc::make_mut(service).index = revision;
         }
+    }
+
+    /// Adds an expired instance to `services`, which are in order of their names, unless it is registered again.
+    pub fn add_expired(&self, services: &mut Vec<Arc<ListedService>>, expired: &Arc<ListedInstance>) {
+        let name = &expired.name;
+        let at = services.partition_point(|service| service.name < name.service);
+        if services.get(at).is_none_or(|service| service.name != name.service) {
+            services.insert(at, ListedService::empty(&name.service));
+        }
+        let service = Arc::make_mut(&mut services[at]);
+        service.tags.take();
+        service.instances.entry(name.id.clone()).or_insert_with(|| match self.records.get(name) {
+            None => Arc::clone(expired),
+            record => Arc::new(ListedInstance::new(name.clone(), expired.document.clone(), expired.meta, record)),
+        });
     }
 
     /// The instances that have an id, in order of their names.
@@ -240,10 +278,7 @@ impl CatalogContents {
 
     fn set(&mut self, name: &InstanceName, instance: Option<ListedInstance>) {
         let instance = instance.map(Arc::new);
-        let service = self.services.entry(name.service.clone()).or_insert_with(|| {
-            let (index, instances, tags) = Default::default();
-            Arc::new(ListedService { name: name.service.clone(), index, instances, tags })
-        });
+        let service = self.services.entry(name.service.clone()).or_insert_with(|| ListedService::empty(&name.service));
         // This copies the map only while an answer still uses it.
         let service = Arc::make_mut(service);
         service.tags.take();

@@ -7,6 +7,7 @@
 //! - A read waits until the catalog has all revisions that the member had applied when the read began.
 //! - An answer and its index belong to one revision. An answer without instances comes from the store, because only the
 //!   store knows when the last one left.
+//! - Only the expired instances of a protected service can be newer than the index. The index then rises soon.
 //! - Rights are checked after the instances were taken. So a read never shows what was written after a right ended.
 
 mod contents;
@@ -22,8 +23,8 @@ use quorate_state::command::Span;
 use tokio::time::{sleep, timeout_at};
 
 use super::error::DiscoveryError;
-use super::names::{MAINTENANCE_PREFIX, ROOT, ServiceName, span_of_prefix};
-use super::resolve::{listing, may_see};
+use super::names::{MAINTENANCE_PREFIX, ROOT, ServiceName, protections_key, span_of_prefix};
+use super::resolve::{EXPIRY_PATIENCE, listing, may_see};
 use super::{Services, changing};
 use crate::call::read::ReadSteps;
 use crate::watch::{OnContactLoss, Scope, WatchNotice, WatchOver, WatchSpec};
@@ -61,14 +62,15 @@ impl ServiceListing {
     fn of_all(contents: &CatalogContents) -> Self {
         Self {
             services: contents.services.values().cloned().collect(),
-            index: contents.index,
+            index: contents.index.max(contents.index_min),
             revision: contents.revision,
         }
     }
 
     fn of_one(contents: &CatalogContents, name: &ServiceName) -> Option<Self> {
         let service = contents.services.get(name)?;
-        Some(Self { services: vec![Arc::clone(service)], index: service.index, revision: contents.revision })
+        let index = service.index.max(contents.index_min);
+        Some(Self { services: vec![Arc::clone(service)], index, revision: contents.revision })
     }
 }
 
@@ -84,7 +86,11 @@ pub fn listing_scope(service: Option<&str>) -> Scope {
         let (start, end) = span_of_prefix(&prefix);
         Scope::Range { start, end: Some(end) }
     };
-    Scope::AnyOf(vec![range(format!("{ROOT}/{below}")), range(format!("{MAINTENANCE_PREFIX}{below}"))])
+    Scope::AnyOf(vec![
+        range(format!("{ROOT}/{below}")),
+        range(format!("{MAINTENANCE_PREFIX}{below}")),
+        Scope::Key(protections_key()),
+    ])
 }
 
 fn service_name(name: &str) -> Option<ServiceName> {
@@ -99,6 +105,7 @@ impl Services {
         if listing.services.is_empty() {
             listing = list_from_store(&reading, None).await?;
         }
+        self.add_expired(&mut listing, None).await;
         let (sender, services) = (self.call.sender(), std::mem::take(&mut listing.services));
         let readable = reading.read(Weight::Light, move |view| {
             let mut readable = Vec::with_capacity(services.len());
@@ -119,12 +126,25 @@ impl Services {
             return Ok(ServiceListing { services: Vec::new(), index: Revision(1), revision });
         };
         let reading = self.reading(&name, fresh).await?;
-        let listing = match self.read_catalog(|contents| ServiceListing::of_one(contents, &name)).await? {
+        let mut listing = match self.read_catalog(|contents| ServiceListing::of_one(contents, &name)).await? {
             Some(listing) => listing,
             None => list_from_store(&reading, Some(name.clone())).await?,
         };
+        self.add_expired(&mut listing, Some(&name)).await;
         reading.check().await?;
         Ok(listing)
+    }
+
+    /// Adds the expired instances of one protected service, or of all.
+    async fn add_expired(&self, listing: &mut ServiceListing, only: Option<&ServiceName>) {
+        let (catalog, protections) = (&self.shared().catalog, &self.shared().protections);
+        let changed = catalog.contents.read().instance_changed;
+        protections.reached(changed, EXPIRY_PATIENCE).await;
+        let (protected, contents) = (protections.all(), catalog.contents.read());
+        let wanted = protected.iter().filter(|(service, _)| only.is_none_or(|only| only == *service));
+        for expired in wanted.flat_map(|(_, protection)| protection.listed.iter()) {
+            contents.add_expired(&mut listing.services, expired);
+        }
     }
 
     /// The instance with an id of Consul's API, if the caller may read it.
