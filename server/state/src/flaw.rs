@@ -115,6 +115,8 @@ flaws! {
     EventBeforeWatchReply,
     /// The resume of a session does not raise the lease's holder, so writes of the older connection still take effect.
     ResumeWithoutClaim,
+    /// The failed probe of one member decides alone. Probes need real sockets, so a test outside the simulation finds it.
+    ProbeDecidesAlone,
 }
 
 #[cfg(debug_assertions)]

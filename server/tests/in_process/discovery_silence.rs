@@ -33,14 +33,18 @@ async fn report(server: &TestServer, id: &str, health: Health) {
     client(server).report_health(request).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_instance_that_most_members_reach_stays_listed() {
+/// Member 3 reaches no instance.
+async fn cluster_with_a_lost_route() -> TestCluster {
     let mut cluster = TestCluster::plan(Options::sockets(3));
-    // This member reaches no instance.
     cluster.config(3).check_networks = Networks(vec!["127.9.9.9/32".parse().unwrap()]);
     cluster.form().await;
     cluster.keep_leader().await;
-    let (server, endpoint) = (&cluster[1], HealthEndpoint::start().await);
+    cluster
+}
+
+/// Registers 30 sound instances. False: one is critical though no two members saw it fail, as they may on a busy machine.
+async fn sound_instances_stay_listed(cluster: &TestCluster, endpoint: &HealthEndpoint) -> bool {
+    let server = &cluster[1];
     register(server, "first", vec![check(endpoint.http())]).await;
     let checks = |member: &TestServer| server.version_of(&format!("quorate.checkers/{}", member.id())) > 0;
     until_true("all members make checks", || cluster.members.values().all(checks)).await;
@@ -48,7 +52,30 @@ async fn an_instance_that_most_members_reach_stays_listed() {
         register(server, &format!("i{id}"), vec![check(endpoint.http())]).await;
     }
     let mut watch = watch_all(server, 0).await;
-    watch.until(|known, _| count(known, Health::Passing) == 30).await;
+    let is_dropped = |it: &v1::Instance| {
+        let is_confirmed = it.health_note.split_once("(probed by ").is_some_and(|(_, names)| names.contains(", "));
+        it.health() == Health::Critical && it.health_note != "not checked yet" && !is_confirmed
+    };
+    let known = watch.until(|known, _| count(known, Health::Passing) == 30 || known.values().any(is_dropped)).await;
+    count(&known, Health::Passing) == 30
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_planted_bug_of_a_probe_that_decides_alone_is_found() {
+    use quorate_state::flaw::Flaw;
+
+    let (cluster, endpoint) = (cluster_with_a_lost_route().await, HealthEndpoint::start().await);
+    cluster[3].discovery.spawn(async { Flaw::put_in(Some(Flaw::ProbeDecidesAlone)) }).await.unwrap();
+    assert!(!sound_instances_stay_listed(&cluster, &endpoint).await);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_that_most_members_reach_stays_listed() {
+    let (cluster, endpoint) = (cluster_with_a_lost_route().await, HealthEndpoint::start().await);
+    assert!(sound_instances_stay_listed(&cluster, &endpoint).await);
+    let mut watch = watch_all(&cluster[1], 0).await;
 
     // Failures that two members see count, and start no protection.
     endpoint.respond_with(500);

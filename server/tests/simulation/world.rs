@@ -104,7 +104,9 @@ pub enum Bug {
 impl Bug {
     pub fn all() -> Vec<Self> {
         let outside = [Self::ForgottenSync, Self::LostEvent, Self::NoRequestId];
-        outside.into_iter().chain(Flaw::ALL.map(Self::Inside)).collect()
+        // The simulation makes no probes.
+        let inside = Flaw::ALL.into_iter().filter(|flaw| *flaw != Flaw::ProbeDecidesAlone);
+        outside.into_iter().chain(inside.map(Self::Inside)).collect()
     }
 
     #[cfg(debug_assertions)]

@@ -69,6 +69,9 @@ pub struct Serving {
     pub member: Arc<Member>,
     pub owner: MemberOwner,
     pub client_port: Port,
+    /// The runtime of the thread that makes health checks.
+    #[cfg_attr(not(debug_assertions), expect(dead_code, reason = "only a planted bug needs it"))]
+    pub discovery: Handle,
 }
 
 impl Deref for TestServer {
@@ -345,12 +348,12 @@ impl Parts {
             check_networks: config.check_networks,
         });
         owner.start_compactor(config.auto_compaction, &Handle::current());
-        owner.start_discovery().unwrap();
+        let discovery = owner.start_discovery().unwrap();
         let listener = until("the client port is free", async || std::net::TcpListener::bind(&config.listen)).await;
         let serve_on = (0..config.door_threads).map(|_| tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap());
         let threads = PortThreads { accept_on: Handle::current(), serve_on: serve_on.collect() };
         let client_port = GrpcDoor::open(owner.member(), listener, &config.http, None, threads).unwrap();
-        Serving { member: owner.member().clone(), owner, client_port }
+        Serving { member: owner.member().clone(), owner, client_port, discovery }
     }
 }
 

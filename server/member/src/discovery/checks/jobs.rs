@@ -12,6 +12,7 @@ use futures::future::{BoxFuture, FutureExt as _};
 use quorate_base::net::open_files;
 use quorate_proto::MemberId;
 use quorate_state::command::{Compare, Target};
+use quorate_state::flaw::Flaw;
 use tokio::sync::Semaphore;
 
 use super::probe::{Outcome, Prober};
@@ -125,7 +126,8 @@ impl Job {
             Self::Probe { witnesses, .. } => {
                 let outcome = prober.probe(check).await;
                 let was_silent = matches!(outcome, Outcome::Silent(_));
-                let outcome = match witnesses.filter(|_| outcome.is_failure()) {
+                let outcome = match witnesses.filter(|_| outcome.is_failure() && !Flaw::ProbeDecidesAlone.is_planted())
+                {
                     Some(running) => witnesses::confirm(member, check, outcome, &running).await,
                     None => Some(outcome),
                 };
