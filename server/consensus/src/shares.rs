@@ -1,7 +1,7 @@
 //! Who competes for a queue or a budget, and how much of it each of them may hold.
 //!
-//! A party may take more while it holds less than what is still free. So one party gets half of the capacity, and each of
-//! n busy parties gets 1/(n+1). The rest stays free for a newcomer. Switches share their buffers by this rule, which is
+//! A party may take more while it holds less than the unused capacity. So one party gets half of the capacity, and each
+//! of n busy parties gets 1/(n+1). The rest stays free for a newcomer. Switches share their buffers by this rule, which is
 //! known as "dynamic thresholds".
 //!
 //! Invariants:

@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::authentication::{change, run, secure};
 use crate::consul::TestAgent;
+use crate::discovery_support::{instance, register_permanently, resolve};
 use crate::harness::etcd::{self, EtcdWatchStream};
 use crate::harness::{Options, TestCluster, TestServer, test_config, until_true};
 
@@ -94,6 +95,10 @@ async fn large_answers_wait_until_earlier_ones_have_left_but_small_ones_and_othe
     for n in 0..16 {
         run(&server, Command::Put(put(&format!("/big/{n}"), 1 << 20))).await;
     }
+    // Together, these instances are a large answer.
+    let tags: Vec<String> = (0..16).map(|n| format!("{n:060}")).collect();
+    let tagged = |n| v1::Instance { tags: tags.clone(), ..instance("web", &format!("i{n}")) };
+    join_all((0..80).map(|n| register_permanently(&server, tagged(n)))).await;
     let agent = TestAgent::at(&server);
     let [json, consul] = [server.client_port.address(), agent.address()].map(|at| Web::new(&at.to_string()));
     let sorted = pb::RangeRequest { sort_target: pb::range_request::SortTarget::Mod.into(), ..etcd::range("/", "0") };
@@ -115,10 +120,14 @@ async fn large_answers_wait_until_earlier_ones_have_left_but_small_ones_and_othe
     drop(other);
     assert_eq!(delayed(), 0);
 
-    let (waited, ()) = tokio::join!(kv.range(etcd::range("/big/2", "/big/4")), async {
-        until_true("the answer to wait", || delayed() == 1).await;
+    let txn = agent.put("txn", r#"[{"KV":{"Verb":"get-tree","Key":"big/2"}}]"#);
+    let resolved = resolve(&server, v1::ResolveRequest { service: "web".into(), ..Default::default() });
+    let (range, health) = (kv.range(etcd::range("/big/2", "/big/4")), agent.get("health/service/web"));
+    let (waited, txn, health, resolved, ()) = tokio::join!(range, txn, health, resolved, async {
+        until_true("the answers to wait", || delayed() == 4).await;
         unread.clear();
     });
+    assert_eq!((txn.status, health.status, resolved.instances.len()), (200, 200, 80));
     assert_eq!(waited.unwrap().into_inner().kvs.len(), 2);
     server.stop().await;
 }

@@ -52,6 +52,10 @@ impl ConsulReply {
         Self::empty().with_status(StatusCode::NOT_FOUND)
     }
 
+    pub fn body_bytes(&self) -> usize {
+        self.body.len()
+    }
+
     pub fn with_index(self, index: Revision) -> Self {
         Self { index: Some(index), ..self }
     }

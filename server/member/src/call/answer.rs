@@ -78,6 +78,31 @@ impl Call {
         Ok(answer)
     }
 
+    /// Like [`Self::read_answer`], for an answer that takes several steps. `make` may run twice, so it must not write.
+    pub async fn make_answer<T, E, F>(&self, make: impl Fn() -> F, bytes_of: fn(&T) -> usize) -> Result<T, E>
+    where
+        E: From<RequestError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let Some(meter) = self.meter() else { return make().await };
+        drop(meter.take_answer_room());
+        let answer = make().await?;
+        let bytes = bytes_of(&answer);
+        meter.count_read(bytes);
+        if bytes <= SMALL_BYTES {
+            return Ok(answer);
+        }
+        let counted = bytes.min(COUNTED_BYTES_MAX);
+        if let Some(room) = self.member.meters.answer_bytes.try_take(meter.party(), counted) {
+            *meter.answer_room.lock() = Some(room);
+            return Ok(answer);
+        }
+        drop(answer);
+        let room = Box::pin(self.wait_for_room(meter, counted)).await.map_err(RequestError::from)?;
+        *meter.answer_room.lock() = Some(room);
+        make().await
+    }
+
     /// Counts the bytes of any other answer as load of the keys that the call has read.
     pub fn count_read(&self, bytes: usize) {
         self.meter().inspect(|meter| meter.count_read(bytes));

@@ -127,6 +127,10 @@ impl Filter {
 }
 
 impl Resolved {
+    fn bytes(&self) -> usize {
+        self.instances.iter().map(v1::Instance::encoded_len).sum()
+    }
+
     /// Adds the expired instances of a protected service.
     pub(super) fn add_expired(&mut self, protection: &Protection, filter: &Filter) {
         self.protected = true;
@@ -174,7 +178,17 @@ impl Services {
     /// The instances that match the filter.
     pub async fn resolve(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
         let reading = self.reading(&filter.service, fresh).await?;
-        let (mut resolved, changed) = self.stored_instances(&reading, filter, None).await?;
+        self.matching(&reading, filter).await
+    }
+
+    /// The same for instances that become the answer of the call. A large answer waits for room.
+    pub async fn resolve_answer(&self, filter: &Filter, fresh: Freshness) -> Result<Resolved, DiscoveryError> {
+        let reading = self.reading(&filter.service, fresh).await?;
+        self.call.make_answer(|| self.matching(&reading, filter), Resolved::bytes).await
+    }
+
+    async fn matching(&self, reading: &ReadSteps<'_>, filter: &Filter) -> Result<Resolved, DiscoveryError> {
+        let (mut resolved, changed) = self.stored_instances(reading, filter, None).await?;
         if let Some(protection) = self.protection(&filter.service, changed).await {
             resolved.add_expired(&protection, filter);
             reading.check().await?;

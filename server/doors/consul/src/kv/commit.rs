@@ -130,9 +130,15 @@ async fn attempt(
     let reads_tree = operations.iter().any(|operation| matches!(operation, KeyOperation::GetTree(_)));
     let weight = if reads_tree || operations.len() > LIGHT_OPERATIONS_MAX { Weight::Heavy } else { Weight::Light };
     let needs = Needs::All(operations.iter().flat_map(KeyOperation::rights).map(Needs::Right).collect());
+    let is_write = operations.iter().any(|operation| operation.written_key().is_some());
     let (root, operations) = (root.clone(), Arc::clone(operations));
     let planner = move |view: &StoreView<'_>| KeyPlan::of(view, &root, &operations);
-    let plan = call.read(fresh, needs, weight, planner).await?;
+    // A writer must not wait for room: it may have the turn of its key, or release a lock.
+    let plan = if is_write {
+        call.read(fresh, needs, weight, planner).await?
+    } else {
+        Box::pin(call.read_answer(fresh, needs, weight, planner, |plan| plan.size.bytes())).await?
+    };
     plan.size.check()?;
     let effect = if plan.refusals.is_empty() { plan.effect()? } else { None };
     let revision = match effect {

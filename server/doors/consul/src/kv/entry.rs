@@ -101,6 +101,10 @@ impl Serialize for InBase64<'_> {
 }
 
 impl AnswerSize {
+    pub fn bytes(&self) -> usize {
+        self.0
+    }
+
     /// Returns whether the answer still fits.
     pub fn add(&mut self, bytes: usize) -> bool {
         self.0 = self.0.saturating_add(bytes);

@@ -5,6 +5,7 @@
 //! - A query for one service watches only that service.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_base::runtime::tasks::Work;
 use quorate_member::discovery::{ListedInstance, ServiceListing, listing_scope};
@@ -81,19 +82,27 @@ pub(crate) async fn read_listing(request: &ConsulRequest, service: Option<&str>)
 pub(crate) async fn answer_with(
     request: &ConsulRequest,
     listing: ServiceListing,
-    write: impl FnOnce(&[&ListedInstance], &str) -> ConsulReply + Send + 'static,
+    write: impl Fn(&[&ListedInstance], &str) -> ConsulReply + Send + Sync + 'static,
 ) -> Answered {
     let is_short = listing.instances().nth(INLINE_INSTANCES_MAX).is_none();
     let datacenter = request.settings().datacenter.clone();
-    let write = move || {
+    let write = Arc::new(move || {
         let mut instances: Vec<_> = listing.instances().map(|instance| &**instance).collect();
         instances.sort_by_key(|&instance| (&instance.document.address, instance.shown_id()));
         write(&instances, &datacenter)
-    };
+    });
+    request.call.make_answer(|| written(request, is_short, Arc::clone(&write)), ConsulReply::body_bytes).await
+}
+
+async fn written(
+    request: &ConsulRequest,
+    is_short: bool,
+    write: Arc<impl Fn() -> ConsulReply + Send + Sync + 'static>,
+) -> Answered {
     if is_short {
         return Ok(write());
     }
-    match request.call.member().tasks().blocking(Work::Read, write).await {
+    match request.call.member().tasks().blocking(Work::Read, move || write()).await {
         Ok(reply) => Ok(reply),
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         Err(_) => Err(ConsulError::failed("the member is stopping; ask another one")),

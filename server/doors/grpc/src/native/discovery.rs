@@ -37,7 +37,7 @@ async fn resolve(call: Call, request: v1::ResolveRequest) -> Result<v1::ResolveR
     let filter = Filter::new(request.service, request.tags, request.zone, request.worst)?;
     let filter = filter.unhealthy_only(request.unhealthy_only);
     let filter = filter.page(request.after, (request.limit > 0).then_some(request.limit as usize));
-    let resolved = call.services().resolve(&filter, request.read.into()).await?;
+    let resolved = call.services().resolve_answer(&filter, request.read.into()).await?;
     Ok(v1::ResolveResponse {
         header: Some(call.header(resolved.revision)),
         instances: resolved.instances,
