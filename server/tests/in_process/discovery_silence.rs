@@ -139,7 +139,11 @@ async fn expired_instances_stay_in_the_lists_of_consul_and_after_a_restart_until
     let mut leases = Vec::new();
     for id in 1..=3 {
         let (key, lease) = (Key::new(format!("/services/web/i{id}")).unwrap(), LeaseId::new(id).unwrap());
-        let put = Put::new(key, r#"{"address":"10.0.0.1","port":80}"#.into(), Owner::Ttl { lease, ttl_ms: 600_000 });
+        let put = Put::new(
+            key,
+            r#"{"address":"10.0.0.1","port":80,"health":"passing"}"#.into(),
+            Owner::Ttl { lease, ttl_ms: 600_000 },
+        );
         run(&cluster[leader], Command::Put(put)).await;
         leases.push(lease);
     }

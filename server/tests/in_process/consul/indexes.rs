@@ -89,7 +89,10 @@ impl Related {
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::PrefixAndNames(prefix) => key.starts_with(prefix) || (key.starts_with('/') && !is_overwrite),
             Self::Services(prefix) => {
-                ["/services/", "quorate.maintenance/"].iter().any(|root| key.starts_with(&format!("{root}{prefix}")))
+                key == "quorate.protections"
+                    || ["/services/", "quorate.maintenance/"]
+                        .iter()
+                        .any(|root| key.starts_with(&format!("{root}{prefix}")))
             }
             Self::Session => key == format!("quorate.sessions/{session}"),
             Self::Everything => true,

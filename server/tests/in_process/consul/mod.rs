@@ -6,7 +6,7 @@ mod keys;
 mod rights;
 mod services;
 mod services_lists;
-mod sessions;
+pub mod sessions;
 mod sessions_ended;
 mod waits;
 

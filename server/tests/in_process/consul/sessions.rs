@@ -39,7 +39,7 @@ pub(super) fn lease_of(session: &str) -> LeaseId {
 }
 
 /// Ends a lease as an expiry does, so only the leader's job finishes the keys.
-pub(super) async fn expire(server: &TestServer, lease: LeaseId) {
+pub async fn expire(server: &TestServer, lease: LeaseId) {
     run(server, Command::LeaseRevoke { leases: vec![lease], cause: LeaseEnd::Expired }).await;
 }
 
