@@ -36,7 +36,7 @@ help:
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
 	@echo "make soak HOURS=8  real members under load and faults, checked minute by minute (MINUTES=5 for less)"
 	@echo "make pauses MINUTES=60  pause the leader every second under clients that repeat calls; fails on a double write or stale read"
-	@echo "make busy MINUTES=10  512 sessions write without a pause; fails on an election, an ended session or an alarm"
+	@echo "make busy MINUTES=10  512 sessions write without a pause, and then neighbours disturb short locks and sessions"
 	@echo "make verify  format, lints, documentation, tidiness: changes nothing"
 	@echo "make fix     format the code, and apply the corrections that clippy suggests"
 	@echo "make restart measure restarts of one and of three members with a million keys"
@@ -226,7 +226,7 @@ pauses: build foreign
 	$(CARGO_TARGET_DIR)/debug/examples/pauses $(MINUTES)
 
 busy: build
-	QUORATE_MINUTES=$(MINUTES) $(TEST) --test faults -- --ignored --nocapture full_load
+	QUORATE_MINUTES=$(MINUTES) $(TEST) --test faults -- --ignored --nocapture busy::
 
 verify: setup
 	@scripts/announce-build

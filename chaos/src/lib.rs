@@ -15,6 +15,7 @@
 //! | `ending.rs` | reads the keys, changes and digests after all clients have ended |
 //! | `recorder.rs` | one clock, one history, one list of faults |
 //! | `forwarder.rs` | a link with a delay or with faults, for tests and the bench |
+//! | `neighbour.rs` | another user, who causes load without restraint |
 //! | `report.rs`, `chart.rs`, `figures.rs` | the report |
 //!
 //! Invariants:
@@ -38,6 +39,7 @@ mod leader_changes;
 mod load;
 mod lockers;
 mod native;
+mod neighbour;
 mod readers;
 mod recorder;
 mod report;
@@ -50,6 +52,7 @@ pub use figures::{Figures, percentile};
 pub use forwarder::{Forwarder, Route};
 pub use load::{Load, RunResult};
 pub use native::REPLAYED;
+pub use neighbour::{Disturbance, Neighbour, Noise};
 pub use recorder::{Fault, Recorder};
 pub use report::{Report, ReportHeader};
 pub use rng::Rng;

@@ -1,5 +1,5 @@
 //! A new cluster of three local processes under test, with access control. Its faults kill, pause and stop members,
-//! transfer leadership, and disturb the links between members.
+//! transfer leadership, disturb the links between members, and add a noisy neighbour.
 //!
 //! Invariants:
 //! - After `heal`, all members run and know the same leader.
@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quorate::Client;
-use quorate_chaos::{Forwarder, Rng};
+use quorate_chaos::{Disturbance, Forwarder, Neighbour, Noise, Rng};
 use rustix::process::Signal;
 
 use crate::commands::auth::ROOT;
@@ -16,12 +16,14 @@ use crate::commands::demo::observer::{common_leader, until};
 use crate::failure::Failure;
 
 const MEMBERS: usize = 3;
+const NEIGHBOUR: &str = "neighbour";
 
 pub struct LocalCluster {
     members: Members,
     /// The way to the peer port of each member.
     links: Vec<Forwarder>,
-    /// The password of the administrator.
+    disturbance: Option<Disturbance>,
+    /// The password of the administrator, and of the neighbour.
     password: String,
 }
 
@@ -35,7 +37,7 @@ impl LocalCluster {
         for index in 0..MEMBERS {
             members.start(index)?;
         }
-        Ok(Self { members, links, password: format!("{:032x}", rand::random::<u128>()) })
+        Ok(Self { members, links, disturbance: None, password: format!("{:032x}", rand::random::<u128>()) })
     }
 
     /// Waits for a leader, and enables access control. Returns the endpoints, and the name and password of the
@@ -47,6 +49,8 @@ impl LocalCluster {
         // A young cluster has no users before its leader has raised the state version.
         until("the first user", async || Ok(auth.user_add(ROOT, password).await.ok())).await?;
         auth.grant_role(ROOT, ROOT).await?;
+        auth.user_add(NEIGHBOUR, password).await?;
+        auth.grant_role(NEIGHBOUR, ROOT).await?;
         auth.enable().await?;
         Ok((self.members.endpoints(), (ROOT.to_owned(), password.clone())))
     }
@@ -65,14 +69,27 @@ impl LocalCluster {
             .ok_or_else(|| Failure::Failed(format!("{} is not one of the members", leader.member.client_address)))
     }
 
-    /// Starts a random fault of a member, of a link, or of both. Returns its description.
+    /// Starts one or more random faults: of a member, of a link, and a neighbour. Returns their description.
     pub async fn strike(&mut self, rng: &mut Rng) -> Result<String, Failure> {
-        let leader = self.leader().await?;
-        Ok(match rng.below(4) {
-            0 => self.strike_link(rng),
-            1 => format!("{}, and {}", self.strike_member(leader, rng).await?, self.strike_link(rng)),
-            _ => self.strike_member(leader, rng).await?,
-        })
+        let (leader, mut faults) = (self.leader().await?, Vec::new());
+        while faults.is_empty() {
+            if rng.happens(650) {
+                faults.push(self.strike_member(leader, rng).await?);
+            }
+            if rng.happens(400) {
+                faults.push(self.strike_link(rng));
+            }
+            if rng.happens(250) {
+                faults.push(self.add_neighbour(*rng.choose(&Noise::ALL)));
+            }
+        }
+        Ok(faults.join(", and "))
+    }
+
+    fn add_neighbour(&mut self, noise: Noise) -> String {
+        let neighbour = Neighbour::small(self.members.endpoints(), (NEIGHBOUR.to_owned(), self.password.clone()));
+        self.disturbance = Some(neighbour.disturb(noise));
+        format!("a neighbour who {noise:?} without restraint").to_lowercase()
     }
 
     fn strike_link(&self, rng: &mut Rng) -> String {
@@ -115,9 +132,11 @@ impl LocalCluster {
                 Ok(format!("kill -9 of {}", name(other)))
             }
             4 => {
-                self.kill(leader).await?;
+                // If the leader survives, it keeps its term through the outage.
+                let next = (other + 1) % MEMBERS;
                 self.kill(other).await?;
-                Ok(format!("kill -9 of {} and {}, a majority", name(leader), name(other)))
+                self.kill(next).await?;
+                Ok(format!("kill -9 of {} and {}, a majority", name(other), name(next)))
             }
             5..7 => {
                 self.members.signal(leader, Signal::STOP);
@@ -151,6 +170,7 @@ impl LocalCluster {
     /// Ends all faults, and waits for a leader.
     pub async fn heal(&mut self) -> Result<(), Failure> {
         self.resume();
+        self.disturbance = None;
         for index in 0..MEMBERS {
             self.links[index].heal().await.map_err(|error| Failure::io("cannot repair a link", &error))?;
             if self.members.all[index].process_id().is_none() {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - In any case (violations, errors, Ctrl-C), the faults end, and the members of a local cluster stop.
-//! - Clients write only below the prefix, which must be empty before.
+//! - On a user's cluster, clients write only below the prefix, which must be empty before.
 //! - The exit code is 0 only if every checked promise was kept.
 
 mod local_cluster;
@@ -33,8 +33,8 @@ pub const EXAMPLES: &str = "\
 Clients of both APIs (Quorate's and etcd's) read, write, watch, take leases and locks, and lead elections during faults.
 Then quorate checks what they saw: linearizability, exactly-once writes, revisions, watches, leases, locks, elections,
 directories, rights, and equal digests of all members. Exit code 9 if a promise was broken.
-With --local, the faults kill, pause and restart three members on this machine. On your own cluster, the faults are
-transfers of leadership and the commands of --fault-command.
+With --local, the faults kill and pause three members on this machine, disturb their links, and add noisy neighbours.
+On your own cluster, the faults are transfers of leadership and the commands of --fault-command.
 
 Examples:
   quorate chaos --local --seconds 60 --report report.html

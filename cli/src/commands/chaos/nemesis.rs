@@ -46,7 +46,9 @@ impl Nemesis {
             };
             let fault = recorder.fault(&description);
             narrator.say(&description)?;
-            sleep(rng.between_ms(100, 4_000)).await;
+            // Some faults outlast every TTL of the run.
+            let time = if rng.happens(100) { rng.between_ms(8_000, 12_000) } else { rng.between_ms(100, 4_000) };
+            sleep_until(until.min(Instant::now() + time)).await;
             self.heal().await?;
             recorder.over(fault);
         }
