@@ -90,16 +90,20 @@ fn new_seeds(count: u64) -> Vec<u64> {
 }
 
 /// Runs the seeds on all cores and prints the progress. Returns the complaint about each seed that failed.
-fn run_all(seeds: &[u64]) -> Vec<(u64, String)> {
+fn run_all(scenario: Option<Scenario>, seeds: &[u64], keep: Keep) -> Vec<(u64, String)> {
     let wrong = Mutex::new(Vec::new());
     let (next, done, simulated_ms) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let began = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(seeds.len());
     let work = || {
         while let Some(seed) = seeds.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
-            println!("seed {seed} begins; make simulate SEED={seed} replays it");
-            let report = std::panic::catch_unwind(|| run(plan(*seed)));
-            let replay = format!("make simulate SEED={seed}");
+            let named = scenario.map(|scenario| format!(" SCENARIO={scenario:?}")).unwrap_or_default();
+            let replay = format!("make simulate{named} SEED={seed}");
+            println!("seed {seed} begins; {replay} replays it");
+            let report = std::panic::catch_unwind(|| match scenario {
+                Some(scenario) => scenarios::run(scenario, *seed, keep, None),
+                None => run(Plan { keep, ..plan(*seed) }),
+            });
             let complaint = match &report {
                 Ok(report) if report.wrong.is_empty() => None,
                 Ok(report) => Some(complain(&replay, report)),
@@ -169,7 +173,7 @@ fn random_faults_break_no_guarantee() {
 }
 
 fn assert_seeds_pass(seeds: &[u64]) {
-    let wrong = run_all(seeds);
+    let wrong = run_all(None, seeds, Keep::Tail);
     let failed: Vec<u64> = wrong.iter().map(|(seed, _)| *seed).collect();
     assert!(wrong.is_empty(), "seeds {failed:?} failed, see above; the first:\n{}", wrong[0].1);
 }
@@ -196,15 +200,7 @@ fn scenarios_pass_with_further_seeds() {
 fn assert_scenarios_pass(only: Option<Scenario>, seeds: &[u64], keep: Keep) {
     let mut wrong = Vec::new();
     for scenario in Scenario::ALL.into_iter().filter(|scenario| only.is_none_or(|only| only == *scenario)) {
-        for seed in seeds {
-            let report = scenarios::run(scenario, *seed, keep, None);
-            let replay = format!("make simulate SCENARIO={scenario:?} SEED={seed}");
-            if !report.wrong.is_empty() {
-                println!("{scenario:?} with seed {seed} failed: {}", complain(&replay, &report));
-                wrong.push((scenario, *seed));
-            }
-        }
-        println!("{scenario:?}: {} seeds", seeds.len());
+        wrong.extend(run_all(Some(scenario), seeds, keep).into_iter().map(|(seed, _)| (scenario, seed)));
     }
     assert!(wrong.is_empty(), "these failed, see above: {wrong:?}");
 }
@@ -212,6 +208,8 @@ fn assert_scenarios_pass(only: Option<Scenario>, seeds: &[u64], keep: Keep) {
 #[cfg(debug_assertions)]
 #[derive(Debug, Clone, Copy)]
 enum By {
+    /// The first seconds of a seed. They find most bugs, at a part of the cost.
+    Start(u64),
     Seed(u64),
     Scenario(Scenario),
 }
@@ -219,48 +217,48 @@ enum By {
 /// The planted bugs, and a run that finds each. docs/simulation.md describes them. One bug is found by two scenarios.
 #[cfg(debug_assertions)]
 const FOUND: [(Bug, By); 48] = [
-    (Bug::ForgottenSync, By::Seed(3)),
-    (Bug::LostEvent, By::Seed(1)),
-    (Bug::NoRequestId, By::Seed(1)),
-    (Bug::Inside(Flaw::AnswersBeforeCommit), By::Seed(1)),
+    (Bug::ForgottenSync, By::Seed(1)),
+    (Bug::LostEvent, By::Start(1)),
+    (Bug::NoRequestId, By::Start(1)),
+    (Bug::Inside(Flaw::AnswersBeforeCommit), By::Start(1)),
     (Bug::Inside(Flaw::VoteNotSaved), By::Seed(1)),
-    (Bug::Inside(Flaw::PurgesBeforeFlush), By::Seed(1)),
-    (Bug::Inside(Flaw::AppliesAgain), By::Seed(1)),
-    (Bug::Inside(Flaw::HalfSnapshot), By::Seed(1)),
+    (Bug::Inside(Flaw::PurgesBeforeFlush), By::Start(1)),
+    (Bug::Inside(Flaw::AppliesAgain), By::Start(1)),
+    (Bug::Inside(Flaw::HalfSnapshot), By::Start(1)),
     (Bug::Inside(Flaw::RemovedCounts), By::Seed(2)),
     (Bug::Inside(Flaw::DiscardedIsNo), By::Scenario(Scenario::Discarded)),
     (Bug::Inside(Flaw::DiscardedIsNo), By::Scenario(Scenario::Overtaken)),
     (Bug::Inside(Flaw::UnknownIsNo), By::Scenario(Scenario::Unheard)),
     (Bug::Inside(Flaw::InvitesRepeats), By::Scenario(Scenario::Repeated)),
     (Bug::Inside(Flaw::StalledLeaderStays), By::Scenario(Scenario::Grey)),
-    (Bug::Inside(Flaw::NoBarrier), By::Seed(1)),
-    (Bug::Inside(Flaw::TrustsStaleLeader), By::Seed(1)),
+    (Bug::Inside(Flaw::NoBarrier), By::Start(1)),
+    (Bug::Inside(Flaw::TrustsStaleLeader), By::Start(1)),
     (Bug::Inside(Flaw::JoinsRound), By::Scenario(Scenario::Joined)),
     (Bug::Inside(Flaw::CreditsOldAnswers), By::Scenario(Scenario::Credited)),
-    (Bug::Inside(Flaw::JointGap), By::Seed(1)),
-    (Bug::Inside(Flaw::JointRepeat), By::Seed(1)),
+    (Bug::Inside(Flaw::JointGap), By::Start(1)),
+    (Bug::Inside(Flaw::JointRepeat), By::Start(1)),
     (Bug::Inside(Flaw::WindowEdge), By::Scenario(Scenario::Edge)),
-    (Bug::Inside(Flaw::TornTransaction), By::Seed(1)),
-    (Bug::Inside(Flaw::WrongPrevious), By::Seed(1)),
-    (Bug::Inside(Flaw::Immortal), By::Seed(1)),
-    (Bug::Inside(Flaw::KeyOutlivesLease), By::Seed(1)),
-    (Bug::Inside(Flaw::TwoHolders), By::Seed(1)),
-    (Bug::Inside(Flaw::ReusesRevision), By::Seed(1)),
+    (Bug::Inside(Flaw::TornTransaction), By::Start(1)),
+    (Bug::Inside(Flaw::WrongPrevious), By::Start(1)),
+    (Bug::Inside(Flaw::Immortal), By::Start(1)),
+    (Bug::Inside(Flaw::KeyOutlivesLease), By::Start(1)),
+    (Bug::Inside(Flaw::TwoHolders), By::Start(1)),
+    (Bug::Inside(Flaw::ReusesRevision), By::Start(1)),
     (Bug::Inside(Flaw::ChecksRightsEarly), By::Scenario(Scenario::Revoked)),
-    (Bug::Inside(Flaw::IgnoresCompares), By::Seed(1)),
-    (Bug::Inside(Flaw::MembersDiffer), By::Seed(1)),
-    (Bug::Inside(Flaw::CompactsTooMuch), By::Seed(1)),
-    (Bug::Inside(Flaw::StaleDirectory), By::Seed(1)),
-    (Bug::Inside(Flaw::StaleReadCache), By::Seed(1)),
+    (Bug::Inside(Flaw::IgnoresCompares), By::Start(1)),
+    (Bug::Inside(Flaw::MembersDiffer), By::Start(1)),
+    (Bug::Inside(Flaw::CompactsTooMuch), By::Start(1)),
+    (Bug::Inside(Flaw::StaleDirectory), By::Start(1)),
+    (Bug::Inside(Flaw::StaleReadCache), By::Start(1)),
     (Bug::Inside(Flaw::AcksBeforeWrite), By::Seed(1)),
-    (Bug::Inside(Flaw::ForgetsRequestIds), By::Seed(1)),
-    (Bug::Inside(Flaw::EarlyMark), By::Seed(1)),
-    (Bug::Inside(Flaw::ServesCompacted), By::Seed(1)),
+    (Bug::Inside(Flaw::ForgetsRequestIds), By::Start(1)),
+    (Bug::Inside(Flaw::EarlyMark), By::Start(1)),
+    (Bug::Inside(Flaw::ServesCompacted), By::Start(1)),
     (Bug::Inside(Flaw::RenewsEnded), By::Scenario(Scenario::Expiring)),
     (Bug::Inside(Flaw::DeposedKeepAlive), By::Scenario(Scenario::Deposed)),
     (Bug::Inside(Flaw::KeepsNote), By::Scenario(Scenario::Noted)),
     (Bug::Inside(Flaw::OutageCounts), By::Scenario(Scenario::Outage)),
-    (Bug::Inside(Flaw::HastyLeader), By::Seed(1)),
+    (Bug::Inside(Flaw::HastyLeader), By::Start(1)),
     (Bug::Inside(Flaw::GrantsToDead), By::Scenario(Scenario::Evicted)),
     (Bug::Inside(Flaw::LateCleanUp), By::Scenario(Scenario::Late)),
     (Bug::Inside(Flaw::RunUnordered), By::Scenario(Scenario::Pipelined)),
@@ -293,10 +291,16 @@ const PANICS: [(Bug, &str); 6] = [
     (Bug::Inside(Flaw::AcksBeforeWrite), "Failed to get log entries"),
 ];
 
+#[cfg(debug_assertions)]
+fn start_of(seed: u64) -> Plan {
+    Plan { time: Duration::from_secs(3), ..plan(seed) }
+}
+
 /// The first violation in a run with this bug. If there is none, it prints how often the run reached the bug.
 #[cfg(debug_assertions)]
 fn finds(bug: Bug, by: By) -> Option<String> {
     let go = || match by {
+        By::Start(seed) => run(Plan { bug: Some(bug), ..start_of(seed) }),
         By::Seed(seed) => run(Plan { bug: Some(bug), ..plan(seed) }),
         By::Scenario(scenario) => scenarios::run(scenario, 1, Keep::Tail, Some(bug)),
     };
@@ -331,12 +335,17 @@ fn every_planted_bug_is_found() {
     let only = std::env::var("QUORATE_BUG").ok();
     let is_wanted = |(bug, _): &(Bug, By)| only.as_ref().is_none_or(|only| format!("{bug:?}").contains(only));
     assert!(Bug::all().iter().all(|bug| FOUND.iter().any(|(found, _)| found == bug)), "a bug is missing in the table");
+    assert_eq!(run(start_of(1)).wrong, [""; 0], "the run fails without a bug");
     let bugs: Vec<(Bug, By)> = FOUND.into_iter().filter(is_wanted).collect();
     let (next, missed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let work = || {
         while let Some((bug, by)) = bugs.get(usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap()) {
             let runs = match seeds_max {
-                Some(last) => (1..=last).map(By::Seed).chain(Scenario::ALL.map(By::Scenario)).collect(),
+                Some(last) => {
+                    let seeds = (1..=last).map(By::Start).chain((1..=last).map(By::Seed));
+                    let scenario = Some(*by).filter(|by| matches!(by, By::Scenario(_)));
+                    scenario.into_iter().chain(seeds).chain(Scenario::ALL.map(By::Scenario)).collect()
+                }
                 None => vec![*by],
             };
             let found = runs.into_iter().find_map(|by| Some((by, finds(*bug, by)?)));

@@ -26,9 +26,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 const TTL_MS: u64 = 4_000;
 /// The deadline of a probe's call, and the pause after it.
 const PROBE: Duration = Duration::from_millis(500);
+const LONG_DELETE: Duration = Duration::from_secs(6);
 const DAY_MS: i64 = 86_400_000;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 enum GreyFault {
     HungDisk,
     HungApply,
@@ -38,11 +39,18 @@ enum GreyFault {
     ReceivesNothing,
     OneClock,
     AllClocks,
+    /// A neighbour's delete, which keeps all members busy for longer than the TTL.
+    LongDelete,
+    /// A neighbour who sends many writes at once, again and again.
+    Flood,
 }
 
-const ALL: [GreyFault; 8] = {
-    use GreyFault::{AllClocks, HungApply, HungDisk, LosesLarge, OneClock, ReceivesNothing, SendsNothing, SlowDisk};
-    [HungDisk, HungApply, LosesLarge, SlowDisk, SendsNothing, ReceivesNothing, OneClock, AllClocks]
+const ALL: [GreyFault; 10] = {
+    use GreyFault::{
+        AllClocks, Flood, HungApply, HungDisk, LongDelete, LosesLarge, OneClock, ReceivesNothing, SendsNothing,
+        SlowDisk,
+    };
+    [HungDisk, HungApply, LosesLarge, SlowDisk, SendsNothing, ReceivesNothing, OneClock, AllClocks, LongDelete, Flood]
 };
 
 pub async fn run(world: &mut World) {
@@ -65,7 +73,9 @@ pub async fn run(world: &mut World) {
             stuck(world, "the lease is not granted");
         }
         let outage = if episode > 1 && rng.happens(300) { Duration::from_millis(3 * TTL_MS) } else { Duration::ZERO };
-        let pause_max = PAUSE_MAX * victims.len() as u32;
+        // A member counts as stalled only when a command has taken twice as long as elsewhere.
+        let pause_max =
+            PAUSE_MAX * victims.len() as u32 + 2 * LONG_DELETE * u32::from(faults.contains(&GreyFault::LongDelete));
         let end = Instant::now() + outage + pause_max + 4 * PROBE;
         let strike = async {
             world.environment.net.cut(between(&members, &members).into_iter().filter(|_| !outage.is_zero()));
@@ -101,6 +111,23 @@ impl GreyFault {
             Self::SendsNothing => net.cut(links.filter(|(from, _)| *from == id)),
             Self::ReceivesNothing => net.cut(links.filter(|(_, to)| *to == id)),
             Self::OneClock => conditions.skew_ms.store(skew_ms, Ordering::Relaxed),
+            Self::LongDelete => {
+                let done = Instant::now() + LONG_DELETE;
+                for machine in world.machines.values() {
+                    let mut hangs = machine.conditions.hangs_until.lock();
+                    hangs.entry(Work::Apply).and_modify(|until| *until = done.max(*until)).or_insert(done);
+                }
+            }
+            Self::Flood => {
+                let at =
+                    world.running[rng.choose(&world.running.keys().copied().collect::<Vec<_>>())].consensus.clone();
+                tokio::spawn(async move {
+                    while Instant::now() + 3 * PROBE < end {
+                        join_all((0..100).map(|_| submit(&at, idle_write(100), PROBE))).await;
+                        sleep(2 * PROBE).await;
+                    }
+                });
+            }
             Self::AllClocks => {
                 for machine in world.machines.values() {
                     machine.conditions.skew_ms.store(skew_ms, Ordering::Relaxed);
