@@ -89,8 +89,8 @@ impl Contents {
     }
 }
 
-fn noted<'n>(note: &'n str, name: &str) -> Option<&'n str> {
-    note.split(' ').skip_while(|word| *word != name).nth(1)
+pub(crate) fn noted<'n>(note: &'n str, name: &str) -> Option<&'n str> {
+    note.split_whitespace().skip_while(|word| *word != name).nth(1)
 }
 
 /// What the header of a member's archive says.

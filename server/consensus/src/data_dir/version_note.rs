@@ -18,6 +18,7 @@ use quorate_state::versions::{self, FIRST, STATE_VERSION};
 use super::{DataDir, DataDirError, FORMAT, checked, damaged, io_error, replace, with_check, write_format};
 use crate::Consensus;
 use crate::apply::thread::state_entry;
+use crate::archive::noted;
 use crate::log::codec::decode_entry;
 use crate::log::disk::LogOp;
 use crate::store::state_dir::read_if_exists;
@@ -50,8 +51,7 @@ impl VersionNote {
 
     /// Finds the note among other words.
     pub fn find(text: &str) -> Option<Self> {
-        let mut words = text.split_whitespace().skip_while(|word| *word != FILE).skip(1);
-        Some(Self { version: words.next()?.parse().ok()?, release: words.nth(1)?.to_owned() })
+        Some(Self { version: noted(text, FILE)?.parse().ok()?, release: noted(text, "release")?.to_owned() })
     }
 
     pub(crate) fn check(self) -> Result<u32, NeedsRelease> {
