@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use quorate::{Client, ClientBuilder};
+use quorate::{Client, ClientBuilder, MemberId};
 use quorate_tests::address::free;
 use quorate_tests::chaos::Forwarder;
 use quorate_tests::cluster::{CALM_ELECTIONS, Cluster};
@@ -97,6 +97,47 @@ async fn a_leader_whose_link_drops_large_packets_gives_way() {
     cluster.assert_same_digests().await;
 }
 
+/// Its answers to heartbeats made it look sound. The transfer caused elections without end, and the removal an outage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: mounts a file system, which needs root"]
+async fn no_change_of_members_relies_on_one_whose_disk_hangs() {
+    let disk = Tmpfs::freezable(2_048);
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.places[2].data = disk.data();
+    let cluster = cluster.started().await;
+    let [sound, stalled] = [id_of(&cluster, 1).await, id_of(&cluster, 2).await].map(|id| MemberId::new(id).unwrap());
+    let (client, _frozen) = (client_of(&cluster, 0).await, disk.freeze());
+    client.put("/a", "1").await.unwrap();
+    until_alarm(&cluster, 2, "check its disk").await;
+    let refusals = tokio::join!(client.transfer_leader(stalled), client.member_remove(sound));
+    for refusal in [refusals.0.unwrap_err(), refusals.1.unwrap_err()] {
+        assert!(refusal.to_string().contains(&format!("member {stalled} (")), "{refusal}");
+    }
+    client.put("/a", "2").await.unwrap();
+}
+
+/// One lost write held up all renewals and writes of its follower, without an alarm.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: makes network namespaces, which needs root"]
+async fn a_leader_that_gets_no_large_packets_serves_small_calls_and_gives_way() {
+    let network = Network::new(3);
+    let mut cluster = Cluster::prepare(3, &["--election-min-ms", "1000", "--election-max-ms", "1200"]);
+    cluster.move_into(&network);
+    let cluster = cluster.started().await;
+    let [leader, follower, third] = roles(&cluster).await;
+    network.drop_large_to(leader);
+    let (client, mut writes) = (client_of(&cluster, follower).await, tokio::task::JoinSet::new());
+    writes.spawn(client.put("/large", vec![7; 3_000]).into_future());
+    until_alarm(&cluster, follower, "larger writes do not reach it").await;
+    client.put("/small", "1").await.unwrap();
+    assert_eq!(cluster.wait_for_leader().await, leader, "one witness is not enough");
+    writes.spawn(client_of(&cluster, third).await.put("/large", vec![7; 3_000]).into_future());
+    for written in writes.join_all().await {
+        written.unwrap();
+    }
+    until_alarm(&cluster, leader, "MTU").await;
+}
+
 /// Each append had 2 s from the time when it was queued. So the same entries were sent again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: makes network namespaces, which needs root"]
@@ -162,8 +203,8 @@ async fn a_changed_byte_is_not_stored_and_a_closed_way_to_the_leader_is_an_alarm
         place.peer_listen = Some(std::mem::replace(&mut place.peer, link.address().to_string()));
         links.push(link);
     }
-    let cluster = cluster.started().await;
-    let [leader, follower, _] = roles(&cluster).await;
+    let mut cluster = cluster.started().await;
+    let [leader, follower, third] = roles(&cluster).await;
     // The forwarded write is damaged, and then the append to each follower.
     for link in &links {
         link.damage("precious");
@@ -173,6 +214,8 @@ async fn a_changed_byte_is_not_stored_and_a_closed_way_to_the_leader_is_an_alarm
         let found = client_of(&cluster, i).await.get("/a").await.unwrap().kv.unwrap();
         assert_eq!((&found.value[..], link.will_damage()), (&b"precious"[..], false));
     }
+    // With a second witness, the leader would give way.
+    cluster.stop(third);
     links[leader].refuse().await;
     links[leader].reset().await;
     until_alarm(&cluster, follower, "cannot connect to it").await;

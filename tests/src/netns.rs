@@ -100,6 +100,12 @@ impl Network {
         ip(&format!("link set {} mtu 1500", self.switch)).expect("keep the MTU of this process");
     }
 
+    /// Drops only the large packets towards member `i`.
+    pub fn drop_large_to(&self, i: usize) {
+        let limit = format!("qdisc replace dev {} root tbf rate 100mbit burst 1300 latency 50ms", self.port(i));
+        assert!(Command::new("tc").args(limit.split(' ')).status().expect("run tc").success(), "tc {limit}");
+    }
+
     /// Drops the packets from member `i` to member `j` from now on.
     pub fn sever(&self, i: usize, j: usize) {
         // The packets go to a hardware address that does not exist.

@@ -314,6 +314,45 @@ async fn a_removal_interrupted_by_a_leader_change_is_not_refused_and_the_next_le
     assert!(matches!(refused, ConsensusError::Membership { .. }), "{refused}");
 }
 
+/// Each attempt ended the term, and with it the replication. So the member never caught up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_to_a_member_that_is_behind_is_refused_without_an_election() {
+    let cluster = TestCluster::with(Options { members: 3, ..Options::default() }).await;
+    cluster.keep_leader().await;
+    let id = cluster.leader().await;
+    let (leader, behind) = (&cluster[id], cluster.others(id)[0]);
+    cluster.net.drop_entries_to(behind);
+    leader.put("/a", "1", soon()).await.unwrap();
+    let term = leader.consensus.term();
+    let refused = leader.consensus.transfer_leader(Some(member_id(behind)), soon()).await.unwrap_err();
+    assert!(refused.to_string().contains("nothing was changed"), "{refused}");
+    leader.put("/a", "2", soon()).await.unwrap();
+    assert_eq!(leader.consensus.term(), term);
+}
+
+/// A leader of release 0.3.0 takes two entries for each change of voters. This one does so only for several voters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_ends_a_joint_configuration() {
+    let cluster = TestCluster::with(Options { members: 5, ..Options::default() }).await;
+    cluster.keep_leader().await;
+    let old = cluster.leader().await;
+    cluster[old].put("/a", "1", soon()).await.unwrap();
+    cluster.agree().await;
+    let rest = cluster.others(old);
+    let (heir, raft) = (&cluster[rest[3]], cluster[old].consensus.raft().clone());
+    for other in &rest[..3] {
+        cluster.net.drop_entries_to(*other);
+    }
+    let removal = ChangeMembers::RemoveVoters(BTreeSet::from([rest[0], rest[1]]));
+    let asked = tokio::spawn(async move { raft.change_membership(removal, false).await });
+    until_equal("the joint configuration arrives", || voter_sets(heir), 2).await;
+    asked.abort();
+    cluster.net.partition(&[old], &rest);
+    cluster.net.carry_entries();
+    heir.consensus.raft().runtime_config().elect(true);
+    until_equal("the change ends", || (voter_sets(heir), heir.consensus.status().members.len()), (1, 3)).await;
+}
+
 /// A leader that removed itself became silent. Writes waited for several seconds until the others noticed it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_to_be_removed_transfers_leadership_and_its_successor_removes_it() {

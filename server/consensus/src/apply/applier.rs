@@ -27,8 +27,9 @@ pub type Raft = openraft::Raft<TypeConfig, Applier>;
 
 /// Entries of one store write.
 const CHUNK_ENTRIES_MAX: usize = 64;
-/// Bytes of one store write; at least one entry.
-const CHUNK_BYTES_MAX: usize = 4 << 20;
+/// Bytes of one store write; at least one entry. Progress shows only between two writes, and a megabyte of small keys
+/// takes a second.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// openraft's handle on the state machine.
 pub struct Applier {

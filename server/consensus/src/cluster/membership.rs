@@ -343,6 +343,7 @@ impl Consensus {
                 )));
             }
         }
+        self.check_working(&[id.get()], 1).await.map_err(|why| refused(format!("{why}; ask again later")))?;
         self.change_voters(ChangeMembers::AddVoterIds(BTreeSet::from([id.get()])), true).await
     }
 
@@ -362,7 +363,9 @@ impl Consensus {
         if left.is_empty() {
             return Err(refused(format!("member {id} is the only voter; a cluster without one cannot be")));
         }
-        self.check_quorum_without(id, &left).await?;
+        self.check_working(&left, left.len() / 2 + 1).await.map_err(|why| {
+refused(format!("without member {id} there is no quorum that can be reached ({why}); bring that back, or remove it first"))
+})?;
         if id == self.id() {
             return Err(self.give_way().await);
         }
@@ -382,30 +385,28 @@ impl Consensus {
         }
     }
 
-    /// Refuses a removal if the remaining voters have no reachable quorum. A new leader has no answers yet, so this
-    /// waits a moment for them.
-    async fn check_quorum_without(&self, id: MemberId, left: &[u64]) -> Result<(), ConsensusError> {
-        let recent = Duration::from_millis(self.raft().config().election_timeout_max) * 2;
-        let until = Instant::now() + recent;
-        let mut watched = self.raft().metrics();
+    /// Checks that `needed` of these members answer and have not stalled. The error names the others. This waits a
+    /// moment, because a new leader has no answers yet, and longer for a member that may only have one slow write.
+    pub(crate) async fn check_working(&self, members: &[u64], needed: usize) -> Result<(), String> {
+        let (recent, began, mut watched) = (self.election_timeout(), Instant::now(), self.raft().metrics());
         loop {
             let metrics = watched.borrow_and_update().clone();
-            let silent: Vec<u64> =
-                left.iter().copied().filter(|voter| !is_reachable(&metrics, *voter, recent)).collect();
-            if left.len() - silent.len() > left.len() / 2 {
+            let is_unfit = |id: &u64| self.contacts().progress.is_unfit(*id, recent);
+            let fault = |id: &u64| {
+                let name = &metrics.membership_config.membership().get_node(id)?.name;
+                let silence = (!is_reachable(&metrics, *id, recent)).then_some("does not answer");
+                Some(format!("member {id:016x} ({name}) {}", is_unfit(id).then_some("has stalled").or(silence)?))
+            };
+            let faults: Vec<String> = members.iter().filter_map(fault).collect();
+            // A member that no longer leads cannot tell. Its next step fails, and the caller asks the new leader.
+            if members.len() - faults.len() >= needed || !metrics.state.is_leader() {
                 return Ok(());
             }
-            if Instant::now() >= until {
-                let silent: Vec<_> = silent.iter().map(|id| format!("{id:016x}")).collect();
-                return Err(refused(format!(
-                    "without member {id} there is no quorum that can be reached ({} does not answer); bring that back, \
-                     or remove it first",
-                    silent.join(", ")
-                )));
-            }
+            let until = began + recent * if members.iter().any(is_unfit) { 6 } else { 2 };
             // Every answer of a member changes the metrics.
-            if matches!(tokio::time::timeout_at(until, watched.changed()).await, Ok(Err(_))) {
-                return Err(no_quorum("this member is stopping"));
+            if Instant::now() >= until || matches!(tokio::time::timeout_at(until, watched.changed()).await, Ok(Err(_)))
+            {
+                return Err(faults.join(", "));
             }
         }
     }
@@ -437,7 +438,7 @@ pub(crate) fn is_voter(metrics: &RaftMetrics, id: u64) -> bool {
 }
 
 /// The last log index that the leader and this member are known to share.
-fn matched(metrics: &RaftMetrics, id: u64) -> Option<u64> {
+pub(crate) fn matched(metrics: &RaftMetrics, id: u64) -> Option<u64> {
     let replication = metrics.replication.as_ref()?;
     replication.get(&id)?.as_ref().map(|log_id| log_id.index)
 }

@@ -30,8 +30,8 @@ const DISK_LOOKS: u32 = 12;
 const STALL_LOOKS: u32 = 32;
 /// A member that was ahead counts for 3 s. That outlasts the reopening of a stream of heartbeats.
 const AHEAD_LOOKS: u32 = 24;
-/// A leader whose entries did not arrive stays out of elections for 30 s. As a follower, it cannot test its link.
-const UNDELIVERED_LOOKS: u32 = 240;
+/// A leader with a faulty link stays out of elections for 30 s. As a follower, it cannot test its link.
+const LINK_FAULT_LOOKS: u32 = 240;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stall {
@@ -41,6 +41,8 @@ pub enum Stall {
     Unreceived,
     /// The followers answered the heartbeats of this leader, but did not get its entries.
     Undelivered,
+    /// The calls of most followers did not reach this leader.
+    Unreached,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -62,6 +64,8 @@ struct WorkLook {
     arrival: Option<Instant>,
     /// This member leads, and the fit members are a quorum without it.
     is_replaceable: bool,
+    /// This member leads, and the calls of most voters do not reach it.
+    is_unreached: bool,
     /// While entries wait for their commit: the commit index, and when a voter last received a part of them.
     uncommitted: Option<(u64, Option<Instant>)>,
 }
@@ -80,8 +84,9 @@ struct StallJudge {
     applying: Streak<u64>,
     behind: Streak<(u64, Option<Instant>)>,
     undelivered: Streak<(u64, Option<Instant>)>,
-    /// The looks for which [`Stall::Undelivered`] still holds.
-    undelivered_left: u32,
+    unreached: Streak<()>,
+    /// The fault that this member's link had while it led, and the looks for which that still counts.
+    link_fault: Option<(Stall, u32)>,
     condition: Condition,
 }
 
@@ -105,7 +110,8 @@ impl Consensus {
             let look = self.look_at_work(pause);
             let gives_way = judge.judge(look) && !Flaw::StalledLeaderStays.is_planted();
             let (before, now) = (self.condition(), judge.condition);
-            progress.note_own(look.applied_next, now.stall.is_some() || judge.writing.looks >= NOTICED);
+            let is_unfit = now.stall.is_some() || judge.writing.looks >= NOTICED;
+            progress.note_own(look.applied_next, is_unfit, self.one_way_failure().is_some());
             progress.condition.send_if_modified(|old| std::mem::replace(old, now) != now);
             match now.stall {
                 same if same == before.stall => {}
@@ -144,6 +150,7 @@ impl Consensus {
             applied_elsewhere: progress.applied_elsewhere(pause * AHEAD_LOOKS),
             arrival: progress.arrival_here(),
             is_replaceable: now.state.is_leader() && progress.others_can_lead(membership, self.election_timeout()),
+            is_unreached: now.state.is_leader() && progress.most_miss_leader(membership, self.election_timeout()),
             uncommitted: (now.last_log_index > committed).then_some((committed.unwrap_or_default(), delivery)),
         }
     }
@@ -160,8 +167,11 @@ impl StallJudge {
         let arrival = look.arrival.filter(|_| applying == 0 && writing < NOTICED);
         let behind = self.behind.see(is_behind.then_some((look.applied_next, arrival)));
         let is_undelivered = self.undelivered.see(look.uncommitted.filter(|_| look.is_replaceable)) >= STALL_LOOKS;
-        self.undelivered_left =
-            if is_undelivered { UNDELIVERED_LOOKS } else { self.undelivered_left.saturating_sub(1) };
+        // The first reports to a new leader may still concern the one before.
+        let is_unreached = self.unreached.see(look.is_unreached.then_some(())) >= DISK_LOOKS;
+        let link_fault = is_undelivered.then_some(Stall::Undelivered).or(is_unreached.then_some(Stall::Unreached));
+        let earlier = self.link_fault.and_then(|(stall, left)| Some((stall, left.checked_sub(1)?)));
+        self.link_fault = link_fault.map(|stall| (stall, LINK_FAULT_LOOKS)).or(earlier);
 
         let is_confirmed = writing_alone.max(behind) >= DISK_LOOKS || self.condition.stall == Some(Stall::Disk);
         let stall = if writing >= if is_confirmed { DISK_LOOKS } else { STALL_LOOKS } {
@@ -170,10 +180,10 @@ impl StallJudge {
             // A long command may take twice as long here as at the fastest member.
             Some(if applying > 0 { Stall::Apply } else { Stall::Unreceived })
         } else {
-            (self.undelivered_left > 0).then_some(Stall::Undelivered)
+            self.link_fault.map(|(stall, _)| stall)
         };
         self.condition = Condition { stall, is_left_behind: stall.is_some() && behind >= NOTICED };
-        writing_alone >= DISK_LOOKS || stall == Some(Stall::Apply) || is_undelivered
+        writing_alone >= DISK_LOOKS || stall == Some(Stall::Apply) || link_fault.is_some()
     }
 }
 
@@ -194,6 +204,10 @@ impl fmt::Display for Stall {
             Self::Unreceived => {
                 "this member gets the leader's heartbeats, but not its entries; check whether its link drops large \
                  packets (MTU)"
+            }
+            Self::Unreached => {
+                "this member gave up leading, because the calls of most others did not reach it; check its peer-advertise, \
+                 the firewall, and whether its link drops large packets (MTU)"
             }
             Self::Undelivered => {
                 "this member gave up leading, because its heartbeats arrived and its entries did not; check whether its \

@@ -79,21 +79,19 @@ impl Consensus {
     }
 
     /// The longest election timeout.
-    pub(crate) fn election_timeout(&self) -> Duration {
+    pub fn election_timeout(&self) -> Duration {
         Duration::from_millis(self.parts.raft.config().election_timeout_max)
     }
 
     /// An alarm if this member has stalled, and one if it hears a leader that it cannot call.
     pub fn progress_alarms(&self) -> impl Iterator<Item = String> {
-        let follows = matches!(*self.parts.leadership.borrow(), Leadership::Following { leader: Some(_) });
-        let failure = self.parts.peers.lasting_failure().filter(|_| follows && self.hears_leader());
-        let one_way = failure.map(|reason| {
-            format!(
-                "this member hears the leader, but cannot connect to it ({reason}), so it serves no write; check the \
-                 leader's peer-advertise and the firewall"
-            )
-        });
+        let one_way = self.one_way_failure().map(|failure| format!("this member hears the leader, but {failure}"));
         self.condition().stall.map(|stall| stall.to_string()).into_iter().chain(one_way)
+    }
+
+    pub(crate) fn one_way_failure(&self) -> Option<String> {
+        let follows = matches!(*self.parts.leadership.borrow(), Leadership::Following { leader: Some(_) });
+        self.parts.peers.lasting_failure().filter(|_| follows && self.hears_leader())
     }
 
     /// Whether a member belongs to the cluster, as far as this member has applied its log.

@@ -1,15 +1,16 @@
 //! Hands leadership to another member.
 //!
 //! Invariants:
-//! - A leader hands over only to a voter that answers.
+//! - A leader hands over only to a voter that answers. On request, it does so only if that voter keeps up.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_base::error::{ConsensusError, Happened};
 use quorate_proto::MemberId;
 use tokio::time::Instant;
 
-use crate::cluster::membership::{is_reachable, is_voter, refused};
+use crate::cluster::membership::{is_reachable, is_voter, matched, refused};
 use crate::errors::{failed, no_quorum};
 use crate::types::RaftMetrics;
 use crate::{Consensus, Leadership};
@@ -18,6 +19,10 @@ use crate::{Consensus, Leadership};
 const PAUSE: Duration = Duration::from_millis(20);
 /// A leader that stops waits this long for a successor: long enough to ask again, and short enough for a restart.
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
+/// A transfer is tried in this many terms. Each failed attempt costs the cluster an election.
+const TERMS_MAX: usize = 2;
+/// A successor has this many election timeouts to get the entries that it lacks.
+const CATCH_UP_TIMEOUTS: u32 = 10;
 
 impl Consensus {
     /// Hands leadership to the most caught-up voter that answers, within `patience`. Gives up at once if there is none.
@@ -71,7 +76,7 @@ impl Consensus {
 
     /// Whether a member answers heartbeats. A new leader has no answers yet, so this waits a moment for one.
     pub(crate) async fn answers(&self, id: u64) -> bool {
-        let recent = Duration::from_millis(self.raft().config().election_timeout_max);
+        let recent = self.election_timeout();
         let mut watched = self.raft().metrics();
         let heard = async {
             while !is_reachable(&watched.borrow_and_update().clone(), id, recent) {
@@ -82,6 +87,15 @@ impl Consensus {
             }
         };
         tokio::time::timeout(recent, heard).await.is_ok()
+    }
+
+    /// A leader writes nothing during a transfer. So its successor first gets the entries that exist `now`.
+    async fn check_successor(&self, to: u64, now: &RaftMetrics) -> Result<(), String> {
+        self.check_working(&[to], 1).await?;
+        let mut watched = self.raft().metrics();
+        let caught_up = watched.wait_for(|later| matched(later, to) >= now.last_log_index || !later.state.is_leader());
+        let waited = tokio::time::timeout(self.election_timeout() * CATCH_UP_TIMEOUTS, caught_up).await;
+        waited.map(drop).map_err(|_| format!("member {to:016x} has not caught up, as `quorate status` shows"))
     }
 
     /// Hands leadership to `to`, or to the most caught-up voter. Gives the new leader.
@@ -97,16 +111,12 @@ impl Consensus {
             Some(to) if !is_voter(metrics, to.get()) => {
                 return Err(refused(format!("member {to} has no vote, so it cannot lead; `member list` shows voters")));
             }
-            // Handing over to a dead member would only cost the cluster its leader.
-            Some(to) if !self.answers(to.get()).await => {
-                return Err(refused(format!("member {to} does not answer; nothing was changed")));
-            }
             Some(to) => to.get(),
             None => self.best_successor().ok_or_else(|| refused("there is no other voter to lead".to_owned()))?,
         };
         let again = Duration::from_millis(self.raft().config().election_timeout_min);
         let mut watched = self.raft().metrics();
-        let mut ask_at = Instant::now();
+        let (mut ask_at, mut tried_terms) = (Instant::now(), BTreeSet::new());
         loop {
             let now = watched.borrow_and_update().clone();
             match now.current_leader {
@@ -119,6 +129,16 @@ impl Consensus {
                 _ => {}
             }
             if now.state.is_leader() && ask_at <= Instant::now() {
+                if tried_terms.insert(now.current_term) {
+                    if tried_terms.len() > TERMS_MAX {
+                        return Err(refused(format!(
+                            "member {to:016x} did not take over; check its disk and its link"
+                        )));
+                    }
+                    self.check_successor(to, &now)
+                        .await
+                        .map_err(|why| refused(format!("{why}; nothing was changed")))?;
+                }
                 // Ask repeatedly: the message may be lost, or the receiver may refuse until its log is flushed.
                 ask_at = Instant::now() + again;
                 self.raft().trigger().transfer_leader(to).await.map_err(|fatal| failed(fatal.to_string()))?;

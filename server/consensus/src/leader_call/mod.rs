@@ -1,10 +1,11 @@
-//! Calls that only the leader can answer. A follower sends them to the leader over one stream.
+//! Calls that only the leader can answer. A follower sends them to the leader over two streams.
 //!
 //! To add a call, add a variant to [`LeaderCall`] and to [`LeaderAnswer`], their messages in `codec.rs`, and an arm in
 //! `Consensus::answer`.
 
 pub(crate) mod codec;
 mod command;
+mod lane;
 mod renewal;
 pub(crate) mod server;
 pub(crate) mod stream;
@@ -76,7 +77,7 @@ pub trait Peers: Send + Sync + 'static {
     /// Free bytes on the disk of a member. `None` without a recent report.
     fn free_bytes(&self, member: MemberId) -> Option<u64>;
 
-    /// Why this member cannot connect to its leader, if that has lasted for seconds.
+    /// Why this member's calls do not reach its leader, if that has lasted for seconds. It is the end of an alarm.
     fn lasting_failure(&self) -> Option<String> {
         None
     }
@@ -112,6 +113,15 @@ pub trait Peers: Send + Sync + 'static {
 }
 
 impl LeaderCall {
+    /// The size of its commands.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Write(command) => command.envelope.len(),
+            Self::WriteAll(run) => run.iter().map(|command| command.envelope.len()).sum(),
+            _ => 0,
+        }
+    }
+
     /// Whose share of each queue the call takes.
     pub(crate) fn party(&self) -> Party {
         match self {

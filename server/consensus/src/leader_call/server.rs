@@ -20,7 +20,8 @@ use tonic::{Status, Streaming};
 
 use super::LeaderCall;
 use super::codec::{decode_call, encode_answer};
-use super::stream::{LeaderStream, UNANSWERED_MAX};
+use super::lane::UNANSWERED_MAX;
+use super::stream::LeaderStream;
 use crate::Consensus;
 use crate::peers::links::{index, note_damage, removal};
 use crate::shares::Party;

@@ -19,7 +19,7 @@ use crate::peers::links::{Links, Purpose};
 use crate::{Consensus, MemberRecord};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// The pause until a majority has answered. Meanwhile, nobody checks this member's clock, and its doors wait.
+/// The pause until a majority has answered. Meanwhile, this member's clock is unchecked, and its doors wait.
 const PAUSE_AT_FIRST: Duration = Duration::from_millis(100);
 /// A member that needs longer counts as down, not as far away.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -74,6 +74,7 @@ pub enum Purpose {
     Heartbeat,
     Snapshot,
     Forward,
+    ForwardLarge,
     /// An older program refuses this call, and a failed call ends its connection.
     Report,
 }
@@ -245,7 +246,7 @@ impl Links {
         if let Some((_, client)) = kept.get(&(target, purpose)).filter(|(kept, _)| kept == address) {
             return Ok(client.clone());
         }
-        let is_bulk = matches!(purpose, Purpose::Append | Purpose::Snapshot | Purpose::Forward);
+        let is_bulk = matches!(purpose, Purpose::Append | Purpose::Snapshot | Purpose::Forward | Purpose::ForwardLarge);
         let client = self.connect_with(address, if is_bulk { BULK_PING_TIMEOUTS } else { PING_TIMEOUTS })?;
         kept.insert((target, purpose), (address.to_owned(), client.clone()));
         Ok(client)

@@ -2,7 +2,7 @@
 //! these vitals. `cluster/stall.rs` judges them.
 //!
 //! Invariants:
-//! - Vitals decide only who leads and how long a member waits. No promise about data depends on them.
+//! - Vitals decide only who leads or votes, and how long a member waits. No promise about data depends on them.
 //! - A member without recent vitals, such as one of an older release, is neither fit to take over nor waited for.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,8 @@ use crate::types::Membership;
 /// The leader waits while most voters have applied this many entries fewer than it has. The reports of distant members
 /// are older by the rounds in flight, so it is twice their number.
 const BACKLOG_ENTRIES_MAX: u64 = 2 * rounds::WEIGHT_MAX as u64;
+/// It also waits while they lack what it had applied this many looks ago, which is 2 s. One entry can take seconds.
+const BACKLOG_LOOKS_MAX: usize = 16;
 
 #[derive(Default)]
 pub struct Progress {
@@ -29,6 +31,8 @@ pub struct Progress {
     pub(crate) arrived_bytes: Arc<AtomicU64>,
     pub(crate) condition: latest::Sender<Condition>,
     own: Mutex<Option<DatedVitals>>,
+    /// This member's `applied_next` at the last looks, the oldest first.
+    applied_earlier: Mutex<[u64; BACKLOG_LOOKS_MAX]>,
     pub(crate) others: latest::Sender<BTreeMap<u64, DatedVitals>>,
 }
 
@@ -54,8 +58,12 @@ impl Progress {
         self.own.lock().map(|own| own.vitals).unwrap_or_default()
     }
 
-    pub(crate) fn note_own(&self, applied_next: u64, is_unfit: bool) {
-        let vitals = Vitals { applied_next, arrived_bytes: self.arrived_bytes.load(Ordering::Relaxed), is_unfit };
+    pub(crate) fn note_own(&self, applied_next: u64, is_unfit: bool, misses_leader: bool) {
+        let vitals =
+            Vitals { applied_next, arrived_bytes: self.arrived_bytes.load(Ordering::Relaxed), is_unfit, misses_leader };
+        let mut earlier = self.applied_earlier.lock();
+        earlier[0] = applied_next;
+        earlier.rotate_left(1);
         let mut own = self.own.lock();
         *own = Some(DatedVitals::after(*own, vitals));
     }
@@ -82,6 +90,16 @@ impl Progress {
         (reported.at.elapsed() < recent && !reported.vitals.is_unfit).then_some(reported.vitals)
     }
 
+    /// Whether the last report of a member says that it waits for its disk, or has stalled.
+    pub(crate) fn is_unfit(&self, member: u64, recent: Duration) -> bool {
+        self.others.borrow().get(&member).is_some_and(|last| last.vitals.is_unfit && last.at.elapsed() < recent)
+    }
+
+    /// Whether most voters are fit, but their calls do not reach the leader.
+    pub(crate) fn most_miss_leader(&self, membership: &Membership, recent: Duration) -> bool {
+        is_majority(membership, |voter| self.of_fit(voter, recent).is_some_and(|vitals| vitals.misses_leader))
+    }
+
     /// The highest `applied_next` that was reported within this time.
     pub(crate) fn applied_elsewhere(&self, recent: Duration) -> u64 {
         let others = self.others.borrow();
@@ -96,7 +114,8 @@ impl Progress {
 
     /// Whether most voters work, but apply more slowly than this leader. A minority never holds the leader back.
     pub(crate) fn has_backlog(&self, membership: &Membership, applied_next: u64, recent: Duration) -> bool {
-        let lags = |vitals: Vitals| vitals.applied_next < applied_next.saturating_sub(BACKLOG_ENTRIES_MAX);
+        let due = applied_next.saturating_sub(BACKLOG_ENTRIES_MAX).max(self.applied_earlier.lock()[0]);
+        let lags = |vitals: Vitals| vitals.applied_next < due;
         is_majority(membership, |voter| self.of_fit(voter, recent).is_some_and(lags))
     }
 
@@ -111,4 +130,25 @@ fn is_majority(membership: &Membership, counts: impl Fn(u64) -> bool) -> bool {
     let is_most = |voters: &BTreeSet<u64>| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2;
     let sets = membership.get_joint_config();
     !sets.is_empty() && sets.iter().all(is_most)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_entries_are_a_backlog_once_most_members_have_lacked_them_for_seconds() {
+        let (progress, membership) = (Progress::default(), Membership::new_with_defaults(vec![[1, 2, 3].into()], []));
+        let report = |member, applied_next| progress.note(member, Vitals { applied_next, ..Vitals::default() });
+        let has_backlog = || progress.has_backlog(&membership, 12, Duration::MAX);
+        report(2, 10);
+        report(3, 10);
+        for _ in 0..BACKLOG_LOOKS_MAX {
+            assert!(!has_backlog());
+            progress.note_own(12, false, false);
+        }
+        assert!(has_backlog());
+        report(3, 12);
+        assert!(!has_backlog());
+    }
 }

@@ -59,7 +59,7 @@ pub async fn send(
     }
 
     let bytes = snapshot.snapshot.bytes();
-    tracing::info!(target = target.0, bytes, have = have.iter().sum::<u64>(), "sending a snapshot");
+    tracing::info!(member = format!("{:016x}", target.0), bytes, have = have.iter().sum::<u64>(), "sending a snapshot");
     let (frames, queue) = mpsc::channel(1);
     let answer = links.call(target, Purpose::Snapshot, ReceiverStream::new(queue), async |mut peer, request| {
         peer.snapshot_send(request).await

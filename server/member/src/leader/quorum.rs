@@ -45,7 +45,7 @@ impl Quorum for Consensus {
     }
 
     fn silence_max(&self) -> Duration {
-        Duration::from_millis(self.raft().config().election_timeout_max)
+        self.election_timeout()
     }
 
     fn checkpoint(
