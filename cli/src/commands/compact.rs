@@ -43,7 +43,8 @@ pub async fn run(args: CompactArgs, client: &Client, output: Output) -> Result<(
 }
 
 async fn newest_minus(client: &Client, keep: i64) -> Result<i64, Failure> {
-    let newest = client.stat("/").await?.header.revision.get();
+    // A caller with only the right `compact` may read no key.
+    let newest = client.members().await?.header.revision.get();
     match newest.saturating_sub(keep) {
         revision @ 1.. => Ok(revision),
         _ => Err(Failure::Precondition(format!("there are only {newest} revisions; nothing to compact"))),

@@ -106,7 +106,7 @@ async fn ask_endpoints(client: &Client, connection: &Connection) -> Vec<Row> {
 async fn ask(client: &Client, endpoints: Vec<(Option<String>, String)>) -> Vec<Row> {
     join_all(endpoints.into_iter().map(async |(name, endpoint)| {
         let status = if endpoint.is_empty() {
-            Err(Failure::Unavailable("listed in --cluster, but not started yet".to_owned()))
+            Err(Failure::Unavailable("listed as a member, but not started yet".to_owned()))
         } else {
             client.status_of(&endpoint).await.map_err(Failure::from)
         };
@@ -125,7 +125,10 @@ async fn other_members(client: &Client, asked: &mut [Row]) -> Vec<(Option<String
     let known: BTreeSet<_> = asked.iter().filter_map(|row| row.status.as_ref().ok()).map(|s| s.member.id).collect();
     let endpoints: BTreeSet<&String> = asked.iter().map(|row| &row.endpoint).collect();
     let unknown = |member: &Member| !known.contains(&member.id) && !endpoints.contains(&member.client_address);
-    found.members.into_iter().filter(unknown).map(|member| (Some(member.name), member.client_address)).collect()
+    // A member that has never started may have no name.
+    let label =
+        |member: &Member| if member.name.is_empty() { member.peer_address.clone() } else { member.name.clone() };
+    found.members.into_iter().filter(unknown).map(|member| (Some(label(&member)), member.client_address)).collect()
 }
 
 /// Fails if no member answers, or if none knows a leader.

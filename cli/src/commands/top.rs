@@ -59,7 +59,11 @@ pub async fn run(args: TopArgs, client: &Client, output: Output) -> Result<(), F
     let (prefix, limit) = (args.prefix.unwrap_or_default(), usize::from(args.limit));
     let (mut load, mut pages_max) = (None, usize::MAX);
     if args.by != Measure::Size {
-        let load = load.insert(client.top(prefix.clone(), args.depth, args.window).await?);
+        let measured = client.top(prefix.clone(), args.depth, args.window).await;
+        if measured.as_ref().is_err_and(|error| error.reason() == Some(Reason::PermissionDenied)) {
+            note("--by size needs only the right to read the keys");
+        }
+        let load = load.insert(measured?);
         for rows in [&mut load.callers, &mut load.subtrees] {
             rows.sort_by_key(|row| Reverse([args.by, Measure::Requests, Measure::Bytes].map(|by| by.of(row))));
             rows.truncate(limit);

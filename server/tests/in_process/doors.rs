@@ -426,6 +426,8 @@ async fn a_guest_has_the_roles_of_its_user_at_each_door() {
     assert_eq!(web.text(large, vec![b'x'; 100_000]).await.0, 200);
     assert_eq!(web.with_header("authorization", "wrong").text(large, "").await.0, 401);
     assert_eq!(web.text("POST /v1/auth/set-password", r#"{"name":"old","password":"x"}"#).await.0, 401);
+    change(&server, AccountChange::UserGrantRole { name: "old".to_owned(), role: "root".to_owned() }).await;
+    assert!(has_alarm());
     server.stop().await;
 }
 

@@ -181,6 +181,8 @@ async fn a_grant_means_what_was_typed_and_a_refusal_spells_the_missing_one() {
     alice.fails("lock backup -- true", DENIED, "quorate role grant ROLE read-write 'backup/*'");
     root.ok(&grant("backup/"));
     alice.ok("lock backup -- true");
+    root.ok("role grant config compact");
+    alice.ok("compact --keep 1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -122,7 +122,8 @@ pub fn of(members: &[Examined], slow_disk: Duration, clock_difference: Duration)
                 service(facts, newest(facts.cluster_id), &mut found);
             }
             Err(reason) => {
-                let advice = "Check its address, its process and the network. If its disk is lost, remove it and let a new member join.";
+                let advice = "Check its address, its process and the network. A new member answers once it has the data. If \
+                              its disk is lost, remove it and let a new member join.";
                 found("no_answer", format!("the member does not answer ({reason})"), advice);
             }
         }
@@ -199,7 +200,8 @@ fn disk(facts: &Facts, slow: Duration, found: &mut impl FnMut(&'static str, Stri
     if let Some(error) = &facts.disk_error {
         found("slow_disk", format!("the disk could not be measured ({error})"), "Check the disk and the kernel's log.");
     }
-    let advice = "Delete keys and run `quorate compact --keep 1`, or give the member more space.";
+    let advice = "Delete keys and run `quorate compact --keep 1`, or give the member more space. History counts \
+                  too, and history-age-min-s keeps it.";
     // The store needs about its own size to merge its files.
     if facts.disk_free_bytes < facts.disk_reserve_bytes.saturating_mul(2).saturating_add(facts.store_bytes) {
         let (free, reserve) = (byte_count(facts.disk_free_bytes), byte_count(facts.disk_reserve_bytes));

@@ -27,7 +27,18 @@ impl Guests {
     /// Reads rules such as `zookeeper@10.1.0.0/16=billing`, with commas between them.
     pub fn parse(text: &str) -> Result<Self, String> {
         let rules = text.split(',').map(str::trim).filter(|rule| !rule.is_empty());
-        rules.map(GuestRule::parse).collect::<Result<_, _>>().map(Self)
+        let rules = rules.map(GuestRule::parse).collect::<Result<Vec<_>, _>>()?;
+        for rule in &rules {
+            let has_same_callers =
+                |other: &&GuestRule| (other.paths, other.network.trunc()) == (rule.paths, rule.network.trunc());
+            if let Some(other) = rules.iter().filter(has_same_callers).find(|other| other.user != rule.user) {
+                return Err(format!(
+                    "{} has the users {} and {} at one API; keep one",
+                    rule.network, rule.user, other.user
+                ));
+            }
+        }
+        Ok(Self(rules))
     }
 
     /// The user for a call of the method at `path`. The smallest network that has the address decides.

@@ -110,6 +110,7 @@ fn a_guest_needs_its_api_and_its_network() {
     for wrong in ["etcd=a", "etcd@10.0.0.0/8", "dns@10.0.0.0/8=a", "etcd@10.0.0.0/33=a", "etcd@10.0.0.1=root"] {
         assert!(refused(&[("guests", wrong)]).contains("write for example"), "{wrong}");
     }
+    assert!(refused(&[("guests", "etcd@10.0.0.0/8=a,etcd@10.0.0.1/8=b")]).contains("keep one"));
 }
 
 #[test]

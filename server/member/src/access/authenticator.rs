@@ -180,9 +180,9 @@ impl Authenticator {
         Ok(self.passwords.is_right(name, Some(&stored), password, HashCaller::of(call)).await?.then_some(auth.revision))
     }
 
-    /// Whether this member knows a user of this name.
-    pub fn has_user(&self, name: &str) -> bool {
-        self.read(|view| view.user(name)).is_ok_and(|user| user.is_some())
+    /// The user of this name, as this member knows it.
+    pub(crate) fn user(&self, name: &str) -> Option<quorate_state::accounts::User> {
+        self.read(|view| view.user(name)).ok()?
     }
 
     fn session_ttl_ms(&self) -> i64 {

@@ -149,7 +149,7 @@ impl Connection {
 
     /// Whether a user has this name. A door needs this to find the end of a name in a login, and must not tell it.
     pub fn knows_user(&self, name: &str) -> bool {
-        self.member.authenticator.has_user(name)
+        self.member.authenticator.user(name).is_some()
     }
 
     /// The connection has ended. Call it before the calls on it are dropped. The socket of a port does so by itself.

@@ -47,7 +47,7 @@ impl Call {
             request.window_ms = WINDOW_MS_DEFAULT;
         }
         let (member, mut others) = (&self.member, self.member.consensus.status().members);
-        others.retain(|other| other.id != member.identity.member_id);
+        others.retain(|other| other.id != member.identity.member_id && !other.client_address.is_empty());
         let asked = async { Ok(join_all(others.iter().map(|other| member.load_of(other, &request))).await) };
         let (own, answers) = futures::try_join!(member.measure_load(&request), asked)?;
         let (mut loads, mut missing) = (vec![own], Vec::new());

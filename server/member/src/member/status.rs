@@ -96,10 +96,7 @@ impl Member {
         warnings.extend(self.tls.alarms());
         warnings.extend(self.consensus.progress_alarms());
         warnings.extend(self.seats.alarm());
-        let missing = self.meters.guests.users().find(|name| !self.authenticator.has_user(name));
-        warnings.extend(missing.map(|name| {
-            format!("the setting guests names the user {name}, who does not exist; add it with quorate user add")
-        }));
+        warnings.extend(self.meters.guests.users().find_map(|name| self.guest_alarm(name)));
         if !self.has_access_control() {
             warnings.extend(self.tls.without_users());
         } else if !self.tls.peers.is_required() {
@@ -108,6 +105,17 @@ impl Member {
         alarms.extend(warnings.into_iter().map(Alarm::Warning));
         alarms.extend(self.tasks.failed().borrow().clone().map(Alarm::Failed));
         alarms
+    }
+
+    fn guest_alarm(&self, name: &str) -> Option<String> {
+        let fault = match self.authenticator.user(name) {
+            None => "does not exist; add it with quorate user add",
+            Some(user) if user.roles.contains(quorate_state::accounts::ROOT) => {
+                "has the role root, so callers without credentials can read all data; give it a smaller role"
+            }
+            Some(_) => return None,
+        };
+        Some(format!("the setting guests names the user {name}, who {fault}"))
     }
 }
 
