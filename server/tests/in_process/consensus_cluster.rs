@@ -314,6 +314,25 @@ async fn a_removal_interrupted_by_a_leader_change_is_not_refused_and_the_next_le
     assert!(matches!(refused, ConsensusError::Membership { .. }), "{refused}");
 }
 
+/// Raft's refusal reached the caller, and ended a member that restarted during its bootstrap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_members_waits_for_the_first_commit_of_a_new_leader() {
+    let cluster = TestCluster::with(Options { members: 3, ..Options::default() }).await;
+    cluster.keep_leader().await;
+    let [old, heir, third] = cluster.roles().await;
+    cluster[old].put("/a", "1", soon()).await.unwrap();
+    cluster.agree().await;
+    cluster.net.drop_entries_to(third);
+    cluster.net.partition(&[old], &[heir, third]);
+    cluster[heir].consensus.raft().runtime_config().elect(true);
+    let asked = &cluster[third].consensus;
+    until_equal("the follower knows the new leader", || asked.status().leader, Some(member_id(heir))).await;
+    let early = asked.remove(member_id(old), Instant::now() + Duration::from_millis(300)).await.unwrap_err();
+    assert!(!matches!(early, ConsensusError::Membership { .. }), "{early}");
+    cluster.net.carry_entries();
+    assert_eq!(until("the removal", || asked.remove(member_id(old), soon())).await.len(), 2);
+}
+
 /// Each attempt ended the term, and with it the replication. So the member never caught up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_to_a_member_that_is_behind_is_refused_without_an_election() {

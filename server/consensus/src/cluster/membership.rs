@@ -193,6 +193,11 @@ impl Consensus {
     /// Proposes a new membership, and waits until it is committed. Gives the index of its log entry. `retain` keeps voters
     /// that lose their vote as learners.
     async fn propose(&self, change: ChangeMembers<u64, Node>, retain: bool) -> Result<u64, ConsensusError> {
+        // Raft refuses a change until its leader has committed an entry of its own term.
+        let is_settled = |now: &RaftMetrics| {
+            !now.state.is_leader() || now.cluster_committed.is_some_and(|id| id.leader_id.term == now.current_term)
+        };
+        self.raft().metrics().wait_for(is_settled).await.map(drop).map_err(|_| failed("it is stopping"))?;
         let error = match self.raft().change_membership(change, retain).await {
             Ok(done) => return Ok(done.log_id.index),
             Err(RaftError::APIError(error)) => error,
