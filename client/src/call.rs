@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::v1;
 use tokio::time::Instant;
 
 use crate::client::{Client, ClientState};
@@ -100,7 +101,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn attempt<C: Call>(&mut self, endpoint: &Arc<Endpoint>, mut call: C) -> Result<C::Answer> {
-        let (until, told) = self.attempt_deadlines();
+        let (mut until, mut told) = self.attempt_deadlines();
         if self.safety == Safety::Id {
             let id = match &self.id {
                 Some(id) => id.clone(),
@@ -111,10 +112,20 @@ impl Run<'_> {
             }
             self.id = Some(id);
         }
-        match tokio::time::timeout_at(until, call.send(endpoint.clone(), told, self.shared.config.batching)).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::unreachable(&endpoint.address, TIMED_OUT, Happened::Unknown)),
+        if call.is_large() {
+            // On a thin link, a repetition would only compete with the first attempt. So a linearizable read shows that
+            // this member has a quorum, and the write gets all the time. Pings still find a member that falls silent.
+            match self.send(endpoint, v1::MemberListRequest::default(), until, told).await {
+                Err(error) if error.is_temporary() => return Err(error.with_outcome(Happened::No, None)),
+                _ => (until, told) = (self.deadline, self.deadline),
+            }
         }
+        self.send(endpoint, call, until, told).await
+    }
+
+    async fn send<C: Call>(&self, to: &Arc<Endpoint>, call: C, until: Instant, told: Instant) -> Result<C::Answer> {
+        let answered = tokio::time::timeout_at(until, call.send(to.clone(), told, self.shared.config.batching)).await;
+        answered.unwrap_or_else(|_| Err(Error::unreachable(&to.address, TIMED_OUT, Happened::Unknown)))
     }
 
     /// Creates a write id, after refreshing the log index if it is stale.

@@ -154,6 +154,10 @@ impl Call for FencedTxn {
         self.request.safety()
     }
 
+    fn is_large(&self) -> bool {
+        self.request.is_large()
+    }
+
     fn id_slot(&mut self) -> Option<&mut Option<v1::WriteId>> {
         self.request.id_slot()
     }

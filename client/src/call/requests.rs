@@ -41,6 +41,11 @@ pub(crate) trait Call: Clone + Send + Sync + 'static {
     /// The effect of sending the request twice.
     fn safety(&self) -> Safety;
 
+    /// Whether this is a write that may take seconds to travel.
+    fn is_large(&self) -> bool {
+        false
+    }
+
     /// The field for the write id, if the request has one.
     fn id_slot(&mut self) -> Option<&mut Option<v1::WriteId>> {
         None
@@ -101,6 +106,10 @@ macro_rules! send {
 
 macro_rules! write {
     () => {
+        fn is_large(&self) -> bool {
+            self.encoded_len() > BATCHED_BYTES_MAX
+        }
+
         fn id_slot(&mut self) -> Option<&mut Option<v1::WriteId>> {
             Some(&mut self.id)
         }

@@ -149,6 +149,18 @@ async fn with_another_endpoint_a_hanging_member_does_not_cost_the_deadline() {
 }
 
 #[tokio::test]
+async fn a_large_write_is_not_repeated_while_its_member_works_on_it() {
+    with_growing_limit(Duration::from_millis(500), async |limit| {
+        let [one, two] = [(); 2].map(|()| Script::default().on_item(|_, _| Reply::Hang).start());
+        client_of(&[&one.address, &two.address]).put("/a", vec![0; 300_000]).deadline(limit).await.unwrap_err();
+        let sent = one.put_ids().len() + two.put_ids().len();
+        assert!(sent <= 1, "{sent} attempts");
+        sent == 1
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_read_that_fails_never_happened() {
     let fake = Script::default().on_item(|_, _| Reply::Hang).start();
     let error = fake.client().get("/a").deadline(Duration::from_millis(100)).await.unwrap_err();
