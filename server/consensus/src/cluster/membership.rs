@@ -369,8 +369,9 @@ impl Consensus {
             return Err(refused(format!("member {id} is the only voter; a cluster without one cannot be")));
         }
         self.check_working(&left, left.len() / 2 + 1).await.map_err(|why| {
-refused(format!("without member {id} there is no quorum that can be reached ({why}); bring that back, or remove it first"))
-})?;
+            let advice = "bring that back, or remove it first";
+            refused(format!("without member {id} there is no quorum that can be reached ({why}); {advice}"))
+        })?;
         if id == self.id() {
             return Err(self.give_way().await);
         }
@@ -408,10 +409,12 @@ refused(format!("without member {id} there is no quorum that can be reached ({wh
                 return Ok(());
             }
             let until = began + recent * if members.iter().any(is_unfit) { 6 } else { 2 };
-            // Every answer of a member changes the metrics.
-            if Instant::now() >= until || matches!(tokio::time::timeout_at(until, watched.changed()).await, Ok(Err(_)))
-            {
+            if Instant::now() >= until {
                 return Err(faults.join(", "));
+            }
+            // Every answer of a member changes the metrics. They end when this member stops, and so no longer leads.
+            if matches!(tokio::time::timeout_at(until, watched.changed()).await, Ok(Err(_))) {
+                return Ok(());
             }
         }
     }

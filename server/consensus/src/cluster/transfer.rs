@@ -90,11 +90,12 @@ impl Consensus {
     }
 
     /// A leader writes nothing during a transfer. So its successor first gets the entries that exist `now`.
-    async fn check_successor(&self, to: u64, now: &RaftMetrics) -> Result<(), String> {
+    async fn check_successor(&self, to: u64, now: &RaftMetrics, deadline: Instant) -> Result<(), String> {
         self.check_working(&[to], 1).await?;
         let mut watched = self.raft().metrics();
         let caught_up = watched.wait_for(|later| matched(later, to) >= now.last_log_index || !later.state.is_leader());
-        let waited = tokio::time::timeout(self.election_timeout() * CATCH_UP_TIMEOUTS, caught_up).await;
+        let until = deadline.min(Instant::now() + self.election_timeout() * CATCH_UP_TIMEOUTS);
+        let waited = tokio::time::timeout_at(until, caught_up).await;
         waited.map(drop).map_err(|_| format!("member {to:016x} has not caught up, as `quorate status` shows"))
     }
 
@@ -135,7 +136,7 @@ impl Consensus {
                             "member {to:016x} did not take over; check its disk and its link"
                         )));
                     }
-                    self.check_successor(to, &now)
+                    self.check_successor(to, &now, deadline)
                         .await
                         .map_err(|why| refused(format!("{why}; nothing was changed")))?;
                 }

@@ -249,8 +249,10 @@ impl CallLane {
                     };
                     self.close(&reason);
                     self.fail_unanswered(stream);
-                    let owed = self.calls.lock().answer_due.is_some();
-                    self.calls.lock().last_loss = owed.then(Instant::now);
+                    {
+                        let mut calls = self.calls.lock();
+                        calls.last_loss = calls.answer_due.map(|_| Instant::now());
+                    }
                     let end = MemberId::new(leader).map(|leader| StreamEnd { leader, address, at: Instant::now() });
                     self.ends.send_replace(end);
                 }

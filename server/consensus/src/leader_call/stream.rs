@@ -1,7 +1,7 @@
 //! The calls of this member to the leader, and to other members.
 //!
 //! Invariants:
-//! - Large writes have a connection of their own. So renewals, barriers and small writes never wait behind them, also
+//! - Large writes have a separate connection. So renewals, barriers and small writes never wait behind them, also
 //!   on a link that is thin or drops large packets.
 
 use std::sync::Arc;
