@@ -306,6 +306,8 @@ impl v1::kv_server::Kv for Script {
         compact, CompactRequest => CompactResponse;
         import_nodes, ImportNodesRequest => ImportNodesResponse;
         list_nodes, ListNodesRequest => ListNodesResponse;
+        inspect, InspectRequest => InspectResponse;
+        apply, ApplyRequest => ApplyResponse;
     }
 }
 

@@ -3,13 +3,17 @@
 //! Invariants:
 //! - A builder sends nothing until it is awaited, or until its stream is polled.
 
+mod apply;
 mod history;
+mod inspect;
 mod point;
 mod range;
 mod tree;
 mod verbs;
 
+pub use apply::{Apply, KeyEdit};
 pub use history::{History, HistoryPage, KeyVersion};
+pub use inspect::{Attributes, InspectResponse, InspectedKey, KeyOwner, OwnerKind};
 pub use point::{Delete, DeleteResponse, Get, GetResponse, Put, PutResponse};
 pub use range::{KeyValues, Range, RangeResponse};
 pub use tree::{

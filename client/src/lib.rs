@@ -112,14 +112,16 @@ pub use error::{Error, ErrorKind, Happened, Lost, Reason, Refusal, Result};
 pub use fence::{FenceGate, FenceGates, Fenced};
 pub use fenced_write::Fence;
 pub use kv::{
-    Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete, DeleteResponse, Directory, Get,
-    GetResponse, History, HistoryPage, KeyValues, KeyVersion, List, ListChildren, ListResponse, Put, PutResponse,
-    Range, RangeResponse, Stat, StatResponse,
+    Apply, Attributes, Child, Compact, CompactResponse, CopyTree, CopyTreeResponse, Cursor, Delete, DeleteResponse,
+    Directory, Get, GetResponse, History, HistoryPage, InspectResponse, InspectedKey, KeyEdit, KeyOwner, KeyValues,
+    KeyVersion, List, ListChildren, ListResponse, OwnerKind, Put, PutResponse, Range, RangeResponse, Stat,
+    StatResponse,
 };
 pub use lease::{GrantLease, GrantedLease, LeaseGuard, Leases, LeasesPage, TimeToLive, TimeToLiveResponse};
 pub use load::{Load, LoadRow, Sizes, SubtreeSize};
 pub use lock::{
-    Contender, ForceRelease, ListLocks, ListedLock, Lock, LockGuard, LockInfo, LockInfoCall, LockMode, LocksPage,
+    Contender, ForceRelease, ListLocks, ListedLock, Lock, LockGuard, LockInfo, LockInfoCall, LockKind, LockMode,
+    LocksPage,
 };
 pub use quorate_proto::{ApiTokenId, ClientId, Key, KeyError, LeaseId, MemberId, Path, PathError, Revision, Token};
 pub use recipes::{Barrier, Counter, DoubleBarrier, MultiLock, MultiLockGuard, Queue, QueueFull};

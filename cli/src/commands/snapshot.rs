@@ -221,6 +221,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             if let Some(rewound) = restored.rewound {
                 document["stopped_at_revision"] = rewound.revision.get().into();
                 document["keys_of_ended_leases"] = rewound.keys_of_ended_leases.into();
+                document["keys_of_unknown_attributes"] = rewound.keys_of_unknown_attributes.into();
             }
             document
         },
@@ -237,6 +238,13 @@ fn explain(restored: &Restored) {
         note(&format!("the keys have their values of revision {}", rewound.revision));
         if rewound.has_no_later_put {
             note("the snapshot has no put after this time; if it was saved earlier, a newer one has more");
+        }
+        if rewound.keys_of_unknown_attributes > 0 {
+            note(&format!(
+                "deleted keys that are back without their ACL, if they had one: {}. History from before state version 7 \
+                 has no ACLs; set them again before clients reach the ZooKeeper port",
+                rewound.keys_of_unknown_attributes
+            ));
         }
         if rewound.keys_of_ended_leases > 0 {
             note(&format!("keys that are left out because their lease has ended: {}", rewound.keys_of_ended_leases));

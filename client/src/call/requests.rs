@@ -148,6 +148,8 @@ calls! {
     kv.compact, CompactRequest => CompactResponse, Id, write;
     kv.import_nodes, ImportNodesRequest => ImportNodesResponse, Id, write;
     kv.list_nodes, ListNodesRequest => ListNodesResponse, Read;
+    kv.inspect, InspectRequest => InspectResponse, Read;
+    kv.apply, ApplyRequest => ApplyResponse, Id, write;
     lease.grant, GrantRequest => GrantResponse, Id, write;
     lease.revoke, RevokeRequest => RevokeResponse, Id, write;
     lease.time_to_live, TimeToLiveRequest => TimeToLiveResponse, Read;

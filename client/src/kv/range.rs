@@ -163,7 +163,7 @@ impl Range {
     }
 }
 
-fn page_limit(page: u32, left: Option<u64>) -> u32 {
+pub(super) fn page_limit(page: u32, left: Option<u64>) -> u32 {
     let page = if page == 0 { PAGE_KEYS } else { page };
     left.map_or(page, |left| page.min(u32::try_from(left).unwrap_or(u32::MAX)).max(1))
 }

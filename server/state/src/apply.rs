@@ -315,7 +315,7 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
         for (key, value) in self.draft.account_writes.drain(..) {
             self.digest.account(&key, &value);
         }
-        self.publish_nodes(applied);
+        self.publish_nodes(applied)?;
         let outcome = Outcome { revision: self.draft.head.revision, replayed: false, result };
         let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());
         if let Some(request) = envelope.request.as_ref().filter(|_| !asks_for_login) {
@@ -328,17 +328,14 @@ impl<'d, 's, S: Read> BatchRun<'d, 's, S> {
     }
 
     /// Takes the records and events of nodes that the last command has left in the draft.
-    fn publish_nodes(&mut self, applied: &mut Applied) {
+    fn publish_nodes(&mut self, applied: &mut Applied) -> Result<(), Fault> {
         for (key, value) in self.draft.node_writes.drain(..) {
             self.digest.node_record(&key, &value);
             if let [keys::table::DIRECTORY | keys::table::NODE, path @ ..] = &key[..] {
                 applied.changed_node_records.push(Bytes::copy_from_slice(path));
             }
         }
-        if let Some(events) = &mut self.draft.node_events {
-            let revision = self.draft.head.revision;
-            applied.node_events.extend(events.drain(..).map(|(path, kind)| NodeEvent { revision, path, kind }));
-        }
+        self.draft.take_node_events(&mut applied.node_events)
     }
 
     /// Gives the changes of one transaction a revision.

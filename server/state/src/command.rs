@@ -14,6 +14,7 @@ use quorate_proto::{ApiTokenId, ClientId, Key, LeaseId, Path, Revision};
 
 use crate::accounts::AccountChange;
 use crate::history;
+use crate::key::KeyEdit;
 use crate::nodes::{LeaseClaim, Nodes};
 
 /// The commands of one log entry.
@@ -120,6 +121,8 @@ pub enum Command {
     Nodes(Nodes),
     /// Begin, move or end a lease that belongs to one connection at a time.
     LeaseClaim(LeaseClaim),
+    /// Write and delete keys with their attributes: all, or none.
+    Edit(Vec<KeyEdit>),
 }
 
 /// Identifies a command. All attempts of a request have the same one.

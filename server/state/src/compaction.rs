@@ -11,9 +11,10 @@ use quorate_proto::Revision;
 
 use crate::codec::{keys, records};
 use crate::flaw::Flaw;
+use crate::key::past;
 use crate::outcome::Fault;
 use crate::store::{Cursor, Read, Store, WriteBatch};
-use crate::view;
+use crate::{versions, view};
 
 /// Changes that are purged in one step.
 pub const CHANGES_PER_STEP: u64 = 1000;
@@ -41,10 +42,16 @@ pub fn purge_step<S: Store>(store: &S) -> Result<Purge, Fault> {
 
 /// The same with another bound, for tests with few changes.
 pub(crate) fn purge_at_most<S: Store>(store: &S, changes_max: u64) -> Result<Purge, Fault> {
-    let mark = view::head(store)?.compacted;
+    let records::Head { compacted: mark, state_version, .. } = view::head(store)?;
     let before = purged(store)?;
     let mut step = Step { purged: before, batch: WriteBatch::default(), changes: 0, changes_max };
     let more = if before.revision < mark { step.walk(store, mark)? } else { false };
+    if state_version >= versions::ATTRIBUTES && step.purged.revision > before.revision {
+        for (revision, path) in past::changes(store, before.revision, step.purged.revision)? {
+            step.batch.delete(keys::past(path.as_bytes(), revision));
+            step.batch.delete(keys::past_change(revision, path.as_bytes()));
+        }
+    }
     if step.changes > 0 {
         step.purged.steps += 1;
     }

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Copies are new keys with a new create revision and version 1. They have no lease, unless the command keeps leases.
 //! - A copy has the access list and the removal rule of its source, and continues its sequence of nodes.
+//! - From state version 7 on, it has all attributes. No copy blocks a lock, and no move takes a key from its owner.
 //! - Source and destination do not overlap, so each key changes once.
 //! - A lease that was made for one key stays so in a move. A copy makes it an ordinary lease, because two keys have it.
 
@@ -12,7 +13,8 @@ use crate::codec::{keys, records};
 use crate::command::{CopyTree, Span};
 use crate::draft::{Draft, OwnLease, Stop};
 use crate::history;
-use crate::outcome::{Fault, Rejection};
+use crate::key::{Attributes, owner};
+use crate::outcome::{Fault, Meta, Rejection};
 use crate::store::Read;
 use crate::view::LeaseRecord;
 use crate::{leases, scan, versions};
@@ -35,11 +37,12 @@ impl<S: Read> Draft<'_, S> {
             cov_mark::hit!(copy_of_nothing);
             return Err(Rejection::KeyNotFound { key: copy.from.as_key().clone() }.into());
         }
+        let has_attributes = self.head.state_version >= versions::ATTRIBUTES;
+        let found = if has_attributes { self.travelling(found, copy)? } else { found };
         let mut targets = Vec::with_capacity(found.len());
         for (key, _) in &found {
             targets.push(destination(key, copy)?);
         }
-        // Nothing is rejected after this line.
         for ((key, meta), target) in found.iter().zip(&targets) {
             let value = history::value_of(&self.store, key, meta)?.value;
             let lease = meta.lease.filter(|_| copy.keep_leases);
@@ -51,6 +54,12 @@ impl<S: Read> Draft<'_, S> {
         if self.head.state_version >= versions::NODES {
             for ((key, meta), target) in found.iter().zip(&targets) {
                 self.copy_node_records(key, meta, target)?;
+                if has_attributes {
+                    let attributes = Attributes::read(&self.store, key, meta, history::NEWEST)?;
+                    if attributes != Attributes::default() {
+                        self.set_attributes(target, &attributes)?;
+                    }
+                }
             }
         }
         if copy.remove_source {
@@ -60,6 +69,22 @@ impl<S: Read> Draft<'_, S> {
             }
         }
         Ok(u64::try_from(found.len()).unwrap_or(u64::MAX))
+    }
+
+    /// The keys whose owners allow the command. A move takes all keys or none.
+    fn travelling(&self, found: Vec<(Key, Meta)>, copy: &CopyTree) -> Result<Vec<(Key, Meta)>, Stop> {
+        let mut travelling = Vec::with_capacity(found.len());
+        for (key, meta) in found {
+            match owner::of(&self.store, &key, &meta, history::NEWEST)? {
+                Some(owner) if copy.remove_source && !owner.is_moved() => {
+                    let reason = format!("it belongs to {owner}, and cannot move until that has ended");
+                    return Err(Rejection::Precondition { key, reason, current: meta.mod_revision }.into());
+                }
+                Some(owner) if !owner.is_copied() => {}
+                _ => travelling.push((key, meta)),
+            }
+        }
+        Ok(travelling)
     }
 
     /// Whether any key of a span exists. This includes keys such as `/a//b`, which no directory has.

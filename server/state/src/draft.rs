@@ -17,6 +17,7 @@ use crate::command::{Command, Delete, Expect, Owner, Principal, Put, Span};
 use crate::flaw::Flaw;
 use crate::history;
 use crate::nodes::NodeEventKind;
+use crate::nodes::events::EventLists;
 use crate::outcome::{AccessError, Change, ChangeKind, DeleteDone, Done, Fault, LeaseChange, Meta, PutDone, Rejection};
 use crate::store::{Overlay, Read, StoreError};
 use crate::txn::Touched;
@@ -79,6 +80,7 @@ pub(crate) struct Draft<'s, S> {
     pub(crate) node_writes: Vec<(Vec<u8>, Bytes)>,
     /// Node events of the command being decided. `None`: they are not collected.
     pub(crate) node_events: Option<Vec<(Key, NodeEventKind)>>,
+    pub(crate) event_lists: EventLists,
     /// Changes of the command being decided.
     pub(crate) changes: Vec<Change>,
     /// Lease changes of the command being decided.
@@ -107,6 +109,7 @@ impl<'s, S: Read> Draft<'s, S> {
             account_writes: Vec::new(),
             node_writes: Vec::new(),
             node_events: None,
+            event_lists: EventLists::default(),
             changes: Vec::new(),
             lease_changes: Vec::new(),
             moved_mark: None,
@@ -158,7 +161,8 @@ impl<'s, S: Read> Draft<'s, S> {
             Command::Put(put) => self.put(put).map(Done::Put),
             Command::Delete(delete) => self.delete(delete).map(Done::Delete),
             Command::Txn(txn) => self.txn(txn).map(Done::Txn),
-            Command::CopyTree(copy) => self.copy_tree(copy).map(Done::CopyTree),
+            Command::CopyTree(copy) => self.atomically(|draft| draft.copy_tree(copy)).map(Done::CopyTree),
+            Command::Edit(edits) => self.atomically(|draft| draft.edit(edits)).map(|()| Done::Edit),
             Command::LeaseGrant { lease, ttl_ms } => {
                 self.grant_asked(*lease, *ttl_ms).map(|()| Done::LeaseGrant { lease: *lease, ttl_ms: *ttl_ms })
             }
@@ -284,7 +288,7 @@ impl<'s, S: Read> Draft<'s, S> {
         }
         self.store.delete(keys::current(key.as_bytes()));
         self.store.put(keys::history(key.as_bytes(), revision), records::tombstone());
-        self.leave_tree(key)?;
+        self.leave_tree(key, meta.create_revision)?;
         self.head.keys =
             self.head.keys.checked_sub(1).ok_or_else(|| Fault::Corrupt("more keys were deleted than exist".into()))?;
         if let Some(lease) = meta.lease {
@@ -383,7 +387,11 @@ impl<'s, S: Read> Draft<'s, S> {
             if (self.head.state_version + 1..=version).contains(&versions::HOLDS) {
                 self.store.put(keys::HOLDS_SINCE.to_vec(), records::number(self.head.revision.0.cast_unsigned()));
             }
-            self.head.state_version = version;
+            let before = std::mem::replace(&mut self.head.state_version, version);
+            if (before + 1..=version).contains(&versions::ATTRIBUTES) {
+                self.store.put(keys::ATTRIBUTES_SINCE.to_vec(), records::number(self.head.revision.0.cast_unsigned()));
+                self.heal_sequences()?;
+            }
             self.raised_version = Some(version);
         }
         Ok(self.head.state_version)
@@ -391,7 +399,7 @@ impl<'s, S: Read> Draft<'s, S> {
 }
 
 /// Rejects a command if the stored key is not as expected.
-fn check_expect(key: &Key, before: Option<&Meta>, expect: Expect) -> Result<(), Rejection> {
+pub(crate) fn check_expect(key: &Key, before: Option<&Meta>, expect: Expect) -> Result<(), Rejection> {
     let current = before.map_or(Revision::ZERO, |meta| meta.mod_revision);
     let reason = match expect {
         Expect::Absent if before.is_some() => format!("it must not exist, it was written at revision {current}"),

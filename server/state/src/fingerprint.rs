@@ -81,6 +81,7 @@ pub(crate) fn kind_of(command: &Command) -> u8 {
         Command::Accounts(_) => 11,
         Command::Nodes(_) => 12,
         Command::LeaseClaim(_) => 13,
+        Command::Edit(_) => 14,
         Command::Refused(fingerprint) => fingerprint.kind,
     }
 }
@@ -110,6 +111,7 @@ fn clear(command: &mut Command) {
         | Command::Scrub
         | Command::Nodes(_)
         | Command::LeaseClaim(_)
+        | Command::Edit(_)
         | Command::Refused(_) => {}
     }
 }

@@ -1,4 +1,4 @@
-//! The keys of the records that let a session hold a key. Apply checks the rights on them, but never reads their values.
+//! The keys of the records that let a session hold a key. Apply checks the rights on them, and `key/` reads them.
 //!
 //! | record | belongs to |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `quorate.sessions/<id>` | the cluster |
 //!
 //! Invariants:
-//! - A record is no path. So no directory lists it, and no copy or move takes it along.
+//! - A record is no path. So no directory lists it, and a copy or a move takes only the flags in it along.
 //! - Records are in the order of their keys, so the records of a range are a range.
 
 use bytes::Bytes;

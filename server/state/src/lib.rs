@@ -23,6 +23,7 @@ pub mod flaw;
 mod hidden;
 mod history;
 pub mod holds;
+pub mod key;
 mod key_history;
 mod leases;
 mod list;

@@ -53,6 +53,7 @@ pub enum Done {
     LeaseClaim {
         holder: u64,
     },
+    Edit,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

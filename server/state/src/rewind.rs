@@ -1,4 +1,4 @@
-//! Gives all keys the values that they had at a past revision, for a restore that stops there.
+//! Gives all keys the values and attributes that they had at a past revision, for a restore that stops there.
 //!
 //! The undoing is a series of ordinary commands, so directories, leases and counts stay consistent.
 //!
@@ -8,17 +8,24 @@
 //! - A deleted key whose lease has ended does not return, because nothing would ever delete it. A key that has a lease now
 //!   and had one then keeps the present one, if the old one has ended.
 //! - Users, roles and API tokens have no history, and stay.
-//! - Nor do access lists, removal rules, null data and the counters of nodes have a history. A deleted node returns without them.
+//! - A key whose attributes are unknown keeps its present ones, or returns without any and is counted.
+//! - Records of the cluster come last, because a flags record is void if it is older than its key.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_proto::{Key, LeaseId, Revision};
 
 use crate::apply::{Entry, LogPosition, Machine, Payload};
-use crate::command::{Batch, Command, Delete, Envelope, Owner, Principal, Put, Span};
-use crate::outcome::{ChangeKind, Fault, RevisionChanges};
+use crate::command::{Batch, Command, Delete, Envelope, Expect, Owner, Principal, Put, Span};
+use crate::draft::Draft;
+use crate::key::flags::{self, StoredFlags};
+use crate::key::{KeyEdit, is_of_cluster, past};
+use crate::nodes::records::is_node_path;
+use crate::outcome::{ChangeKind, Fault, KeyValue, RevisionChanges};
 use crate::store::{Read, Store};
 use crate::view::{ReadError, View};
+use crate::{holds, versions};
 
 /// History is read in chunks of this size.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -38,6 +45,8 @@ pub struct Rewound {
     pub revision: Revision,
     /// Keys that existed at the revision, and whose lease has ended since.
     pub keys_of_ended_leases: u64,
+    /// Deleted paths that are back with the open access list, because the history is too old to have theirs.
+    pub keys_of_unknown_attributes: u64,
     /// The snapshot has no put after the time that was asked for. It may be older than that time.
     pub has_no_later_put: bool,
 }
@@ -70,21 +79,45 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
         has_later_put |= changes.changes.iter().any(|change| matches!(change.kind, ChangeKind::Put { .. }));
         changed.extend(changes.changes.into_iter().map(|change| change.key));
     })?;
-    let mut by_age = Vec::with_capacity(changed.len());
-    for key in changed {
-        by_age.push((view.get(&key, Some(revision))?.map(|old| old.meta.create_revision), key));
-    }
-    by_age.sort();
+    changed.extend(past::changes(&view.read, revision, last)?.into_iter().map(|(_, path)| path));
+    let by_age = in_order(&view, changed, revision)?;
 
     let has_no_later_put = matches!(point, Point::Time(_)) && !has_later_put;
-    let (mut machine, mut rewound) =
-        (Machine::open(store)?, Rewound { revision, keys_of_ended_leases: 0, has_no_later_put });
+    let (mut machine, mut rewound) = (
+        Machine::open(store)?,
+        Rewound { revision, keys_of_ended_leases: 0, keys_of_unknown_attributes: 0, has_no_later_put },
+    );
     let mut new_leases = (1..=i64::MAX).rev().filter_map(LeaseId::new);
     for part in by_age.chunks(COMMANDS_MAX) {
-        let commands = part.iter().map(|(_, key)| undo(&view, key, &mut new_leases, &mut rewound));
+        let commands = part.iter().map(|key| undo(&view, key, &mut new_leases, &mut rewound));
         apply(&mut machine, commands.collect::<Result<_, _>>()?)?;
     }
+    // From state version 7 on, each put has done this.
+    if (versions::NODES..versions::ATTRIBUTES).contains(&view.state_version()) {
+        let mut draft = Draft::new(store, machine.head, Arc::default());
+        draft.heal_sequences()?;
+        store.write(draft.store.into_batch()).map_err(Fault::from)?;
+    }
     Ok(rewound)
+}
+
+/// The changed keys with their flags records, in the order in which they are undone.
+fn in_order<R: Read>(view: &View<R>, mut changed: BTreeSet<Key>, revision: Revision) -> Result<Vec<Key>, ReadError> {
+    let mut by_age = Vec::with_capacity(changed.len());
+    // The name of a record is greater than its key.
+    while let Some(key) = changed.pop_first() {
+        let old = view.get(&key, Some(revision))?;
+        if has_flags(view, old.as_ref(), revision)? {
+            changed.extend(holds::flags_key(&key));
+        }
+        by_age.push((is_of_cluster(key.as_bytes()), old.map(|old| old.meta.create_revision), key));
+    }
+    by_age.sort();
+    Ok(by_age.into_iter().map(|(_, _, key)| key).collect())
+}
+
+fn has_flags<R: Read>(view: &View<R>, kv: Option<&KeyValue>, revision: Revision) -> Result<bool, Fault> {
+    kv.map_or(Ok(false), |kv| Ok(flags::in_force(&view.read, &kv.key, &kv.meta, revision)?.is_some()))
 }
 
 fn last_put_until<R: Read>(view: &View<R>, first: Revision, unix_ms: i64) -> Result<Option<Revision>, ReadError> {
@@ -117,7 +150,7 @@ fn visit_history<R: Read>(
     Ok(())
 }
 
-/// The command that gives a key its old value and lease.
+/// The command that gives a key its old value, lease and attributes.
 fn undo<R: Read>(
     view: &View<R>,
     key: &Key,
@@ -126,7 +159,14 @@ fn undo<R: Read>(
 ) -> Result<Command, ReadError> {
     let delete = Command::Delete(Delete::new(Span::Key(key.clone())));
     let Some(old) = view.get(key, Some(rewound.revision))? else { return Ok(delete) };
-    let Some(lease) = old.meta.lease else { return Ok(Command::Put(Put::new(old.key, old.value, Owner::None))) };
+    // A put would bring a void flags record into force.
+    if let Some(of) = holds::key_of(key)
+        && StoredFlags::of(&view.read, &old)?.is_some()
+        && !has_flags(view, view.get(&of, Some(rewound.revision))?.as_ref(), rewound.revision)?
+    {
+        return Ok(delete);
+    }
+    let Some(lease) = old.meta.lease else { return put(view, old, Owner::None, rewound) };
     let present = view.get(key, None)?.and_then(|now| now.meta.lease);
     let owner = match view.lease(lease)? {
         Some(_) if present == Some(lease) => Owner::Keep,
@@ -142,7 +182,21 @@ fn undo<R: Read>(
             return Ok(delete);
         }
     };
-    Ok(Command::Put(Put::new(old.key, old.value, owner)))
+    put(view, old, owner, rewound)
+}
+
+fn put<R: Read>(view: &View<R>, old: KeyValue, lease: Owner, rewound: &mut Rewound) -> Result<Command, ReadError> {
+    let attributes = view.attributes(&old, Some(rewound.revision))?;
+    let KeyValue { key, value, meta } = old;
+    if attributes.is_none() && view.state_version() >= versions::NODES && is_node_path(&key) {
+        let was_deleted = view.get(&key, None)?.is_none_or(|now| now.meta.create_revision != meta.create_revision);
+        rewound.keys_of_unknown_attributes += u64::from(was_deleted);
+    }
+    if view.state_version() < versions::ATTRIBUTES || is_of_cluster(key.as_bytes()) {
+        return Ok(Command::Put(Put::new(key, value, lease)));
+    }
+    let (value, expect) = (Some(value), Expect::Anything);
+    Ok(Command::Edit(vec![KeyEdit { key, value, lease, expect, attributes, force: true }]))
 }
 
 fn apply<S: Store>(machine: &mut Machine<S>, commands: Vec<Command>) -> Result<(), Fault> {

@@ -11,6 +11,7 @@
 //!   tables `u g t k` follow `r`, as they are stored. From version 5 on, `n x` follow in the same way, and `d e l` have
 //!   their new fields. After each table come its letter and its number of entries.
 //!   From version 6 on, the revision at which that version began follows the head.
+//!   From version 7 on, `q` with the values of `p` follows `x`, and the revision at which it began comes last.
 //!   Numbers have 8 bytes, little-endian. Byte strings have their length before them.
 //! - A change of what is hashed raises [`DEFINITION`]. Hashes of different definitions are not compared.
 
@@ -52,10 +53,14 @@ impl<R: Read> View<R> {
             && walk.table(&[table::ATTACHED], attached)?
             && walk.table(&first_record, record)?
             && (self.head.state_version < versions::ACCOUNTS || walk.as_stored(&ACCOUNT_TABLES)?)
-            && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?);
+            && (!has_nodes || walk.as_stored(&[table::NODE, table::REMOVABLE])?)
+            && (self.head.state_version < versions::ATTRIBUTES || walk.past(self.head.compacted)?);
         walk.hash.head(&self.head);
         if self.head.state_version >= versions::HOLDS {
             walk.hash.numbers([self.holds_since()?.0]);
+        }
+        if self.head.state_version >= versions::ATTRIBUTES {
+            walk.hash.numbers([self.attributes_since()?.0]);
         }
         Ok(all.then(|| DigestMark { index: self.digest().index, digest: walk.hash.0.digest() }))
     }
@@ -100,6 +105,17 @@ impl<R: Read, F: FnMut(usize) -> bool> Walk<'_, R, F> {
         })?;
         self.hash.end(table::HISTORY, entries);
         Ok(all)
+    }
+
+    /// Hashes the readable history of attributes. Returns false if it was stopped.
+    fn past(&mut self, compacted: Revision) -> Result<bool, Fault> {
+        let read = self.read;
+        self.table(&keys::past_change(compacted.next(), b""), |hash, key, _| {
+            let (revision, path) = keys::split_past_change(key)?;
+            hash.bytes(&key[1..]);
+            hash.bytes(&read.get(&keys::past(path, revision))?.unwrap_or_default());
+            Ok(())
+        })
     }
 
     /// Hashes tables without decoding them. Returns false if it was stopped.

@@ -6,6 +6,7 @@
 //!   put.
 //! - From state version 5 on, `d dir` also counts all children that the node has ever had. For that it stays while `dir` is a
 //!   key or `/`. The count returns to 0 when the node ends. Before version 5, it equals the number of children.
+//! - From state version 7 on, that count rises above the sequence number in the name of a new child.
 //! - A key that is not a path has no entries. An overwrite changes neither table.
 //! - From state version 6 on, `d dir` also has the revision at which a child changed its kind, or at which a key that is
 //!   no path came or went in its [`home`]. `children_revision` stays as it is, because clients see it.
@@ -22,6 +23,7 @@ use crate::codec::records::{ChildBits, DirectoryRecord};
 use crate::command::{Expect, Owner, Put, Span};
 use crate::draft::{Draft, Stop, path_of};
 use crate::flaw::Flaw;
+use crate::key::sequence;
 use crate::nodes::records::is_node_path;
 use crate::nodes::{NodeEventKind, TOP};
 use crate::outcome::{Fault, Rejection};
@@ -88,6 +90,9 @@ impl<S: Read> Draft<'_, S> {
             let mut record = directory(&self.store, parent)?.unwrap_or_default();
             record.children += 1;
             record.created = record.created.saturating_add(1);
+            if self.head.state_version >= versions::ATTRIBUTES {
+                record.created = record.created.max(sequence::after(name).unwrap_or(0));
+            }
             (record.children_revision, record.listing_revision) = (self.revision(), Revision::ZERO);
             self.store.put(keys::directory(parent), record.encode());
             match parent_path(&path)? {
@@ -102,18 +107,22 @@ impl<S: Read> Draft<'_, S> {
     }
 
     /// Removes a deleted key from its directory, and deletes parent directories that are empty then.
-    pub(crate) fn leave_tree(&mut self, key: &Key) -> Result<(), Fault> {
+    pub(crate) fn leave_tree(&mut self, key: &Key, create_revision: Revision) -> Result<(), Fault> {
         let has_nodes = self.head.state_version >= versions::NODES;
         let Some(mut path) = Path::of(key) else {
             self.report_changed(key);
             self.note_in_home(key)?;
-            return if has_nodes && key.as_bytes() == TOP { self.drop_node_record(TOP) } else { Ok(()) };
+            if has_nodes && key.as_bytes() == TOP {
+                self.keep_past(key, create_revision, self.revision())?;
+                self.drop_node_record(TOP)?;
+            }
+            return Ok(());
         };
         // The record of `path`, if that has just lost its last child.
         let mut emptied = None;
         loop {
             let (parent, name) = (path.parent(), path.name());
-            let bits = self.bits_after_leaving(&path, emptied)?;
+            let bits = self.bits_after_leaving(&path, create_revision, emptied)?;
             if bits != ChildBits::default() {
                 cov_mark::hit!(tree_child_stays);
                 self.store.put(keys::child(parent, name), bits.encode());
@@ -149,7 +158,12 @@ impl<S: Read> Draft<'_, S> {
     }
 
     /// The entry of a path whose key is deleted, or whose directory is `emptied`. Writes the records of the path itself.
-    fn bits_after_leaving(&mut self, path: &Path, emptied: Option<DirectoryRecord>) -> Result<ChildBits, Fault> {
+    fn bits_after_leaving(
+        &mut self,
+        path: &Path,
+        create_revision: Revision,
+        emptied: Option<DirectoryRecord>,
+    ) -> Result<ChildBits, Fault> {
         let mut bits = child(&self.store, path.parent(), path.name())?.unwrap_or_default();
         let had = if emptied.is_some() { &mut bits.is_directory } else { &mut bits.is_key };
         if !std::mem::replace(had, false) {
@@ -160,6 +174,9 @@ impl<S: Read> Draft<'_, S> {
             bits.had_children = created > 0;
             self.set_directory(path.as_bytes(), DirectoryRecord { created, ..record });
             return Ok(bits);
+        }
+        if bits.has_record || bits.had_children || bits.is_directory {
+            self.keep_past(path.as_key(), create_revision, self.revision())?;
         }
         if std::mem::take(&mut bits.has_record) {
             self.drop_node_record(path.as_bytes())?;

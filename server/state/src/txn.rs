@@ -51,17 +51,24 @@ impl<S: Read> Draft<'_, S> {
     pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnDone, Stop> {
         let mut succeeded = Vec::new();
         choose_branches(&self.store, txn, &mut succeeded)?;
+        self.touched = Some(Touched::default());
+        let done = self.atomically(|draft| draft.run(txn, &mut succeeded.into_iter()));
+        self.touched = None;
+        done
+    }
+
+    /// Runs a whole command, and undoes its writes if it is rejected.
+    pub(crate) fn atomically<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Stop>) -> Result<T, Stop> {
         let head = self.head;
         self.store.begin();
-        self.touched = Some(Touched::default());
-        let done = self.run(txn, &mut succeeded.into_iter());
-        self.touched = None;
+        let done = run(self);
         if matches!(done, Err(Stop::Rejected(_))) {
             cov_mark::hit!(txn_rolled_back);
             self.store.rollback();
             self.head = head;
             self.changes.clear();
             self.lease_changes.clear();
+            self.node_writes.clear();
             self.node_events.iter_mut().for_each(Vec::clear);
         } else {
             self.store.commit();

@@ -16,10 +16,11 @@
 //! | 4 | [`Command::Refused`]. Request ids remember their sender and their command. Only `root` gives a first password |
 //! | 5 | [`Command::Nodes`] and [`Command::LeaseClaim`]. Directories count the children that they have ever had |
 //! | 6 | No command. Directories note each change of their listing. Rights cover the records of [`holds`](crate::holds) |
-//! | 7 | No command. The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
+//! | 7 | [`Command::Edit`], and the rules of [`key`](crate::key). The time of the store can fall. [`Right::Compact`]. A grant includes the way to its nodes |
 
 use crate::accounts::{AccountChange, ApiToken, Right};
 use crate::command::{Command, Compare, CopyTree, Delete, Put, RangeQuery, Refine, Txn, TxnOp};
+use crate::key::{Attributes, KeyEdit};
 use crate::nodes::{Create, Import, LeaseClaim, Nodes, Step};
 
 /// The highest version that this program knows.
@@ -62,6 +63,15 @@ pub(crate) const COMPACT_RIGHT: u32 = 7;
 /// The first version in which a node can be created without a right on its parent.
 pub(crate) const WAY_TO_GRANT: u32 = 7;
 
+/// The first version in which a command may have [`LONG_STEPS_MAX`](crate::nodes::LONG_STEPS_MAX) steps.
+pub(crate) const LONG_STEPS: u32 = 7;
+
+/// The first version whose members all know [`Identity::ANY_SASL`](crate::nodes::Identity::ANY_SASL).
+pub const ANY_SASL: u32 = 7;
+
+/// The first version in which the attributes of keys have a history, and apply knows their owners.
+pub const ATTRIBUTES: u32 = 7;
+
 /// The first release that knows a version of this program.
 pub fn first_release(version: u32) -> &'static str {
     RELEASES[version.clamp(FIRST, STATE_VERSION) as usize - 1]
@@ -80,6 +90,7 @@ pub fn since(command: &Command) -> u32 {
         | Command::Compact { revision: _, only_forward: _ }
         | Command::SetStateVersion(_) => FIRST,
         Command::Scrub => 2,
+        Command::Edit(edits) => edits.iter().map(of_edit).max().unwrap_or(ATTRIBUTES),
         Command::Accounts(change) => of_change(change),
         Command::Refused(_) => ORIGINS,
         Command::Nodes(Nodes { root: _, session: _, identities: _, steps }) => {
@@ -90,6 +101,13 @@ pub fn since(command: &Command) -> u32 {
             | LeaseClaim::Resume { from: _, secret: _ }
             | LeaseClaim::Revoke(_),
         ) => NODES,
+    }
+}
+
+fn of_edit(edit: &KeyEdit) -> u32 {
+    let KeyEdit { key: _, value: _, lease: _, expect: _, attributes, force: _ } = edit;
+    match attributes {
+        None | Some(Attributes { access: _, kind: _, is_null: _, flags: _, sequence: _ }) => ATTRIBUTES,
     }
 }
 

@@ -21,6 +21,7 @@ async fn advisories_about_rights() {
     shown_secrets(&secured).await;
     deleted_trees(&secured).await;
     filters(&secured).await;
+    hashes_in_attributes(&secured).await;
     operators(&secured).await;
     services_in_transactions(&secured).await;
     assert_eq!(secured.get("/secret").await.as_deref(), Some("hidden"));
@@ -69,6 +70,19 @@ async fn filters(secured: &Secured) {
     ] {
         denied(secured.wire.call(method, request, Some(&user)).await);
     }
+}
+
+/// The same kind of fault: the right to read a key must not show the hash of a password in its ACL.
+async fn hashes_in_attributes(secured: &Secured) {
+    let attributes = "0101013e0664696765737403623a68000000";
+    let edit = format!("edits {{ key: '/node' attributes: '{attributes}' }}");
+    let (inspect, range) = ("quorate.v1.Kv/Inspect", "start: '/node' end: '/nodf'");
+    secured.ask("quorate.v1.Kv/Apply", &edit).await;
+    assert!(secured.ask(inspect, range).await.to_text_format().contains(attributes));
+    let user = secured.add_user("inspector", &["access: READ prefix: '/node'"]).await;
+    let shown = secured.wire.call(inspect, range, Some(&user)).await.unwrap().to_text_format();
+    assert!(shown.contains("attributes_hidden") && shown.contains("b:x:") && !shown.contains(attributes), "{shown}");
+    denied(secured.wire.call("quorate.v1.Kv/Apply", &format!("{edit} dry_run: true"), Some(&user)).await);
 }
 
 /// CVE-2020-28053, GHSA-6m72-467w-94rh: the right to look at the cluster's settings showed a private key.

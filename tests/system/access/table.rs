@@ -79,6 +79,8 @@ const KV: &[Rpc] = &[
         "root: '/orders' nodes { path: '/orders/node-{n}' access { permissions: 31 scheme: 'world' id: 'anyone' } }",
     ),
     rpc("ListNodes", Root, "root: '/orders'"),
+    rpc("Inspect", Read, "start: '/orders/' end: '/orders0'"),
+    rpc("Apply", Write, "edits { key: '/orders/a' value: 'b' force: true }"),
 ];
 
 const LEASE: &[Rpc] = &[

@@ -112,8 +112,11 @@ type StatusResponse struct {
 	NewestStateVersion uint32 `protobuf:"varint,30,opt,name=newest_state_version,json=newestStateVersion,proto3" json:"newest_state_version,omitempty"`
 	// A client has compacted history at this member within the last hour, and `history-age-min-s` is not set.
 	CompactedByClient bool `protobuf:"varint,35,opt,name=compacted_by_client,json=compactedByClient,proto3" json:"compacted_by_client,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The settings of this member's ZooKeeper and Consul ports that all members must have alike, by name, such as
+	// `zookeeper-root`. A member without such a port has none of its settings here.
+	DoorSettings  map[string]string `protobuf:"bytes,40,rep,name=door_settings,json=doorSettings,proto3" json:"door_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -347,6 +350,13 @@ func (x *StatusResponse) GetCompactedByClient() bool {
 		return x.CompactedByClient
 	}
 	return false
+}
+
+func (x *StatusResponse) GetDoorSettings() map[string]string {
+	if x != nil {
+		return x.DoorSettings
+	}
+	return nil
 }
 
 type OverviewRequest struct {
@@ -1421,7 +1431,7 @@ type OverviewResponse_Entry struct {
 
 func (x *OverviewResponse_Entry) Reset() {
 	*x = OverviewResponse_Entry{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[19]
+	mi := &file_quorate_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1443,7 @@ func (x *OverviewResponse_Entry) String() string {
 func (*OverviewResponse_Entry) ProtoMessage() {}
 
 func (x *OverviewResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[19]
+	mi := &file_quorate_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1482,7 +1492,7 @@ type SizesResponse_Subtree struct {
 
 func (x *SizesResponse_Subtree) Reset() {
 	*x = SizesResponse_Subtree{}
-	mi := &file_quorate_v1_admin_proto_msgTypes[20]
+	mi := &file_quorate_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1504,7 @@ func (x *SizesResponse_Subtree) String() string {
 func (*SizesResponse_Subtree) ProtoMessage() {}
 
 func (x *SizesResponse_Subtree) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_admin_proto_msgTypes[20]
+	mi := &file_quorate_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1547,7 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16quorate/v1/admin.proto\x12\n" +
 	"quorate.v1\x1a\x18quorate/v1/cluster.proto\x1a\x17quorate/v1/common.proto\"\x0f\n" +
-	"\rStatusRequest\"\xfd\a\n" +
+	"\rStatusRequest\"\x91\t\n" +
 	"\x0eStatusResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12*\n" +
 	"\x06member\x18\x02 \x01(\v2\x12.quorate.v1.MemberR\x06member\x12\x1b\n" +
@@ -1570,7 +1580,11 @@ const file_quorate_v1_admin_proto_rawDesc = "" +
 	"\rlast_log_term\x18\x18 \x01(\x04R\vlastLogTerm\x12\x1b\n" +
 	"\tapi_level\x18\x1d \x01(\rR\bapiLevel\x120\n" +
 	"\x14newest_state_version\x18\x1e \x01(\rR\x12newestStateVersion\x12.\n" +
-	"\x13compacted_by_client\x18# \x01(\bR\x11compactedByClient\"\x11\n" +
+	"\x13compacted_by_client\x18# \x01(\bR\x11compactedByClient\x12Q\n" +
+	"\rdoor_settings\x18( \x03(\v2,.quorate.v1.StatusResponse.DoorSettingsEntryR\fdoorSettings\x1a?\n" +
+	"\x11DoorSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x11\n" +
 	"\x0fOverviewRequest\"\xa7\x02\n" +
 	"\x10OverviewResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
@@ -1680,7 +1694,7 @@ func file_quorate_v1_admin_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_admin_proto_rawDescData
 }
 
-var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_quorate_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_quorate_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),          // 0: quorate.v1.StatusRequest
 	(*StatusResponse)(nil),         // 1: quorate.v1.StatusResponse
@@ -1701,45 +1715,47 @@ var file_quorate_v1_admin_proto_goTypes = []any{
 	(*DigestResponse)(nil),         // 16: quorate.v1.DigestResponse
 	(*SnapshotRequest)(nil),        // 17: quorate.v1.SnapshotRequest
 	(*SnapshotChunk)(nil),          // 18: quorate.v1.SnapshotChunk
-	(*OverviewResponse_Entry)(nil), // 19: quorate.v1.OverviewResponse.Entry
-	(*SizesResponse_Subtree)(nil),  // 20: quorate.v1.SizesResponse.Subtree
-	(*Header)(nil),                 // 21: quorate.v1.Header
-	(*Member)(nil),                 // 22: quorate.v1.Member
+	nil,                            // 19: quorate.v1.StatusResponse.DoorSettingsEntry
+	(*OverviewResponse_Entry)(nil), // 20: quorate.v1.OverviewResponse.Entry
+	(*SizesResponse_Subtree)(nil),  // 21: quorate.v1.SizesResponse.Subtree
+	(*Header)(nil),                 // 22: quorate.v1.Header
+	(*Member)(nil),                 // 23: quorate.v1.Member
 }
 var file_quorate_v1_admin_proto_depIdxs = []int32{
-	21, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
-	22, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
-	21, // 2: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
-	19, // 3: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
-	5,  // 4: quorate.v1.MemberReport.reads:type_name -> quorate.v1.Latencies
-	5,  // 5: quorate.v1.MemberReport.writes:type_name -> quorate.v1.Latencies
-	8,  // 6: quorate.v1.TopResponse.callers:type_name -> quorate.v1.LoadRow
-	8,  // 7: quorate.v1.TopResponse.subtrees:type_name -> quorate.v1.LoadRow
-	20, // 8: quorate.v1.SizesResponse.subtrees:type_name -> quorate.v1.SizesResponse.Subtree
-	21, // 9: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
-	22, // 10: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
-	4,  // 11: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
-	0,  // 12: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
-	2,  // 13: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
-	15, // 14: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
-	17, // 15: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
-	11, // 16: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
-	13, // 17: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
-	6,  // 18: quorate.v1.Admin.Top:input_type -> quorate.v1.TopRequest
-	9,  // 19: quorate.v1.Admin.Sizes:input_type -> quorate.v1.SizesRequest
-	1,  // 20: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
-	3,  // 21: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
-	16, // 22: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
-	18, // 23: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
-	12, // 24: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
-	14, // 25: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
-	7,  // 26: quorate.v1.Admin.Top:output_type -> quorate.v1.TopResponse
-	10, // 27: quorate.v1.Admin.Sizes:output_type -> quorate.v1.SizesResponse
-	20, // [20:28] is the sub-list for method output_type
-	12, // [12:20] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	22, // 0: quorate.v1.StatusResponse.header:type_name -> quorate.v1.Header
+	23, // 1: quorate.v1.StatusResponse.member:type_name -> quorate.v1.Member
+	19, // 2: quorate.v1.StatusResponse.door_settings:type_name -> quorate.v1.StatusResponse.DoorSettingsEntry
+	22, // 3: quorate.v1.OverviewResponse.header:type_name -> quorate.v1.Header
+	20, // 4: quorate.v1.OverviewResponse.members:type_name -> quorate.v1.OverviewResponse.Entry
+	5,  // 5: quorate.v1.MemberReport.reads:type_name -> quorate.v1.Latencies
+	5,  // 6: quorate.v1.MemberReport.writes:type_name -> quorate.v1.Latencies
+	8,  // 7: quorate.v1.TopResponse.callers:type_name -> quorate.v1.LoadRow
+	8,  // 8: quorate.v1.TopResponse.subtrees:type_name -> quorate.v1.LoadRow
+	21, // 9: quorate.v1.SizesResponse.subtrees:type_name -> quorate.v1.SizesResponse.Subtree
+	22, // 10: quorate.v1.DigestResponse.header:type_name -> quorate.v1.Header
+	23, // 11: quorate.v1.OverviewResponse.Entry.member:type_name -> quorate.v1.Member
+	4,  // 12: quorate.v1.OverviewResponse.Entry.report:type_name -> quorate.v1.MemberReport
+	0,  // 13: quorate.v1.Admin.Status:input_type -> quorate.v1.StatusRequest
+	2,  // 14: quorate.v1.Admin.Overview:input_type -> quorate.v1.OverviewRequest
+	15, // 15: quorate.v1.Admin.Digest:input_type -> quorate.v1.DigestRequest
+	17, // 16: quorate.v1.Admin.Snapshot:input_type -> quorate.v1.SnapshotRequest
+	11, // 17: quorate.v1.Admin.MeasureDisk:input_type -> quorate.v1.MeasureDiskRequest
+	13, // 18: quorate.v1.Admin.Reload:input_type -> quorate.v1.ReloadRequest
+	6,  // 19: quorate.v1.Admin.Top:input_type -> quorate.v1.TopRequest
+	9,  // 20: quorate.v1.Admin.Sizes:input_type -> quorate.v1.SizesRequest
+	1,  // 21: quorate.v1.Admin.Status:output_type -> quorate.v1.StatusResponse
+	3,  // 22: quorate.v1.Admin.Overview:output_type -> quorate.v1.OverviewResponse
+	16, // 23: quorate.v1.Admin.Digest:output_type -> quorate.v1.DigestResponse
+	18, // 24: quorate.v1.Admin.Snapshot:output_type -> quorate.v1.SnapshotChunk
+	12, // 25: quorate.v1.Admin.MeasureDisk:output_type -> quorate.v1.MeasureDiskResponse
+	14, // 26: quorate.v1.Admin.Reload:output_type -> quorate.v1.ReloadResponse
+	7,  // 27: quorate.v1.Admin.Top:output_type -> quorate.v1.TopResponse
+	10, // 28: quorate.v1.Admin.Sizes:output_type -> quorate.v1.SizesResponse
+	21, // [21:29] is the sub-list for method output_type
+	13, // [13:21] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_admin_proto_init() }
@@ -1749,14 +1765,14 @@ func file_quorate_v1_admin_proto_init() {
 	}
 	file_quorate_v1_cluster_proto_init()
 	file_quorate_v1_common_proto_init()
-	file_quorate_v1_admin_proto_msgTypes[19].OneofWrappers = []any{}
+	file_quorate_v1_admin_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_admin_proto_rawDesc), len(file_quorate_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

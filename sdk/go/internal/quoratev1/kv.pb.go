@@ -175,6 +175,72 @@ func (Compare_Relation) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{17, 0}
 }
 
+type KeyOwner_Kind int32
+
+const (
+	KeyOwner_KIND_UNSPECIFIED KeyOwner_Kind = 0
+	// A lease of none of the other kinds. At a past revision, also a ZooKeeper session that has ended since.
+	KeyOwner_LEASE             KeyOwner_Kind = 1
+	KeyOwner_ZOOKEEPER_SESSION KeyOwner_Kind = 2
+	// A Consul session holds the key, or contends for its semaphore.
+	KeyOwner_CONSUL_LOCK KeyOwner_Kind = 3
+	// The key holds or awaits a lock or an election, of the native API or of etcd's.
+	KeyOwner_LOCK_CONTENDER KeyOwner_Kind = 4
+	// The key is a registered instance of a service.
+	KeyOwner_REGISTRATION KeyOwner_Kind = 5
+	// The key is a record of the cluster itself, such as "quorate.flags/a".
+	KeyOwner_CLUSTER KeyOwner_Kind = 6
+)
+
+// Enum value maps for KeyOwner_Kind.
+var (
+	KeyOwner_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "LEASE",
+		2: "ZOOKEEPER_SESSION",
+		3: "CONSUL_LOCK",
+		4: "LOCK_CONTENDER",
+		5: "REGISTRATION",
+		6: "CLUSTER",
+	}
+	KeyOwner_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED":  0,
+		"LEASE":             1,
+		"ZOOKEEPER_SESSION": 2,
+		"CONSUL_LOCK":       3,
+		"LOCK_CONTENDER":    4,
+		"REGISTRATION":      5,
+		"CLUSTER":           6,
+	}
+)
+
+func (x KeyOwner_Kind) Enum() *KeyOwner_Kind {
+	p := new(KeyOwner_Kind)
+	*p = x
+	return p
+}
+
+func (x KeyOwner_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KeyOwner_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_kv_proto_enumTypes[3].Descriptor()
+}
+
+func (KeyOwner_Kind) Type() protoreflect.EnumType {
+	return &file_quorate_v1_kv_proto_enumTypes[3]
+}
+
+func (x KeyOwner_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KeyOwner_Kind.Descriptor instead.
+func (KeyOwner_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{38, 0}
+}
+
 type GetRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -2968,6 +3034,583 @@ func (x *ListNodesResponse) GetRequestBytesMax() int64 {
 	return 0
 }
 
+type InspectRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first key. Empty for no lower bound.
+	Start []byte `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	// The first key after the range. Empty for no upper bound.
+	End []byte `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	// Read the keys at this revision. 0 is the newest.
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The largest number of keys, at most 10 000. 0 means 1 000. The response also ends at 3 MiB.
+	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Leave out the values.
+	KeysOnly      bool         `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	Read          *ReadOptions `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectRequest) Reset() {
+	*x = InspectRequest{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectRequest) ProtoMessage() {}
+
+func (x *InspectRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectRequest.ProtoReflect.Descriptor instead.
+func (*InspectRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *InspectRequest) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *InspectRequest) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *InspectRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *InspectRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *InspectRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *InspectRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+type InspectResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Keys   []*InspectedKey        `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The range has more keys. Continue after the last one, with `revision` set to header.revision.
+	More          bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectResponse) Reset() {
+	*x = InspectResponse{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectResponse) ProtoMessage() {}
+
+func (x *InspectResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectResponse.ProtoReflect.Descriptor instead.
+func (*InspectResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *InspectResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *InspectResponse) GetKeys() []*InspectedKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *InspectResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+type InspectedKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kv    *KeyValue              `protobuf:"bytes,1,opt,name=kv,proto3" json:"kv,omitempty"`
+	// What the key has besides its value, as one opaque text for Apply. Empty for a plain key. The part from a "+" on has
+	// counters, which do not make two texts differ. Missing if the attributes are hidden, or unknown at this revision.
+	Attributes *string `protobuf:"bytes,2,opt,name=attributes,proto3,oneof" json:"attributes,omitempty"`
+	// The attributes have the hash of a password, which only the role `root` may read.
+	AttributesHidden bool `protobuf:"varint,3,opt,name=attributes_hidden,json=attributesHidden,proto3" json:"attributes_hidden,omitempty"`
+	// The attributes for people, without hashes.
+	Details []*KeyDetail `protobuf:"bytes,4,rep,name=details,proto3" json:"details,omitempty"`
+	// Missing if the key is not in use.
+	Owner *KeyOwner `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The key has an ACL other than the open one.
+	Restricted    bool `protobuf:"varint,6,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectedKey) Reset() {
+	*x = InspectedKey{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectedKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectedKey) ProtoMessage() {}
+
+func (x *InspectedKey) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectedKey.ProtoReflect.Descriptor instead.
+func (*InspectedKey) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *InspectedKey) GetKv() *KeyValue {
+	if x != nil {
+		return x.Kv
+	}
+	return nil
+}
+
+func (x *InspectedKey) GetAttributes() string {
+	if x != nil && x.Attributes != nil {
+		return *x.Attributes
+	}
+	return ""
+}
+
+func (x *InspectedKey) GetAttributesHidden() bool {
+	if x != nil {
+		return x.AttributesHidden
+	}
+	return false
+}
+
+func (x *InspectedKey) GetDetails() []*KeyDetail {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
+func (x *InspectedKey) GetOwner() *KeyOwner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *InspectedKey) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
+}
+
+// One attribute for people, such as "Consul flags" and "42". The words may change.
+type KeyDetail struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyDetail) Reset() {
+	*x = KeyDetail{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyDetail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyDetail) ProtoMessage() {}
+
+func (x *KeyDetail) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyDetail.ProtoReflect.Descriptor instead.
+func (*KeyDetail) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *KeyDetail) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KeyDetail) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+// What uses a key.
+type KeyOwner struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  KeyOwner_Kind          `protobuf:"varint,1,opt,name=kind,proto3,enum=quorate.v1.KeyOwner_Kind" json:"kind,omitempty"`
+	// For people, such as "the ZooKeeper session 0x2f".
+	Description string `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
+	// Copy leaves the key out.
+	NeverCopied bool `protobuf:"varint,3,opt,name=never_copied,json=neverCopied,proto3" json:"never_copied,omitempty"`
+	// Move refuses the key.
+	NeverMoved    bool `protobuf:"varint,4,opt,name=never_moved,json=neverMoved,proto3" json:"never_moved,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyOwner) Reset() {
+	*x = KeyOwner{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyOwner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyOwner) ProtoMessage() {}
+
+func (x *KeyOwner) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyOwner.ProtoReflect.Descriptor instead.
+func (*KeyOwner) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *KeyOwner) GetKind() KeyOwner_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return KeyOwner_KIND_UNSPECIFIED
+}
+
+func (x *KeyOwner) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *KeyOwner) GetNeverCopied() bool {
+	if x != nil {
+		return x.NeverCopied
+	}
+	return false
+}
+
+func (x *KeyOwner) GetNeverMoved() bool {
+	if x != nil {
+		return x.NeverMoved
+	}
+	return false
+}
+
+type ApplyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    *WriteId               `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// At most 10 000, each of another key. If one is refused, nothing changes.
+	Edits []*KeyEdit `protobuf:"bytes,2,rep,name=edits,proto3" json:"edits,omitempty"`
+	// Change nothing, but fail as the request would. The space on disk is not checked.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplyRequest) Reset() {
+	*x = ApplyRequest{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplyRequest) ProtoMessage() {}
+
+func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplyRequest.ProtoReflect.Descriptor instead.
+func (*ApplyRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *ApplyRequest) GetId() *WriteId {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *ApplyRequest) GetEdits() []*KeyEdit {
+	if x != nil {
+		return x.Edits
+	}
+	return nil
+}
+
+func (x *ApplyRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type KeyEdit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The new value. Leave it out with `remove`.
+	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// Delete the key.
+	Remove bool `protobuf:"varint,3,opt,name=remove,proto3" json:"remove,omitempty"`
+	// `attributes` of an InspectedKey. If it is missing, the key keeps its attributes, as with Put. Counters never fall.
+	Attributes *string `protobuf:"bytes,4,opt,name=attributes,proto3,oneof" json:"attributes,omitempty"`
+	Expect     *Expect `protobuf:"bytes,5,opt,name=expect,proto3" json:"expect,omitempty"`
+	// The key gets this lease. With 0 it keeps its lease, if it has one.
+	LeaseId int64 `protobuf:"varint,6,opt,name=lease_id,json=leaseId,proto3" json:"lease_id,omitempty"`
+	// Without it, two edits fail with PRECONDITION: that of a key with an owner, and the delete of a restricted key whose
+	// children stay.
+	Force         bool `protobuf:"varint,7,opt,name=force,proto3" json:"force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyEdit) Reset() {
+	*x = KeyEdit{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyEdit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyEdit) ProtoMessage() {}
+
+func (x *KeyEdit) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyEdit.ProtoReflect.Descriptor instead.
+func (*KeyEdit) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *KeyEdit) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyEdit) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *KeyEdit) GetRemove() bool {
+	if x != nil {
+		return x.Remove
+	}
+	return false
+}
+
+func (x *KeyEdit) GetAttributes() string {
+	if x != nil && x.Attributes != nil {
+		return *x.Attributes
+	}
+	return ""
+}
+
+func (x *KeyEdit) GetExpect() *Expect {
+	if x != nil {
+		return x.Expect
+	}
+	return nil
+}
+
+func (x *KeyEdit) GetLeaseId() int64 {
+	if x != nil {
+		return x.LeaseId
+	}
+	return 0
+}
+
+func (x *KeyEdit) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+type ApplyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	LogIndex      uint64                 `protobuf:"varint,2,opt,name=log_index,json=logIndex,proto3" json:"log_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplyResponse) Reset() {
+	*x = ApplyResponse{}
+	mi := &file_quorate_v1_kv_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplyResponse) ProtoMessage() {}
+
+func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_kv_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplyResponse.ProtoReflect.Descriptor instead.
+func (*ApplyResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_kv_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *ApplyResponse) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ApplyResponse) GetLogIndex() uint64 {
+	if x != nil {
+		return x.LogIndex
+	}
+	return 0
+}
+
 // A child may be a key, a directory, or both.
 type ListResponse_Child struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2983,7 +3626,7 @@ type ListResponse_Child struct {
 
 func (x *ListResponse_Child) Reset() {
 	*x = ListResponse_Child{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[34]
+	mi := &file_quorate_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2995,7 +3638,7 @@ func (x *ListResponse_Child) String() string {
 func (*ListResponse_Child) ProtoMessage() {}
 
 func (x *ListResponse_Child) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[34]
+	mi := &file_quorate_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3052,7 +3695,7 @@ type HistoryResponse_Version struct {
 
 func (x *HistoryResponse_Version) Reset() {
 	*x = HistoryResponse_Version{}
-	mi := &file_quorate_v1_kv_proto_msgTypes[35]
+	mi := &file_quorate_v1_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3064,7 +3707,7 @@ func (x *HistoryResponse_Version) String() string {
 func (*HistoryResponse_Version) ProtoMessage() {}
 
 func (x *HistoryResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_v1_kv_proto_msgTypes[35]
+	mi := &file_quorate_v1_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3987,65 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\vnext_cursor\x18\x03 \x01(\fR\n" +
 	"nextCursor\x12&\n" +
 	"\x0fvalue_bytes_max\x18\x04 \x01(\x03R\rvalueBytesMax\x12*\n" +
-	"\x11request_bytes_max\x18\x05 \x01(\x03R\x0frequestBytesMax2\xb9\x06\n" +
+	"\x11request_bytes_max\x18\x05 \x01(\x03R\x0frequestBytesMax\"\xb4\x01\n" +
+	"\x0eInspectRequest\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1b\n" +
+	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x12+\n" +
+	"\x04read\x18\x06 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\x7f\n" +
+	"\x0fInspectResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12,\n" +
+	"\x04keys\x18\x02 \x03(\v2\x18.quorate.v1.InspectedKeyR\x04keys\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\x92\x02\n" +
+	"\fInspectedKey\x12$\n" +
+	"\x02kv\x18\x01 \x01(\v2\x14.quorate.v1.KeyValueR\x02kv\x12#\n" +
+	"\n" +
+	"attributes\x18\x02 \x01(\tH\x00R\n" +
+	"attributes\x88\x01\x01\x12+\n" +
+	"\x11attributes_hidden\x18\x03 \x01(\bR\x10attributesHidden\x12/\n" +
+	"\adetails\x18\x04 \x03(\v2\x15.quorate.v1.KeyDetailR\adetails\x12*\n" +
+	"\x05owner\x18\x05 \x01(\v2\x14.quorate.v1.KeyOwnerR\x05owner\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x06 \x01(\bR\n" +
+	"restrictedB\r\n" +
+	"\v_attributes\"3\n" +
+	"\tKeyDetail\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xa4\x02\n" +
+	"\bKeyOwner\x12-\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x19.quorate.v1.KeyOwner.KindR\x04kind\x12 \n" +
+	"\vdescription\x18\x02 \x01(\tR\vdescription\x12!\n" +
+	"\fnever_copied\x18\x03 \x01(\bR\vneverCopied\x12\x1f\n" +
+	"\vnever_moved\x18\x04 \x01(\bR\n" +
+	"neverMoved\"\x82\x01\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
+	"\x05LEASE\x10\x01\x12\x15\n" +
+	"\x11ZOOKEEPER_SESSION\x10\x02\x12\x0f\n" +
+	"\vCONSUL_LOCK\x10\x03\x12\x12\n" +
+	"\x0eLOCK_CONTENDER\x10\x04\x12\x10\n" +
+	"\fREGISTRATION\x10\x05\x12\v\n" +
+	"\aCLUSTER\x10\x06\"w\n" +
+	"\fApplyRequest\x12#\n" +
+	"\x02id\x18\x01 \x01(\v2\x13.quorate.v1.WriteIdR\x02id\x12)\n" +
+	"\x05edits\x18\x02 \x03(\v2\x13.quorate.v1.KeyEditR\x05edits\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\xda\x01\n" +
+	"\aKeyEdit\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
+	"\x06remove\x18\x03 \x01(\bR\x06remove\x12#\n" +
+	"\n" +
+	"attributes\x18\x04 \x01(\tH\x00R\n" +
+	"attributes\x88\x01\x01\x12*\n" +
+	"\x06expect\x18\x05 \x01(\v2\x12.quorate.v1.ExpectR\x06expect\x12\x19\n" +
+	"\blease_id\x18\x06 \x01(\x03R\aleaseId\x12\x14\n" +
+	"\x05force\x18\a \x01(\bR\x05forceB\r\n" +
+	"\v_attributes\"X\n" +
+	"\rApplyResponse\x12*\n" +
+	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tlog_index\x18\x02 \x01(\x04R\blogIndex2\xbb\a\n" +
 	"\x02Kv\x126\n" +
 	"\x03Get\x12\x16.quorate.v1.GetRequest\x1a\x17.quorate.v1.GetResponse\x126\n" +
 	"\x03Put\x12\x16.quorate.v1.PutRequest\x1a\x17.quorate.v1.PutResponse\x12?\n" +
@@ -3358,7 +4059,9 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\aHistory\x12\x1a.quorate.v1.HistoryRequest\x1a\x1b.quorate.v1.HistoryResponse\x12B\n" +
 	"\aCompact\x12\x1a.quorate.v1.CompactRequest\x1a\x1b.quorate.v1.CompactResponse\x12N\n" +
 	"\vImportNodes\x12\x1e.quorate.v1.ImportNodesRequest\x1a\x1f.quorate.v1.ImportNodesResponse\x12H\n" +
-	"\tListNodes\x12\x1c.quorate.v1.ListNodesRequest\x1a\x1d.quorate.v1.ListNodesResponseB:\n" +
+	"\tListNodes\x12\x1c.quorate.v1.ListNodesRequest\x1a\x1d.quorate.v1.ListNodesResponse\x12B\n" +
+	"\aInspect\x12\x1a.quorate.v1.InspectRequest\x1a\x1b.quorate.v1.InspectResponse\x12<\n" +
+	"\x05Apply\x12\x18.quorate.v1.ApplyRequest\x1a\x19.quorate.v1.ApplyResponseB:\n" +
 	"\n" +
 	"quorate.v1P\x01Z*quorate.invalid/quorate/internal/quoratev1b\x06proto3"
 
@@ -3374,146 +4077,170 @@ func file_quorate_v1_kv_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_kv_proto_rawDescData
 }
 
-var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_quorate_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_quorate_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_quorate_v1_kv_proto_goTypes = []any{
 	(DeleteRequest_Scope)(0),        // 0: quorate.v1.DeleteRequest.Scope
 	(RangeRequest_Order)(0),         // 1: quorate.v1.RangeRequest.Order
 	(Compare_Relation)(0),           // 2: quorate.v1.Compare.Relation
-	(*GetRequest)(nil),              // 3: quorate.v1.GetRequest
-	(*GetResponse)(nil),             // 4: quorate.v1.GetResponse
-	(*Expect)(nil),                  // 5: quorate.v1.Expect
-	(*Fence)(nil),                   // 6: quorate.v1.Fence
-	(*PutRequest)(nil),              // 7: quorate.v1.PutRequest
-	(*PutResponse)(nil),             // 8: quorate.v1.PutResponse
-	(*DeleteRequest)(nil),           // 9: quorate.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 10: quorate.v1.DeleteResponse
-	(*RangeRequest)(nil),            // 11: quorate.v1.RangeRequest
-	(*RangeResponse)(nil),           // 12: quorate.v1.RangeResponse
-	(*ListRequest)(nil),             // 13: quorate.v1.ListRequest
-	(*ListResponse)(nil),            // 14: quorate.v1.ListResponse
-	(*HistoryRequest)(nil),          // 15: quorate.v1.HistoryRequest
-	(*HistoryResponse)(nil),         // 16: quorate.v1.HistoryResponse
-	(*StatRequest)(nil),             // 17: quorate.v1.StatRequest
-	(*StatResponse)(nil),            // 18: quorate.v1.StatResponse
-	(*Directory)(nil),               // 19: quorate.v1.Directory
-	(*Compare)(nil),                 // 20: quorate.v1.Compare
-	(*TxnRequest)(nil),              // 21: quorate.v1.TxnRequest
-	(*TxnOp)(nil),                   // 22: quorate.v1.TxnOp
-	(*TxnResponse)(nil),             // 23: quorate.v1.TxnResponse
-	(*TxnOpResponse)(nil),           // 24: quorate.v1.TxnOpResponse
-	(*CopyRequest)(nil),             // 25: quorate.v1.CopyRequest
-	(*CopyResponse)(nil),            // 26: quorate.v1.CopyResponse
-	(*MoveRequest)(nil),             // 27: quorate.v1.MoveRequest
-	(*MoveResponse)(nil),            // 28: quorate.v1.MoveResponse
-	(*CompactRequest)(nil),          // 29: quorate.v1.CompactRequest
-	(*CompactResponse)(nil),         // 30: quorate.v1.CompactResponse
-	(*Node)(nil),                    // 31: quorate.v1.Node
-	(*AccessEntry)(nil),             // 32: quorate.v1.AccessEntry
-	(*ImportNodesRequest)(nil),      // 33: quorate.v1.ImportNodesRequest
-	(*ImportNodesResponse)(nil),     // 34: quorate.v1.ImportNodesResponse
-	(*ListNodesRequest)(nil),        // 35: quorate.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),       // 36: quorate.v1.ListNodesResponse
-	(*ListResponse_Child)(nil),      // 37: quorate.v1.ListResponse.Child
-	(*HistoryResponse_Version)(nil), // 38: quorate.v1.HistoryResponse.Version
-	(*ReadOptions)(nil),             // 39: quorate.v1.ReadOptions
-	(*Header)(nil),                  // 40: quorate.v1.Header
-	(*KeyValue)(nil),                // 41: quorate.v1.KeyValue
-	(*WriteId)(nil),                 // 42: quorate.v1.WriteId
+	(KeyOwner_Kind)(0),              // 3: quorate.v1.KeyOwner.Kind
+	(*GetRequest)(nil),              // 4: quorate.v1.GetRequest
+	(*GetResponse)(nil),             // 5: quorate.v1.GetResponse
+	(*Expect)(nil),                  // 6: quorate.v1.Expect
+	(*Fence)(nil),                   // 7: quorate.v1.Fence
+	(*PutRequest)(nil),              // 8: quorate.v1.PutRequest
+	(*PutResponse)(nil),             // 9: quorate.v1.PutResponse
+	(*DeleteRequest)(nil),           // 10: quorate.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 11: quorate.v1.DeleteResponse
+	(*RangeRequest)(nil),            // 12: quorate.v1.RangeRequest
+	(*RangeResponse)(nil),           // 13: quorate.v1.RangeResponse
+	(*ListRequest)(nil),             // 14: quorate.v1.ListRequest
+	(*ListResponse)(nil),            // 15: quorate.v1.ListResponse
+	(*HistoryRequest)(nil),          // 16: quorate.v1.HistoryRequest
+	(*HistoryResponse)(nil),         // 17: quorate.v1.HistoryResponse
+	(*StatRequest)(nil),             // 18: quorate.v1.StatRequest
+	(*StatResponse)(nil),            // 19: quorate.v1.StatResponse
+	(*Directory)(nil),               // 20: quorate.v1.Directory
+	(*Compare)(nil),                 // 21: quorate.v1.Compare
+	(*TxnRequest)(nil),              // 22: quorate.v1.TxnRequest
+	(*TxnOp)(nil),                   // 23: quorate.v1.TxnOp
+	(*TxnResponse)(nil),             // 24: quorate.v1.TxnResponse
+	(*TxnOpResponse)(nil),           // 25: quorate.v1.TxnOpResponse
+	(*CopyRequest)(nil),             // 26: quorate.v1.CopyRequest
+	(*CopyResponse)(nil),            // 27: quorate.v1.CopyResponse
+	(*MoveRequest)(nil),             // 28: quorate.v1.MoveRequest
+	(*MoveResponse)(nil),            // 29: quorate.v1.MoveResponse
+	(*CompactRequest)(nil),          // 30: quorate.v1.CompactRequest
+	(*CompactResponse)(nil),         // 31: quorate.v1.CompactResponse
+	(*Node)(nil),                    // 32: quorate.v1.Node
+	(*AccessEntry)(nil),             // 33: quorate.v1.AccessEntry
+	(*ImportNodesRequest)(nil),      // 34: quorate.v1.ImportNodesRequest
+	(*ImportNodesResponse)(nil),     // 35: quorate.v1.ImportNodesResponse
+	(*ListNodesRequest)(nil),        // 36: quorate.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),       // 37: quorate.v1.ListNodesResponse
+	(*InspectRequest)(nil),          // 38: quorate.v1.InspectRequest
+	(*InspectResponse)(nil),         // 39: quorate.v1.InspectResponse
+	(*InspectedKey)(nil),            // 40: quorate.v1.InspectedKey
+	(*KeyDetail)(nil),               // 41: quorate.v1.KeyDetail
+	(*KeyOwner)(nil),                // 42: quorate.v1.KeyOwner
+	(*ApplyRequest)(nil),            // 43: quorate.v1.ApplyRequest
+	(*KeyEdit)(nil),                 // 44: quorate.v1.KeyEdit
+	(*ApplyResponse)(nil),           // 45: quorate.v1.ApplyResponse
+	(*ListResponse_Child)(nil),      // 46: quorate.v1.ListResponse.Child
+	(*HistoryResponse_Version)(nil), // 47: quorate.v1.HistoryResponse.Version
+	(*ReadOptions)(nil),             // 48: quorate.v1.ReadOptions
+	(*Header)(nil),                  // 49: quorate.v1.Header
+	(*KeyValue)(nil),                // 50: quorate.v1.KeyValue
+	(*WriteId)(nil),                 // 51: quorate.v1.WriteId
 }
 var file_quorate_v1_kv_proto_depIdxs = []int32{
-	39, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
-	40, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
-	41, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
-	42, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
-	5,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
-	6,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
-	40, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
-	41, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
-	42, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
+	48, // 0: quorate.v1.GetRequest.read:type_name -> quorate.v1.ReadOptions
+	49, // 1: quorate.v1.GetResponse.header:type_name -> quorate.v1.Header
+	50, // 2: quorate.v1.GetResponse.kv:type_name -> quorate.v1.KeyValue
+	51, // 3: quorate.v1.PutRequest.id:type_name -> quorate.v1.WriteId
+	6,  // 4: quorate.v1.PutRequest.expect:type_name -> quorate.v1.Expect
+	7,  // 5: quorate.v1.PutRequest.fence:type_name -> quorate.v1.Fence
+	49, // 6: quorate.v1.PutResponse.header:type_name -> quorate.v1.Header
+	50, // 7: quorate.v1.PutResponse.previous:type_name -> quorate.v1.KeyValue
+	51, // 8: quorate.v1.DeleteRequest.id:type_name -> quorate.v1.WriteId
 	0,  // 9: quorate.v1.DeleteRequest.scope:type_name -> quorate.v1.DeleteRequest.Scope
-	5,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
-	6,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
-	40, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
-	41, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
+	6,  // 10: quorate.v1.DeleteRequest.expect:type_name -> quorate.v1.Expect
+	7,  // 11: quorate.v1.DeleteRequest.fence:type_name -> quorate.v1.Fence
+	49, // 12: quorate.v1.DeleteResponse.header:type_name -> quorate.v1.Header
+	50, // 13: quorate.v1.DeleteResponse.previous:type_name -> quorate.v1.KeyValue
 	1,  // 14: quorate.v1.RangeRequest.order:type_name -> quorate.v1.RangeRequest.Order
-	39, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
-	40, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
-	41, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
-	39, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
-	40, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
-	37, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
-	39, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
-	40, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
-	38, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
-	39, // 24: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
-	40, // 25: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
-	41, // 26: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
-	19, // 27: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
+	48, // 15: quorate.v1.RangeRequest.read:type_name -> quorate.v1.ReadOptions
+	49, // 16: quorate.v1.RangeResponse.header:type_name -> quorate.v1.Header
+	50, // 17: quorate.v1.RangeResponse.kvs:type_name -> quorate.v1.KeyValue
+	48, // 18: quorate.v1.ListRequest.read:type_name -> quorate.v1.ReadOptions
+	49, // 19: quorate.v1.ListResponse.header:type_name -> quorate.v1.Header
+	46, // 20: quorate.v1.ListResponse.children:type_name -> quorate.v1.ListResponse.Child
+	48, // 21: quorate.v1.HistoryRequest.read:type_name -> quorate.v1.ReadOptions
+	49, // 22: quorate.v1.HistoryResponse.header:type_name -> quorate.v1.Header
+	47, // 23: quorate.v1.HistoryResponse.versions:type_name -> quorate.v1.HistoryResponse.Version
+	48, // 24: quorate.v1.StatRequest.read:type_name -> quorate.v1.ReadOptions
+	49, // 25: quorate.v1.StatResponse.header:type_name -> quorate.v1.Header
+	50, // 26: quorate.v1.StatResponse.kv:type_name -> quorate.v1.KeyValue
+	20, // 27: quorate.v1.StatResponse.directory:type_name -> quorate.v1.Directory
 	2,  // 28: quorate.v1.Compare.relation:type_name -> quorate.v1.Compare.Relation
-	42, // 29: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
-	20, // 30: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
-	22, // 31: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
-	22, // 32: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
-	39, // 33: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
-	6,  // 34: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
-	3,  // 35: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
-	11, // 36: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
-	7,  // 37: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
-	9,  // 38: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
-	21, // 39: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
-	40, // 40: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
-	24, // 41: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
-	4,  // 42: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
-	12, // 43: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
-	8,  // 44: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
-	10, // 45: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
-	23, // 46: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
-	42, // 47: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
-	40, // 48: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
-	42, // 49: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
-	40, // 50: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
-	42, // 51: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
-	40, // 52: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
-	32, // 53: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
-	42, // 54: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
-	31, // 55: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
-	40, // 56: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
-	40, // 57: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
-	31, // 58: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
-	41, // 59: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
-	41, // 60: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
-	3,  // 61: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
-	7,  // 62: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
-	9,  // 63: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
-	11, // 64: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
-	13, // 65: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
-	17, // 66: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
-	21, // 67: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
-	25, // 68: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
-	27, // 69: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
-	15, // 70: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
-	29, // 71: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
-	33, // 72: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
-	35, // 73: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
-	4,  // 74: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
-	8,  // 75: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
-	10, // 76: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
-	12, // 77: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
-	14, // 78: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
-	18, // 79: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
-	23, // 80: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
-	26, // 81: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
-	28, // 82: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
-	16, // 83: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
-	30, // 84: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
-	34, // 85: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
-	36, // 86: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
-	74, // [74:87] is the sub-list for method output_type
-	61, // [61:74] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	51, // 29: quorate.v1.TxnRequest.id:type_name -> quorate.v1.WriteId
+	21, // 30: quorate.v1.TxnRequest.compares:type_name -> quorate.v1.Compare
+	23, // 31: quorate.v1.TxnRequest.then:type_name -> quorate.v1.TxnOp
+	23, // 32: quorate.v1.TxnRequest.otherwise:type_name -> quorate.v1.TxnOp
+	48, // 33: quorate.v1.TxnRequest.read:type_name -> quorate.v1.ReadOptions
+	7,  // 34: quorate.v1.TxnRequest.fence:type_name -> quorate.v1.Fence
+	4,  // 35: quorate.v1.TxnOp.get:type_name -> quorate.v1.GetRequest
+	12, // 36: quorate.v1.TxnOp.range:type_name -> quorate.v1.RangeRequest
+	8,  // 37: quorate.v1.TxnOp.put:type_name -> quorate.v1.PutRequest
+	10, // 38: quorate.v1.TxnOp.delete:type_name -> quorate.v1.DeleteRequest
+	22, // 39: quorate.v1.TxnOp.txn:type_name -> quorate.v1.TxnRequest
+	49, // 40: quorate.v1.TxnResponse.header:type_name -> quorate.v1.Header
+	25, // 41: quorate.v1.TxnResponse.responses:type_name -> quorate.v1.TxnOpResponse
+	5,  // 42: quorate.v1.TxnOpResponse.get:type_name -> quorate.v1.GetResponse
+	13, // 43: quorate.v1.TxnOpResponse.range:type_name -> quorate.v1.RangeResponse
+	9,  // 44: quorate.v1.TxnOpResponse.put:type_name -> quorate.v1.PutResponse
+	11, // 45: quorate.v1.TxnOpResponse.delete:type_name -> quorate.v1.DeleteResponse
+	24, // 46: quorate.v1.TxnOpResponse.txn:type_name -> quorate.v1.TxnResponse
+	51, // 47: quorate.v1.CopyRequest.id:type_name -> quorate.v1.WriteId
+	49, // 48: quorate.v1.CopyResponse.header:type_name -> quorate.v1.Header
+	51, // 49: quorate.v1.MoveRequest.id:type_name -> quorate.v1.WriteId
+	49, // 50: quorate.v1.MoveResponse.header:type_name -> quorate.v1.Header
+	51, // 51: quorate.v1.CompactRequest.id:type_name -> quorate.v1.WriteId
+	49, // 52: quorate.v1.CompactResponse.header:type_name -> quorate.v1.Header
+	33, // 53: quorate.v1.Node.access:type_name -> quorate.v1.AccessEntry
+	51, // 54: quorate.v1.ImportNodesRequest.id:type_name -> quorate.v1.WriteId
+	32, // 55: quorate.v1.ImportNodesRequest.nodes:type_name -> quorate.v1.Node
+	49, // 56: quorate.v1.ImportNodesResponse.header:type_name -> quorate.v1.Header
+	49, // 57: quorate.v1.ListNodesResponse.header:type_name -> quorate.v1.Header
+	32, // 58: quorate.v1.ListNodesResponse.nodes:type_name -> quorate.v1.Node
+	48, // 59: quorate.v1.InspectRequest.read:type_name -> quorate.v1.ReadOptions
+	49, // 60: quorate.v1.InspectResponse.header:type_name -> quorate.v1.Header
+	40, // 61: quorate.v1.InspectResponse.keys:type_name -> quorate.v1.InspectedKey
+	50, // 62: quorate.v1.InspectedKey.kv:type_name -> quorate.v1.KeyValue
+	41, // 63: quorate.v1.InspectedKey.details:type_name -> quorate.v1.KeyDetail
+	42, // 64: quorate.v1.InspectedKey.owner:type_name -> quorate.v1.KeyOwner
+	3,  // 65: quorate.v1.KeyOwner.kind:type_name -> quorate.v1.KeyOwner.Kind
+	51, // 66: quorate.v1.ApplyRequest.id:type_name -> quorate.v1.WriteId
+	44, // 67: quorate.v1.ApplyRequest.edits:type_name -> quorate.v1.KeyEdit
+	6,  // 68: quorate.v1.KeyEdit.expect:type_name -> quorate.v1.Expect
+	49, // 69: quorate.v1.ApplyResponse.header:type_name -> quorate.v1.Header
+	50, // 70: quorate.v1.ListResponse.Child.kv:type_name -> quorate.v1.KeyValue
+	50, // 71: quorate.v1.HistoryResponse.Version.kv:type_name -> quorate.v1.KeyValue
+	4,  // 72: quorate.v1.Kv.Get:input_type -> quorate.v1.GetRequest
+	8,  // 73: quorate.v1.Kv.Put:input_type -> quorate.v1.PutRequest
+	10, // 74: quorate.v1.Kv.Delete:input_type -> quorate.v1.DeleteRequest
+	12, // 75: quorate.v1.Kv.Range:input_type -> quorate.v1.RangeRequest
+	14, // 76: quorate.v1.Kv.List:input_type -> quorate.v1.ListRequest
+	18, // 77: quorate.v1.Kv.Stat:input_type -> quorate.v1.StatRequest
+	22, // 78: quorate.v1.Kv.Txn:input_type -> quorate.v1.TxnRequest
+	26, // 79: quorate.v1.Kv.Copy:input_type -> quorate.v1.CopyRequest
+	28, // 80: quorate.v1.Kv.Move:input_type -> quorate.v1.MoveRequest
+	16, // 81: quorate.v1.Kv.History:input_type -> quorate.v1.HistoryRequest
+	30, // 82: quorate.v1.Kv.Compact:input_type -> quorate.v1.CompactRequest
+	34, // 83: quorate.v1.Kv.ImportNodes:input_type -> quorate.v1.ImportNodesRequest
+	36, // 84: quorate.v1.Kv.ListNodes:input_type -> quorate.v1.ListNodesRequest
+	38, // 85: quorate.v1.Kv.Inspect:input_type -> quorate.v1.InspectRequest
+	43, // 86: quorate.v1.Kv.Apply:input_type -> quorate.v1.ApplyRequest
+	5,  // 87: quorate.v1.Kv.Get:output_type -> quorate.v1.GetResponse
+	9,  // 88: quorate.v1.Kv.Put:output_type -> quorate.v1.PutResponse
+	11, // 89: quorate.v1.Kv.Delete:output_type -> quorate.v1.DeleteResponse
+	13, // 90: quorate.v1.Kv.Range:output_type -> quorate.v1.RangeResponse
+	15, // 91: quorate.v1.Kv.List:output_type -> quorate.v1.ListResponse
+	19, // 92: quorate.v1.Kv.Stat:output_type -> quorate.v1.StatResponse
+	24, // 93: quorate.v1.Kv.Txn:output_type -> quorate.v1.TxnResponse
+	27, // 94: quorate.v1.Kv.Copy:output_type -> quorate.v1.CopyResponse
+	29, // 95: quorate.v1.Kv.Move:output_type -> quorate.v1.MoveResponse
+	17, // 96: quorate.v1.Kv.History:output_type -> quorate.v1.HistoryResponse
+	31, // 97: quorate.v1.Kv.Compact:output_type -> quorate.v1.CompactResponse
+	35, // 98: quorate.v1.Kv.ImportNodes:output_type -> quorate.v1.ImportNodesResponse
+	37, // 99: quorate.v1.Kv.ListNodes:output_type -> quorate.v1.ListNodesResponse
+	39, // 100: quorate.v1.Kv.Inspect:output_type -> quorate.v1.InspectResponse
+	45, // 101: quorate.v1.Kv.Apply:output_type -> quorate.v1.ApplyResponse
+	87, // [87:102] is the sub-list for method output_type
+	72, // [72:87] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_kv_proto_init() }
@@ -3558,14 +4285,16 @@ func file_quorate_v1_kv_proto_init() {
 		(*TxnOpResponse_Txn)(nil),
 	}
 	file_quorate_v1_kv_proto_msgTypes[28].OneofWrappers = []any{}
-	file_quorate_v1_kv_proto_msgTypes[34].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[36].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[40].OneofWrappers = []any{}
+	file_quorate_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_kv_proto_rawDesc), len(file_quorate_v1_kv_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   36,
+			NumEnums:      4,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -36,6 +36,8 @@ const (
 	Kv_Compact_FullMethodName     = "/quorate.v1.Kv/Compact"
 	Kv_ImportNodes_FullMethodName = "/quorate.v1.Kv/ImportNodes"
 	Kv_ListNodes_FullMethodName   = "/quorate.v1.Kv/ListNodes"
+	Kv_Inspect_FullMethodName     = "/quorate.v1.Kv/Inspect"
+	Kv_Apply_FullMethodName       = "/quorate.v1.Kv/Apply"
 )
 
 // KvClient is the client API for Kv service.
@@ -55,8 +57,10 @@ type KvClient interface {
 	// Compares keys, then runs one of two lists of operations. All changes have one revision.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*TxnResponse, error)
 	// Copies a path and all paths below it, at most 10 000 keys, in one revision. The destination must not exist.
+	// From state version 7 on, it leaves out the contenders of locks and ephemeral nodes.
 	Copy(ctx context.Context, in *CopyRequest, opts ...grpc.CallOption) (*CopyResponse, error)
-	// The same, and deletes the source in this revision.
+	// The same, and deletes the source in this revision. From state version 7 on, it fails with PRECONDITION if a key has
+	// an owner other than a plain lease.
 	Move(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*MoveResponse, error)
 	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
@@ -66,6 +70,11 @@ type KvClient interface {
 	ImportNodes(ctx context.Context, in *ImportNodesRequest, opts ...grpc.CallOption) (*ImportNodesResponse, error)
 	// Returns the paths that are keys as such nodes, in byte order. It needs the role `root`.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
+	// Returns keys with their attributes and owners, in byte order.
+	Inspect(ctx context.Context, in *InspectRequest, opts ...grpc.CallOption) (*InspectResponse, error)
+	// Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs state version 7, and the rights
+	// to read and write each key.
+	Apply(ctx context.Context, in *ApplyRequest, opts ...grpc.CallOption) (*ApplyResponse, error)
 }
 
 type kvClient struct {
@@ -206,6 +215,26 @@ func (c *kvClient) ListNodes(ctx context.Context, in *ListNodesRequest, opts ...
 	return out, nil
 }
 
+func (c *kvClient) Inspect(ctx context.Context, in *InspectRequest, opts ...grpc.CallOption) (*InspectResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InspectResponse)
+	err := c.cc.Invoke(ctx, Kv_Inspect_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvClient) Apply(ctx context.Context, in *ApplyRequest, opts ...grpc.CallOption) (*ApplyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ApplyResponse)
+	err := c.cc.Invoke(ctx, Kv_Apply_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // KvServer is the server API for Kv service.
 // All implementations must embed UnimplementedKvServer
 // for forward compatibility.
@@ -223,8 +252,10 @@ type KvServer interface {
 	// Compares keys, then runs one of two lists of operations. All changes have one revision.
 	Txn(context.Context, *TxnRequest) (*TxnResponse, error)
 	// Copies a path and all paths below it, at most 10 000 keys, in one revision. The destination must not exist.
+	// From state version 7 on, it leaves out the contenders of locks and ephemeral nodes.
 	Copy(context.Context, *CopyRequest) (*CopyResponse, error)
-	// The same, and deletes the source in this revision.
+	// The same, and deletes the source in this revision. From state version 7 on, it fails with PRECONDITION if a key has
+	// an owner other than a plain lease.
 	Move(context.Context, *MoveRequest) (*MoveResponse, error)
 	// Lists the versions of a key that are not compacted, the newest first, with its deletions.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
@@ -234,6 +265,11 @@ type KvServer interface {
 	ImportNodes(context.Context, *ImportNodesRequest) (*ImportNodesResponse, error)
 	// Returns the paths that are keys as such nodes, in byte order. It needs the role `root`.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
+	// Returns keys with their attributes and owners, in byte order.
+	Inspect(context.Context, *InspectRequest) (*InspectResponse, error)
+	// Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs state version 7, and the rights
+	// to read and write each key.
+	Apply(context.Context, *ApplyRequest) (*ApplyResponse, error)
 	mustEmbedUnimplementedKvServer()
 }
 
@@ -282,6 +318,12 @@ func (UnimplementedKvServer) ImportNodes(context.Context, *ImportNodesRequest) (
 }
 func (UnimplementedKvServer) ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListNodes not implemented")
+}
+func (UnimplementedKvServer) Inspect(context.Context, *InspectRequest) (*InspectResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Inspect not implemented")
+}
+func (UnimplementedKvServer) Apply(context.Context, *ApplyRequest) (*ApplyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Apply not implemented")
 }
 func (UnimplementedKvServer) mustEmbedUnimplementedKvServer() {}
 func (UnimplementedKvServer) testEmbeddedByValue()            {}
@@ -538,6 +580,42 @@ func _Kv_ListNodes_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Kv_Inspect_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InspectRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).Inspect(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Kv_Inspect_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).Inspect(ctx, req.(*InspectRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Kv_Apply_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ApplyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).Apply(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Kv_Apply_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).Apply(ctx, req.(*ApplyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Kv_ServiceDesc is the grpc.ServiceDesc for Kv service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -596,6 +674,14 @@ var Kv_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListNodes",
 			Handler:    _Kv_ListNodes_Handler,
+		},
+		{
+			MethodName: "Inspect",
+			Handler:    _Kv_Inspect_Handler,
+		},
+		{
+			MethodName: "Apply",
+			Handler:    _Kv_Apply_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -456,7 +456,11 @@ type TimeToLiveResponse struct {
 	RemainingMs uint64   `protobuf:"varint,4,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
 	Keys        [][]byte `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"`
 	// Empty on the last page.
-	NextCursor    []byte `protobuf:"bytes,6,opt,name=next_cursor,json=nextCursor,proto3" json:"next_cursor,omitempty"`
+	NextCursor []byte `protobuf:"bytes,6,opt,name=next_cursor,json=nextCursor,proto3" json:"next_cursor,omitempty"`
+	// Only with `with_keys`: "zookeeper" or "consul" if the lease is a session of that API. Otherwise empty.
+	SessionApi string `protobuf:"bytes,7,opt,name=session_api,json=sessionApi,proto3" json:"session_api,omitempty"`
+	// The name of a session of Consul's API.
+	SessionName   string `protobuf:"bytes,8,opt,name=session_name,json=sessionName,proto3" json:"session_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -531,6 +535,20 @@ func (x *TimeToLiveResponse) GetNextCursor() []byte {
 		return x.NextCursor
 	}
 	return nil
+}
+
+func (x *TimeToLiveResponse) GetSessionApi() string {
+	if x != nil {
+		return x.SessionApi
+	}
+	return ""
+}
+
+func (x *TimeToLiveResponse) GetSessionName() string {
+	if x != nil {
+		return x.SessionName
+	}
+	return ""
 }
 
 type ListLeasesRequest struct {
@@ -681,7 +699,7 @@ const file_quorate_v1_lease_proto_rawDesc = "" +
 	"\blease_id\x18\x01 \x01(\x03R\aleaseId\x12\x1b\n" +
 	"\twith_keys\x18\x02 \x01(\bR\bwithKeys\x12\x1b\n" +
 	"\tpage_size\x18\x03 \x01(\rR\bpageSize\x12\x16\n" +
-	"\x06cursor\x18\x04 \x01(\fR\x06cursor\"\xd9\x01\n" +
+	"\x06cursor\x18\x04 \x01(\fR\x06cursor\"\x9d\x02\n" +
 	"\x12TimeToLiveResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12\x19\n" +
 	"\blease_id\x18\x02 \x01(\x03R\aleaseId\x12$\n" +
@@ -689,7 +707,10 @@ const file_quorate_v1_lease_proto_rawDesc = "" +
 	"\fremaining_ms\x18\x04 \x01(\x04R\vremainingMs\x12\x12\n" +
 	"\x04keys\x18\x05 \x03(\fR\x04keys\x12\x1f\n" +
 	"\vnext_cursor\x18\x06 \x01(\fR\n" +
-	"nextCursor\"H\n" +
+	"nextCursor\x12\x1f\n" +
+	"\vsession_api\x18\a \x01(\tR\n" +
+	"sessionApi\x12!\n" +
+	"\fsession_name\x18\b \x01(\tR\vsessionName\"H\n" +
 	"\x11ListLeasesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\"~\n" +

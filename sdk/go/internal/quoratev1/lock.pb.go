@@ -78,6 +78,60 @@ func (LockMode) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{0}
 }
 
+// Only CONTENDERS has tokens, and works with the other calls of this service.
+type ListLocksResponse_Kind int32
+
+const (
+	// A lock or an election of this API, or of etcd's.
+	ListLocksResponse_CONTENDERS ListLocksResponse_Kind = 0
+	// A key that a session of Consul's API holds. `owner` is the name of the session. Its waiters are unknown.
+	ListLocksResponse_HELD_KEY ListLocksResponse_Kind = 1
+	// The ephemeral sequential children of a node, as ZooKeeper's recipes make them. `holders` has the first one, although
+	// a recipe may let several hold. `owner` is the data of the child, if that is a text of at most 256 bytes.
+	ListLocksResponse_NODE_QUEUE ListLocksResponse_Kind = 2
+)
+
+// Enum value maps for ListLocksResponse_Kind.
+var (
+	ListLocksResponse_Kind_name = map[int32]string{
+		0: "CONTENDERS",
+		1: "HELD_KEY",
+		2: "NODE_QUEUE",
+	}
+	ListLocksResponse_Kind_value = map[string]int32{
+		"CONTENDERS": 0,
+		"HELD_KEY":   1,
+		"NODE_QUEUE": 2,
+	}
+)
+
+func (x ListLocksResponse_Kind) Enum() *ListLocksResponse_Kind {
+	p := new(ListLocksResponse_Kind)
+	*p = x
+	return p
+}
+
+func (x ListLocksResponse_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ListLocksResponse_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_lock_proto_enumTypes[1].Descriptor()
+}
+
+func (ListLocksResponse_Kind) Type() protoreflect.EnumType {
+	return &file_quorate_v1_lock_proto_enumTypes[1]
+}
+
+func (x ListLocksResponse_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ListLocksResponse_Kind.Descriptor instead.
+func (ListLocksResponse_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_lock_proto_rawDescGZIP(), []int{9, 0}
+}
+
 type AcquireRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At least 1 byte, and no "/" at the end. Do not use names below other locks, such as "a/b" with a lock "a".
@@ -677,7 +731,7 @@ type ListLocksRequest struct {
 	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Begin after this name. For the next page, pass the last name of the page before.
 	After []byte `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	// The largest number of locks, at most 1 000. 0 means 100.
+	// The largest number of names, at most 1 000. 0 means 100.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The largest number of waiters of each lock, at most 100. 0 means 10.
 	WaitersMax    uint32       `protobuf:"varint,4,opt,name=waiters_max,json=waitersMax,proto3" json:"waiters_max,omitempty"`
@@ -754,7 +808,7 @@ func (x *ListLocksRequest) GetRead() *ReadOptions {
 type ListLocksResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// In byte order of their names.
+	// In byte order of their names. A name has one entry for each of its kinds, all in the same page.
 	Locks []*ListLocksResponse_Entry `protobuf:"bytes,2,rep,name=locks,proto3" json:"locks,omitempty"`
 	// More locks follow.
 	More          bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
@@ -1089,7 +1143,8 @@ type ListLocksResponse_Entry struct {
 	// The first contender has a value that no lock writes. An election whose leader has an empty value looks like a lock.
 	IsElection bool `protobuf:"varint,5,opt,name=is_election,json=isElection,proto3" json:"is_election,omitempty"`
 	// For an election: the first 1 024 bytes of the leader's value.
-	LeaderValue   []byte `protobuf:"bytes,6,opt,name=leader_value,json=leaderValue,proto3" json:"leader_value,omitempty"`
+	LeaderValue   []byte                 `protobuf:"bytes,6,opt,name=leader_value,json=leaderValue,proto3" json:"leader_value,omitempty"`
+	Kind          ListLocksResponse_Kind `protobuf:"varint,7,opt,name=kind,proto3,enum=quorate.v1.ListLocksResponse_Kind" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1166,6 +1221,13 @@ func (x *ListLocksResponse_Entry) GetLeaderValue() []byte {
 	return nil
 }
 
+func (x *ListLocksResponse_Entry) GetKind() ListLocksResponse_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return ListLocksResponse_CONTENDERS
+}
+
 var File_quorate_v1_lock_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_lock_proto_rawDesc = "" +
@@ -1229,11 +1291,11 @@ const file_quorate_v1_lock_proto_rawDesc = "" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1f\n" +
 	"\vwaiters_max\x18\x04 \x01(\rR\n" +
 	"waitersMax\x12+\n" +
-	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xec\x02\n" +
+	"\x04read\x18\x05 \x01(\v2\x17.quorate.v1.ReadOptionsR\x04read\"\xda\x03\n" +
 	"\x11ListLocksResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x129\n" +
 	"\x05locks\x18\x02 \x03(\v2#.quorate.v1.ListLocksResponse.EntryR\x05locks\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\x1a\xdb\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x1a\x93\x02\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12/\n" +
 	"\aholders\x18\x02 \x03(\v2\x15.quorate.v1.ContenderR\aholders\x12/\n" +
@@ -1241,7 +1303,14 @@ const file_quorate_v1_lock_proto_rawDesc = "" +
 	"\awaiting\x18\x04 \x01(\x04R\awaiting\x12\x1f\n" +
 	"\vis_election\x18\x05 \x01(\bR\n" +
 	"isElection\x12!\n" +
-	"\fleader_value\x18\x06 \x01(\fR\vleaderValue\"\x80\x03\n" +
+	"\fleader_value\x18\x06 \x01(\fR\vleaderValue\x126\n" +
+	"\x04kind\x18\a \x01(\x0e2\".quorate.v1.ListLocksResponse.KindR\x04kind\"4\n" +
+	"\x04Kind\x12\x0e\n" +
+	"\n" +
+	"CONTENDERS\x10\x00\x12\f\n" +
+	"\bHELD_KEY\x10\x01\x12\x0e\n" +
+	"\n" +
+	"NODE_QUEUE\x10\x02\"\x80\x03\n" +
 	"\tContender\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x19\n" +
 	"\blease_id\x18\x02 \x01(\x03R\aleaseId\x12(\n" +
@@ -1294,65 +1363,67 @@ func file_quorate_v1_lock_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_lock_proto_rawDescData
 }
 
-var file_quorate_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_quorate_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_quorate_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_quorate_v1_lock_proto_goTypes = []any{
 	(LockMode)(0),                   // 0: quorate.v1.LockMode
-	(*AcquireRequest)(nil),          // 1: quorate.v1.AcquireRequest
-	(*AcquireResponse)(nil),         // 2: quorate.v1.AcquireResponse
-	(*ReleaseRequest)(nil),          // 3: quorate.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),         // 4: quorate.v1.ReleaseResponse
-	(*DowngradeRequest)(nil),        // 5: quorate.v1.DowngradeRequest
-	(*DowngradeResponse)(nil),       // 6: quorate.v1.DowngradeResponse
-	(*DescribeLockRequest)(nil),     // 7: quorate.v1.DescribeLockRequest
-	(*DescribeLockResponse)(nil),    // 8: quorate.v1.DescribeLockResponse
-	(*ListLocksRequest)(nil),        // 9: quorate.v1.ListLocksRequest
-	(*ListLocksResponse)(nil),       // 10: quorate.v1.ListLocksResponse
-	(*Contender)(nil),               // 11: quorate.v1.Contender
-	(*ForceReleaseRequest)(nil),     // 12: quorate.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),    // 13: quorate.v1.ForceReleaseResponse
-	nil,                             // 14: quorate.v1.AcquireRequest.MetadataEntry
-	(*ListLocksResponse_Entry)(nil), // 15: quorate.v1.ListLocksResponse.Entry
-	nil,                             // 16: quorate.v1.Contender.MetadataEntry
-	(*Header)(nil),                  // 17: quorate.v1.Header
-	(*ReadOptions)(nil),             // 18: quorate.v1.ReadOptions
+	(ListLocksResponse_Kind)(0),     // 1: quorate.v1.ListLocksResponse.Kind
+	(*AcquireRequest)(nil),          // 2: quorate.v1.AcquireRequest
+	(*AcquireResponse)(nil),         // 3: quorate.v1.AcquireResponse
+	(*ReleaseRequest)(nil),          // 4: quorate.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),         // 5: quorate.v1.ReleaseResponse
+	(*DowngradeRequest)(nil),        // 6: quorate.v1.DowngradeRequest
+	(*DowngradeResponse)(nil),       // 7: quorate.v1.DowngradeResponse
+	(*DescribeLockRequest)(nil),     // 8: quorate.v1.DescribeLockRequest
+	(*DescribeLockResponse)(nil),    // 9: quorate.v1.DescribeLockResponse
+	(*ListLocksRequest)(nil),        // 10: quorate.v1.ListLocksRequest
+	(*ListLocksResponse)(nil),       // 11: quorate.v1.ListLocksResponse
+	(*Contender)(nil),               // 12: quorate.v1.Contender
+	(*ForceReleaseRequest)(nil),     // 13: quorate.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),    // 14: quorate.v1.ForceReleaseResponse
+	nil,                             // 15: quorate.v1.AcquireRequest.MetadataEntry
+	(*ListLocksResponse_Entry)(nil), // 16: quorate.v1.ListLocksResponse.Entry
+	nil,                             // 17: quorate.v1.Contender.MetadataEntry
+	(*Header)(nil),                  // 18: quorate.v1.Header
+	(*ReadOptions)(nil),             // 19: quorate.v1.ReadOptions
 }
 var file_quorate_v1_lock_proto_depIdxs = []int32{
 	0,  // 0: quorate.v1.AcquireRequest.mode:type_name -> quorate.v1.LockMode
-	14, // 1: quorate.v1.AcquireRequest.metadata:type_name -> quorate.v1.AcquireRequest.MetadataEntry
-	17, // 2: quorate.v1.AcquireResponse.header:type_name -> quorate.v1.Header
-	17, // 3: quorate.v1.ReleaseResponse.header:type_name -> quorate.v1.Header
-	17, // 4: quorate.v1.DowngradeResponse.header:type_name -> quorate.v1.Header
-	18, // 5: quorate.v1.DescribeLockRequest.read:type_name -> quorate.v1.ReadOptions
-	17, // 6: quorate.v1.DescribeLockResponse.header:type_name -> quorate.v1.Header
-	11, // 7: quorate.v1.DescribeLockResponse.holders:type_name -> quorate.v1.Contender
-	11, // 8: quorate.v1.DescribeLockResponse.waiters:type_name -> quorate.v1.Contender
-	18, // 9: quorate.v1.ListLocksRequest.read:type_name -> quorate.v1.ReadOptions
-	17, // 10: quorate.v1.ListLocksResponse.header:type_name -> quorate.v1.Header
-	15, // 11: quorate.v1.ListLocksResponse.locks:type_name -> quorate.v1.ListLocksResponse.Entry
+	15, // 1: quorate.v1.AcquireRequest.metadata:type_name -> quorate.v1.AcquireRequest.MetadataEntry
+	18, // 2: quorate.v1.AcquireResponse.header:type_name -> quorate.v1.Header
+	18, // 3: quorate.v1.ReleaseResponse.header:type_name -> quorate.v1.Header
+	18, // 4: quorate.v1.DowngradeResponse.header:type_name -> quorate.v1.Header
+	19, // 5: quorate.v1.DescribeLockRequest.read:type_name -> quorate.v1.ReadOptions
+	18, // 6: quorate.v1.DescribeLockResponse.header:type_name -> quorate.v1.Header
+	12, // 7: quorate.v1.DescribeLockResponse.holders:type_name -> quorate.v1.Contender
+	12, // 8: quorate.v1.DescribeLockResponse.waiters:type_name -> quorate.v1.Contender
+	19, // 9: quorate.v1.ListLocksRequest.read:type_name -> quorate.v1.ReadOptions
+	18, // 10: quorate.v1.ListLocksResponse.header:type_name -> quorate.v1.Header
+	16, // 11: quorate.v1.ListLocksResponse.locks:type_name -> quorate.v1.ListLocksResponse.Entry
 	0,  // 12: quorate.v1.Contender.mode:type_name -> quorate.v1.LockMode
-	16, // 13: quorate.v1.Contender.metadata:type_name -> quorate.v1.Contender.MetadataEntry
-	17, // 14: quorate.v1.ForceReleaseResponse.header:type_name -> quorate.v1.Header
-	11, // 15: quorate.v1.ForceReleaseResponse.released:type_name -> quorate.v1.Contender
-	11, // 16: quorate.v1.ListLocksResponse.Entry.holders:type_name -> quorate.v1.Contender
-	11, // 17: quorate.v1.ListLocksResponse.Entry.waiters:type_name -> quorate.v1.Contender
-	1,  // 18: quorate.v1.Lock.Acquire:input_type -> quorate.v1.AcquireRequest
-	3,  // 19: quorate.v1.Lock.Release:input_type -> quorate.v1.ReleaseRequest
-	5,  // 20: quorate.v1.Lock.Downgrade:input_type -> quorate.v1.DowngradeRequest
-	7,  // 21: quorate.v1.Lock.Describe:input_type -> quorate.v1.DescribeLockRequest
-	9,  // 22: quorate.v1.Lock.List:input_type -> quorate.v1.ListLocksRequest
-	12, // 23: quorate.v1.Lock.ForceRelease:input_type -> quorate.v1.ForceReleaseRequest
-	2,  // 24: quorate.v1.Lock.Acquire:output_type -> quorate.v1.AcquireResponse
-	4,  // 25: quorate.v1.Lock.Release:output_type -> quorate.v1.ReleaseResponse
-	6,  // 26: quorate.v1.Lock.Downgrade:output_type -> quorate.v1.DowngradeResponse
-	8,  // 27: quorate.v1.Lock.Describe:output_type -> quorate.v1.DescribeLockResponse
-	10, // 28: quorate.v1.Lock.List:output_type -> quorate.v1.ListLocksResponse
-	13, // 29: quorate.v1.Lock.ForceRelease:output_type -> quorate.v1.ForceReleaseResponse
-	24, // [24:30] is the sub-list for method output_type
-	18, // [18:24] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	17, // 13: quorate.v1.Contender.metadata:type_name -> quorate.v1.Contender.MetadataEntry
+	18, // 14: quorate.v1.ForceReleaseResponse.header:type_name -> quorate.v1.Header
+	12, // 15: quorate.v1.ForceReleaseResponse.released:type_name -> quorate.v1.Contender
+	12, // 16: quorate.v1.ListLocksResponse.Entry.holders:type_name -> quorate.v1.Contender
+	12, // 17: quorate.v1.ListLocksResponse.Entry.waiters:type_name -> quorate.v1.Contender
+	1,  // 18: quorate.v1.ListLocksResponse.Entry.kind:type_name -> quorate.v1.ListLocksResponse.Kind
+	2,  // 19: quorate.v1.Lock.Acquire:input_type -> quorate.v1.AcquireRequest
+	4,  // 20: quorate.v1.Lock.Release:input_type -> quorate.v1.ReleaseRequest
+	6,  // 21: quorate.v1.Lock.Downgrade:input_type -> quorate.v1.DowngradeRequest
+	8,  // 22: quorate.v1.Lock.Describe:input_type -> quorate.v1.DescribeLockRequest
+	10, // 23: quorate.v1.Lock.List:input_type -> quorate.v1.ListLocksRequest
+	13, // 24: quorate.v1.Lock.ForceRelease:input_type -> quorate.v1.ForceReleaseRequest
+	3,  // 25: quorate.v1.Lock.Acquire:output_type -> quorate.v1.AcquireResponse
+	5,  // 26: quorate.v1.Lock.Release:output_type -> quorate.v1.ReleaseResponse
+	7,  // 27: quorate.v1.Lock.Downgrade:output_type -> quorate.v1.DowngradeResponse
+	9,  // 28: quorate.v1.Lock.Describe:output_type -> quorate.v1.DescribeLockResponse
+	11, // 29: quorate.v1.Lock.List:output_type -> quorate.v1.ListLocksResponse
+	14, // 30: quorate.v1.Lock.ForceRelease:output_type -> quorate.v1.ForceReleaseResponse
+	25, // [25:31] is the sub-list for method output_type
+	19, // [19:25] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_lock_proto_init() }
@@ -1371,7 +1442,7 @@ func file_quorate_v1_lock_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_lock_proto_rawDesc), len(file_quorate_v1_lock_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,

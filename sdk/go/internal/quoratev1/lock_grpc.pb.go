@@ -48,7 +48,7 @@ type LockClient interface {
 	Downgrade(ctx context.Context, in *DowngradeRequest, opts ...grpc.CallOption) (*DowngradeResponse, error)
 	// Lists the holders and the waiters.
 	Describe(ctx context.Context, in *DescribeLockRequest, opts ...grpc.CallOption) (*DescribeLockResponse, error)
-	// Lists the locks and elections that have a contender, and that the caller may read. It looks at every key of a lease.
+	// Lists the held locks and elections of all APIs that the caller may read. It looks at every key of a lease.
 	List(ctx context.Context, in *ListLocksRequest, opts ...grpc.CallOption) (*ListLocksResponse, error)
 	// Removes a holder or a waiter. This is for operators: the old holder may still be working.
 	ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error)
@@ -138,7 +138,7 @@ type LockServer interface {
 	Downgrade(context.Context, *DowngradeRequest) (*DowngradeResponse, error)
 	// Lists the holders and the waiters.
 	Describe(context.Context, *DescribeLockRequest) (*DescribeLockResponse, error)
-	// Lists the locks and elections that have a contender, and that the caller may read. It looks at every key of a lease.
+	// Lists the held locks and elections of all APIs that the caller may read. It looks at every key of a lease.
 	List(context.Context, *ListLocksRequest) (*ListLocksResponse, error)
 	// Removes a holder or a waiter. This is for operators: the old holder may still be working.
 	ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error)

@@ -78,6 +78,7 @@ impl EncodedCommand {
 fn grows(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::CopyTree(_) | Command::LeaseGrant { .. } => true,
+        Command::Edit(edits) => edits.iter().any(|edit| edit.value.is_some()),
         Command::Nodes(nodes) => nodes.steps.iter().any(step_grows),
         Command::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(op_grows),
         Command::Delete(_)

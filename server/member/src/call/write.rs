@@ -15,7 +15,7 @@ use quorate_consensus::leader_call::EncodedCommand;
 use quorate_proto::v1::Header;
 use quorate_proto::{Key, LeaseId};
 use quorate_state::command::{Command, Envelope, Principal, Put, RequestId, Txn, TxnOp};
-use quorate_state::nodes::{STEPS_MAX, Step};
+use quorate_state::nodes::{LONG_STEPS_MAX, Step};
 use quorate_state::outcome::{AccessError, Done, Outcome, Rejection};
 use tokio::time::Instant;
 
@@ -94,7 +94,12 @@ impl Call {
         self.write_unbounded(id, command).await
     }
 
-    /// The same for documents of locks and services, which have limits of their own.
+    /// Refuses a command that is too large for [`Self::write`]. A dry run needs this.
+    pub fn check_sizes(&self, command: &Command) -> Result<(), RequestError> {
+        check_sizes(command, &self.member.limits)
+    }
+
+    /// A write of documents of locks and services, which have limits of their own.
     pub(crate) async fn write_unbounded(
         &self,
         id: Option<RequestId>,
@@ -254,6 +259,7 @@ pub(super) fn check_sizes(command: &Command, limits: &Limits) -> Result<(), Requ
     match command {
         Command::Put(put) => check_value(put, limits),
         Command::Txn(txn) => check_txn(txn, limits),
+        Command::Edit(edits) => edits.iter().try_for_each(|edit| check_bytes(&edit.key, edit.value.as_ref(), limits)),
         Command::Nodes(nodes) => check_steps(&nodes.steps, limits),
         _ => Ok(()),
     }
@@ -275,8 +281,8 @@ fn check_txn(txn: &Txn, limits: &Limits) -> Result<(), RequestError> {
 
 /// The state machine bounds the number of steps, because recursive deletes send far more than `txn-ops-max`.
 fn check_steps(steps: &[Step], limits: &Limits) -> Result<(), RequestError> {
-    if steps.len() > STEPS_MAX {
-        return Err(RequestError::TooLarge(format!("the command has more than {STEPS_MAX} steps; split it")));
+    if steps.len() > LONG_STEPS_MAX {
+        return Err(RequestError::TooLarge(format!("the command has more than {LONG_STEPS_MAX} steps; split it")));
     }
     steps.iter().try_for_each(|step| step.path().map_or(Ok(()), |path| check_bytes(path, step.data(), limits)))
 }
@@ -354,8 +360,8 @@ mod tests {
         let set = |bytes| Step::Set { path: Key::new("/a").unwrap(), data: Some(vec![0; bytes].into()), version: None };
         let root = Key::new("/").unwrap();
         let nodes = |steps| Command::Nodes(Nodes { root: root.clone(), session: None, identities: Vec::new(), steps });
-        check_sizes(&nodes(vec![set(1); STEPS_MAX]), &limits).unwrap();
+        check_sizes(&nodes(vec![set(1); LONG_STEPS_MAX]), &limits).unwrap();
         assert!(refusal(nodes(vec![set(1), set(limits.value_bytes_max + 1)])).contains("value-bytes-max"));
-        assert!(refusal(nodes(vec![set(1); STEPS_MAX + 1])).contains("steps"));
+        assert!(refusal(nodes(vec![set(1); LONG_STEPS_MAX + 1])).contains("steps"));
     }
 }

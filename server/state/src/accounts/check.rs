@@ -10,6 +10,7 @@
 //! | `flags` and `held` records of a key | the same right on the key. A grant on the record itself only reads it |
 //! | put or delete of a session record | the role `root`. The record does not count among the keys of its lease |
 //! | copy of a tree | read on the source, write on the destination; a move also needs write on the source |
+//! | edit of a key, with its attributes | read and write, with which the sender could also delete and create it |
 //! | grant of a lease | a user |
 //! | a step on a node | read on the path and all below it; a change also needs write on the path |
 //! | creation of a node | also read on the parent and all below it, unless it is the root or on the way to a grant |
@@ -34,6 +35,7 @@ use crate::codec::keys;
 use crate::command::{Command, CopyTree, Delete, Expect, LeaseEnd, Owner, Principal, Put, Span, Txn, TxnOp};
 use crate::draft::{Draft, Stop};
 use crate::flaw::Flaw;
+use crate::key::KeyEdit;
 use crate::nodes::{self, Create, LeaseClaim, Step};
 use crate::outcome::AccessError;
 use crate::store::{Cursor, Read};
@@ -80,6 +82,7 @@ impl<R: Read> Check<'_, R> {
             Command::Put(put) => self.put(put),
             Command::Delete(delete) => self.delete(delete),
             Command::Txn(txn) => self.txn(txn),
+            Command::Edit(edits) => self.edits(edits),
             Command::CopyTree(copy) => self.copy_tree(copy),
             Command::Nodes(nodes) => nodes.steps.iter().try_for_each(|step| self.step(&nodes.root, step)),
             Command::LeaseGrant { .. } | Command::LeaseClaim(LeaseClaim::Grant { .. }) | Command::Refused(_) => Ok(()),
@@ -168,6 +171,19 @@ impl<R: Read> Check<'_, R> {
             Owner::Lease(lease) => self.lease(lease, Access::Write),
             Owner::None | Owner::Keep | Owner::Ttl { .. } => Ok(()),
         }
+    }
+
+    fn edits(&self, edits: &[KeyEdit]) -> Result<(), Stop> {
+        let mut leases = BTreeSet::new();
+        for edit in edits {
+            let span = Span::Key(edit.key.clone());
+            self.keys(Access::Write, &span)?;
+            self.keys(Access::Read, &span)?;
+            if let Owner::Lease(lease) = edit.lease {
+                leases.insert(lease);
+            }
+        }
+        leases.into_iter().try_for_each(|lease| self.lease(lease, Access::Write))
     }
 
     fn delete(&self, delete: &Delete) -> Result<(), Stop> {

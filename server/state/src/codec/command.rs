@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quorate_proto::{ClientId, Revision};
 
 use super::accounts::{read_api_token_id, read_change};
+use super::attributes::read_edit;
 use super::nodes::{read_lease_claim, read_nodes};
 use super::varint::{DecodeError, Reader, Writer};
 use crate::command::{
@@ -113,18 +114,22 @@ impl Writer {
             Command::Refused(Fingerprint { kind, hash }) => self.byte(13).byte(*kind).fixed(*hash),
             Command::Nodes(nodes) => self.byte(14).nodes(nodes),
             Command::LeaseClaim(claim) => self.byte(15).lease_claim(claim),
+            Command::Edit(edits) => self.byte(16).list(edits, Self::edit),
         }
     }
 
     fn put(&mut self, put: &Put) -> &mut Self {
         self.bytes(put.key.as_bytes()).option(put.value.as_ref(), |out, value| out.bytes(value));
-        match put.owner {
+        self.owner(put.owner).expect(put.expect).flags(&[put.return_previous, put.must_have_parent, put.sequential])
+    }
+
+    pub(super) fn owner(&mut self, owner: Owner) -> &mut Self {
+        match owner {
             Owner::None => self.byte(0),
             Owner::Lease(lease) => self.byte(1).some_lease(lease),
             Owner::Keep => self.byte(2),
             Owner::Ttl { lease, ttl_ms } => self.byte(3).some_lease(lease).u64(ttl_ms),
-        };
-        self.expect(put.expect).flags(&[put.return_previous, put.must_have_parent, put.sequential])
+        }
     }
 
     /// Writes a revision from a client. It may be any number, so that no command in the log is unreadable.
@@ -137,7 +142,7 @@ impl Writer {
         self.byte(flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag)))
     }
 
-    fn expect(&mut self, expect: Expect) -> &mut Self {
+    pub(super) fn expect(&mut self, expect: Expect) -> &mut Self {
         match expect {
             Expect::Anything => self.byte(0),
             Expect::Absent => self.byte(1),
@@ -255,6 +260,7 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         13 => Command::Refused(Fingerprint { kind: reader.byte()?, hash: reader.fixed()? }),
         14 => Command::Nodes(read_nodes(reader)?),
         15 => Command::LeaseClaim(read_lease_claim(reader)?),
+        16 => Command::Edit(reader.list(read_edit)?),
         found => return Err(DecodeError::UnknownKind { what: "a command", found }),
     })
 }
@@ -262,16 +268,19 @@ fn read_command(reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
 fn read_put(reader: &mut Reader<'_>) -> Result<Put, DecodeError> {
     let key = reader.key()?;
     let value = reader.option(Reader::bytes)?;
-    let owner = match reader.byte()? {
+    let (owner, expect) = (read_owner(reader)?, read_expect(reader)?);
+    let [return_previous, must_have_parent, sequential] = read_flags(reader)?;
+    Ok(Put { key, value, owner, expect, return_previous, must_have_parent, sequential })
+}
+
+pub(super) fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, DecodeError> {
+    Ok(match reader.byte()? {
         0 => Owner::None,
         1 => Owner::Lease(reader.some_lease()?),
         2 => Owner::Keep,
         3 => Owner::Ttl { lease: reader.some_lease()?, ttl_ms: reader.u64()? },
         found => return Err(DecodeError::UnknownKind { what: "an owner", found }),
-    };
-    let expect = read_expect(reader)?;
-    let [return_previous, must_have_parent, sequential] = read_flags(reader)?;
-    Ok(Put { key, value, owner, expect, return_previous, must_have_parent, sequential })
+    })
 }
 
 fn read_asked(reader: &mut Reader<'_>) -> Result<Revision, DecodeError> {
@@ -286,7 +295,7 @@ pub(super) fn read_flags<const N: usize>(reader: &mut Reader<'_>) -> Result<[boo
     Ok(std::array::from_fn(|flag| bits >> flag & 1 == 1))
 }
 
-fn read_expect(reader: &mut Reader<'_>) -> Result<Expect, DecodeError> {
+pub(super) fn read_expect(reader: &mut Reader<'_>) -> Result<Expect, DecodeError> {
     Ok(match reader.byte()? {
         0 => Expect::Anything,
         1 => Expect::Absent,

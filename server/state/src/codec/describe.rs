@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::keys::{self, table};
 use super::{DecodeError, accounts, records};
+use crate::key::past::PastNode;
 use crate::nodes::records::NodeRecord;
 
 /// A stored key and its value, in one line.
@@ -54,6 +55,8 @@ fn readable_key(key: &[u8]) -> Result<String, DecodeError> {
         }
         table::NODE => format!("n {}", text(rest)),
         table::REMOVABLE => format!("x {}", text(rest)),
+        table::PAST => keys::split_past(key).map(|(path, revision)| format!("p {} @{revision}", text(&path)))?,
+        table::PAST_CHANGE => keys::split_past_change(key).map(|(at, path)| format!("q @{at} {}", text(path)))?,
         table::LEASE => format!("l {}", keys::split_lease(key)?),
         table::ATTACHED => {
             let user = rest.get(8..).ok_or(DecodeError::Truncated)?;
@@ -86,7 +89,8 @@ fn describe_value(key: &[u8], value: &[u8]) -> Result<String, DecodeError> {
         Some(&table::CHILD) => format!("{:?}", records::ChildBits::decode(value)?),
         Some(&table::LEASE) => format!("{:?}", records::read_lease(value)?),
         Some(&table::NODE) => format!("{:?}", NodeRecord::decode(value)?),
-        Some(&(table::ATTACHED | table::REMOVABLE)) if value.is_empty() => String::new(),
+        Some(&table::PAST) => format!("{:?}", PastNode::decode(value)?),
+        Some(&(table::ATTACHED | table::REMOVABLE | table::PAST_CHANGE)) if value.is_empty() => String::new(),
         Some(&table::USER) => format!("{:?}", accounts::read_user(value)?),
         Some(&table::ROLE) => format!("{:?}", accounts::read_role(value)?),
         Some(&table::API_TOKEN) => format!("{:?}", accounts::read_api_token(value)?),

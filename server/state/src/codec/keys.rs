@@ -27,6 +27,10 @@ pub(crate) mod table {
     pub(crate) const NODE: u8 = b'n';
     /// The paths of the nodes that have a removal rule.
     pub(crate) const REMOVABLE: u8 = b'x';
+    /// The former attributes of nodes, by path and the revision that replaced them.
+    pub(crate) const PAST: u8 = b'p';
+    /// The entries of `p`, by revision and path.
+    pub(crate) const PAST_CHANGE: u8 = b'q';
     /// Leases.
     pub(crate) const LEASE: u8 = b'l';
     /// The keys of each lease.
@@ -47,6 +51,7 @@ pub(crate) const FORMAT: &[u8] = b"sformat";
 pub(crate) const HEAD: &[u8] = b"shead";
 pub(crate) const MEMBERSHIP: &[u8] = b"smembership";
 pub(crate) const HOLDS_SINCE: &[u8] = b"sholds";
+pub(crate) const ATTRIBUTES_SINCE: &[u8] = b"sattributes";
 pub(crate) const RESTORED_FROM: &[u8] = b"srestored-from";
 pub(crate) const RESTORED_TO: &[u8] = b"srestored-to";
 pub(crate) const PURGED: &[u8] = b"spurged";
@@ -131,7 +136,7 @@ pub(crate) fn split_history_into(key: &mut Vec<u8>, stored: &[u8]) -> Result<Rev
     Ok(Revision((!u64::from_be_bytes(inverted)).cast_signed()))
 }
 
-/// The prefix that all versions of a key have in `h`.
+/// The prefix that all versions of a key have in `h`, or in `p`.
 pub(crate) fn history_prefix(stored: &[u8]) -> &[u8] {
     &stored[..stored.len().saturating_sub(8)]
 }
@@ -163,6 +168,25 @@ pub(crate) fn node(path: &[u8]) -> Vec<u8> {
 
 pub(crate) fn removable(path: &[u8]) -> Vec<u8> {
     with_prefix(table::REMOVABLE, path)
+}
+
+pub(crate) fn past(path: &[u8], revision: Revision) -> Vec<u8> {
+    let mut out = escaped(table::PAST, path, [0, 1], 8);
+    out.extend_from_slice(&revision.0.to_be_bytes());
+    out
+}
+
+pub(crate) fn split_past(stored: &[u8]) -> Result<(Bytes, Revision), DecodeError> {
+    split_history(stored).map(|(path, inverted)| (path, Revision(!inverted.0)))
+}
+
+pub(crate) fn past_change(revision: Revision, path: &[u8]) -> Vec<u8> {
+    [&[table::PAST_CHANGE][..], &revision.0.to_be_bytes()[..], path].concat()
+}
+
+pub(crate) fn split_past_change(stored: &[u8]) -> Result<(Revision, &[u8]), DecodeError> {
+    let (revision, path) = stored.get(1..).and_then(<[u8]>::split_first_chunk::<8>).ok_or(DecodeError::Truncated)?;
+    Ok((Revision(i64::from_be_bytes(*revision)), path))
 }
 
 pub(crate) fn child(directory: &[u8], name: &[u8]) -> Vec<u8> {
@@ -285,6 +309,8 @@ mod tests {
         assert_eq!(history(b"a\0b", Revision(2)), *b"ha\0\xffb\0\x01\xff\xff\xff\xff\xff\xff\xff\xfd");
         assert_eq!(record(Revision(2), 3), *b"r\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03");
         assert_eq!(child(b"/a", b"b"), *b"e/a\0\x01b");
+        assert_eq!(past(b"/a", Revision(2)), *b"p/a\0\x01\0\0\0\0\0\0\0\x02");
+        assert_eq!(past_change(Revision(2), b"/a"), *b"q\0\0\0\0\0\0\0\x02/a");
         assert_eq!(directory(b"/"), *b"d/");
         assert_eq!((node(b"/a"), removable(b"/a")), (b"n/a".to_vec(), b"x/a".to_vec()));
         assert_eq!(attached(LeaseId::new(1).unwrap(), b"k"), *b"a\x80\0\0\0\0\0\0\x01k");

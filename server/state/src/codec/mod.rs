@@ -5,6 +5,7 @@
 //! - Each value starts with a format byte. A change of the layout needs a new one.
 
 pub(crate) mod accounts;
+mod attributes;
 mod command;
 mod describe;
 pub(crate) mod keys;
@@ -18,6 +19,7 @@ pub use describe::{describe, describe_key};
 pub use outcome::{decode_outcome, encode_outcome};
 pub use varint::{DecodeError, Reader, Writer};
 
+pub(crate) use attributes::read_attributes;
 pub(crate) use outcome::read_outcome;
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ impl Writer {
         self.option(data, Self::bytes)
     }
 
-    fn access_list(&mut self, access: &AccessList) -> &mut Self {
+    pub(super) fn access_list(&mut self, access: &AccessList) -> &mut Self {
         self.option((!access.is_open()).then(|| access.entries()), |out, entries| {
             out.list(entries, |out, entry| {
                 out.i32(entry.permissions).bytes(entry.scheme.as_bytes()).bytes(entry.id.as_bytes())
@@ -144,7 +144,7 @@ impl Writer {
         })
     }
 
-    fn node_kind(&mut self, kind: NodeKind) -> &mut Self {
+    pub(super) fn node_kind(&mut self, kind: NodeKind) -> &mut Self {
         match kind {
             NodeKind::Persistent => self.byte(0),
             NodeKind::Ephemeral => self.byte(1),
@@ -252,14 +252,14 @@ fn read_secret(reader: &mut Reader<'_>) -> Result<LeaseSecret, DecodeError> {
     reader.slice()?.try_into().map(LeaseSecret).map_err(|_| DecodeError::Invalid("the hash of a secret"))
 }
 
-fn read_access_list(reader: &mut Reader<'_>) -> Result<AccessList, DecodeError> {
+pub(super) fn read_access_list(reader: &mut Reader<'_>) -> Result<AccessList, DecodeError> {
     let entry = |reader: &mut Reader<'_>| {
         Ok(AccessEntry { permissions: read_i32(reader)?, scheme: reader.string()?, id: reader.string()? })
     };
     Ok(reader.option(|reader| reader.list(entry))?.map_or_else(AccessList::open, AccessList::new))
 }
 
-fn read_kind(reader: &mut Reader<'_>) -> Result<NodeKind, DecodeError> {
+pub(super) fn read_kind(reader: &mut Reader<'_>) -> Result<NodeKind, DecodeError> {
     Ok(match reader.byte()? {
         0 => NodeKind::Persistent,
         1 => NodeKind::Ephemeral,

@@ -50,6 +50,7 @@ impl Writer {
             Done::Earlier => self.byte(12),
             Done::Nodes(steps) => self.byte(13).list(steps, Self::step_done),
             Done::LeaseClaim { holder } => self.byte(14).u64(*holder),
+            Done::Edit => self.byte(15),
         }
     }
 
@@ -135,6 +136,7 @@ fn read_done(reader: &mut Reader<'_>, kind: u8) -> Result<Done, DecodeError> {
         12 => Done::Earlier,
         13 => Done::Nodes(reader.list(read_step_done)?),
         14 => Done::LeaseClaim { holder: reader.u64()? },
+        15 => Done::Edit,
         found => return Err(DecodeError::UnknownKind { what: "an outcome", found }),
     })
 }

@@ -368,6 +368,19 @@ fn access_list() -> AccessList {
 }
 
 #[test]
+fn golden_edits_and_past_attributes() {
+    use crate::key::past::PastNode;
+    use crate::key::{Attributes, KeyEdit};
+    let (value, attributes) =
+        (Some(Bytes::from("v")), Some(Attributes { flags: 3, sequence: 9, ..Attributes::default() }));
+    let edit = KeyEdit { key: key("k"), value, lease: Owner::Keep, expect: Expect::Absent, attributes, force: true };
+    golden_command(Command::Edit(vec![edit]), "1001016b01017602010109010000000301");
+    golden_outcome(Ok(Done::Edit), "0f");
+    let past = PastNode { create_revision: Revision(2), sequence: 9, ..PastNode::default() };
+    assert_eq!(hex(&past.encode()), "0102090100000000");
+}
+
+#[test]
 fn golden_commands_on_nodes() {
     let (path, data) = (|| key("/a"), || Some(Bytes::from("v")));
     let create = |kind| Step::Create(Create { kind, ..Create::new(path(), None) });

@@ -66,12 +66,18 @@ impl AccessList {
     }
 }
 
+impl Identity {
+    /// An identity of this scheme matches each entry of the scheme `sasl`. No command has one before state version 7.
+    pub const ANY_SASL: &str = "any-sasl";
+}
+
 impl AccessEntry {
     fn matches(&self, identities: &[Identity]) -> bool {
         let mut ids = identities.iter().filter(|identity| identity.scheme == self.scheme).map(|identity| &identity.id);
         match self.scheme.as_str() {
             "world" => self.id == "anyone",
             "ip" => Network::parse(&self.id).is_some_and(|network| ids.any(|id| network.holds(id))),
+            "sasl" if identities.iter().any(|identity| identity.scheme == Identity::ANY_SASL) => true,
             _ => ids.any(|id| *id == self.id),
         }
     }

@@ -23,6 +23,7 @@
 mod access;
 pub(crate) mod cache;
 mod claim;
+pub(crate) mod events;
 mod net_change;
 pub(crate) mod records;
 mod steps;
@@ -35,10 +36,14 @@ use crate::command::Span;
 
 pub use access::{AccessEntry, AccessList, Identity, is_network, permission};
 pub use claim::{Claim, ClaimRecord, LeaseClaim, LeaseSecret};
+pub use events::EventAccess;
 pub use view::DueNodes;
 
-/// A command has at most this many steps. More are rejected as `TooManyChanges`.
+/// Before state version 7, a command has at most this many steps. More are rejected as `TooManyChanges`.
 pub const STEPS_MAX: usize = 10_000;
+
+/// The same from state version 7 on. A `multi` of 1 MiB has at most 59 000 items.
+pub const LONG_STEPS_MAX: usize = 100_000;
 
 /// An access list has at most this many entries, because each command on its node decodes and compares them all.
 pub const ACCESS_ENTRIES_MAX: usize = 1_000;
@@ -231,6 +236,7 @@ pub struct NodeEvent {
     /// It may keep the whole log entry in memory.
     pub path: Key,
     pub kind: NodeEventKind,
+    pub access: EventAccess,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

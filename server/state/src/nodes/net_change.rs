@@ -23,6 +23,7 @@ impl<S: Read> Draft<'_, S> {
         nodes: &BTreeMap<Key, Scratch>,
         mut events: Vec<(Key, NodeEventKind)>,
     ) -> Result<(), Fault> {
+        self.keep_past_of(nodes)?;
         for (key, node) in nodes {
             if let (Some(meta), Some(value)) = (node.meta, &node.written) {
                 self.write_version(key, node.stored.as_ref(), meta, value, OwnLease::Ends)?;
@@ -48,6 +49,20 @@ impl<S: Read> Draft<'_, S> {
             events
                 .extend(of_tree.drain(..).filter(|(path, kind)| *kind == NodeEventKind::Deleted && has_no_step(path)));
             *of_tree = events;
+        }
+        Ok(())
+    }
+
+    /// Keeps the records of the keys that stay with other attributes, or are created anew. A delete keeps its own.
+    fn keep_past_of(&mut self, nodes: &BTreeMap<Key, Scratch>) -> Result<(), Fault> {
+        let makes_revision = nodes.values().any(|node| node.meta != node.stored);
+        let at = if makes_revision { self.revision() } else { self.head.revision };
+        for (key, node) in nodes {
+            if let (Some(stored), Some(meta)) = (node.stored, node.meta)
+                && (stored.create_revision != meta.create_revision || node.stored_record != node.records.node)
+            {
+                self.keep_past(key, stored.create_revision, at)?;
+            }
         }
         Ok(())
     }

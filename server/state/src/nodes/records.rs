@@ -74,7 +74,7 @@ pub(crate) fn is_node_path(key: &Key) -> bool {
 }
 
 /// Whether a path may be a key, and its records. `None`: the key is no path, so it names no node.
-pub(super) fn read<R: Read>(read: &R, key: &Key) -> Result<Option<(bool, NodeRecords)>, Fault> {
+pub(crate) fn read<R: Read>(read: &R, key: &Key) -> Result<Option<(bool, NodeRecords)>, Fault> {
     let bits = match Path::of(key) {
         Some(path) => tree::child(read, path.parent(), path.name())?.unwrap_or_default(),
         None if key.as_bytes() == TOP => {
@@ -92,13 +92,13 @@ pub(super) fn read<R: Read>(read: &R, key: &Key) -> Result<Option<(bool, NodeRec
     Ok(Some((bits.is_key, records)))
 }
 
-fn node_record<R: Read>(read: &R, path: &[u8]) -> Result<Option<NodeRecord>, Fault> {
+pub(super) fn node_record<R: Read>(read: &R, path: &[u8]) -> Result<Option<NodeRecord>, Fault> {
     Ok(read.get(&keys::node(path))?.map(|bytes| NodeRecord::decode(&bytes)).transpose()?)
 }
 
 impl<S: Read> Draft<'_, S> {
     /// Replaces the node record of a key.
-    pub(super) fn set_node_record(&mut self, key: &Key, before: &NodeRecord, record: &NodeRecord) -> Result<(), Fault> {
+    pub(crate) fn set_node_record(&mut self, key: &Key, before: &NodeRecord, record: &NodeRecord) -> Result<(), Fault> {
         if record == before {
             return Ok(());
         }
@@ -116,6 +116,7 @@ impl<S: Read> Draft<'_, S> {
     pub(crate) fn drop_node_record(&mut self, path: &[u8]) -> Result<(), Fault> {
         let Some(record) = node_record(&self.store, path)? else { return Ok(()) };
         cov_mark::hit!(node_record_ends_with_its_key);
+        self.note_ended_list(path, &record.access);
         self.store.delete(keys::node(path));
         if record.removal != NodeKind::Persistent {
             self.store.delete(keys::removable(path));
@@ -125,7 +126,7 @@ impl<S: Read> Draft<'_, S> {
 
     /// Sets how many children a node has ever had, and raises the revision of their last change. Does nothing for a node
     /// that is neither key nor directory.
-    pub(super) fn set_created(&mut self, key: &Key, created: u64, children_revision: Revision) -> Result<(), Fault> {
+    pub(crate) fn set_created(&mut self, key: &Key, created: u64, children_revision: Revision) -> Result<(), Fault> {
         let before = tree::directory(&self.store, key.as_bytes())?.unwrap_or_default();
         let children_revision = children_revision.max(before.children_revision);
         let mut record = DirectoryRecord { children_revision, created, ..before };
@@ -147,9 +148,8 @@ impl<S: Read> Draft<'_, S> {
         self.set_node_record(copy, &NodeRecord::default(), &NodeRecord { null_at, ..node })?;
         if directory.created > directory.children {
             cov_mark::hit!(copy_keeps_created);
-            self.set_created(copy, directory.created, Revision::ZERO)?;
         }
-        Ok(())
+        self.raise_sequence(copy, directory.created)
     }
 
     /// Changes the entry of a path in `e`. Returns whether the node exists.

@@ -11,7 +11,7 @@ use quorate_proto::{Key, LeaseId, Path, Revision};
 
 use super::permission::{ADMIN, CREATE, DELETE, READ, WRITE};
 use super::records::{self, NodeRecord, NodeRecords};
-use super::{ACCESS_ENTRIES_MAX, TOP, parent_of};
+use super::{ACCESS_ENTRIES_MAX, EventAccess, LONG_STEPS_MAX, TOP, parent_of};
 use super::{AccessList, Create, Import, NodeEventKind, NodeKind, Nodes, STEPS_MAX, Step, StepDone, StepFailure};
 use crate::accounts::Rights;
 use crate::command::Principal;
@@ -38,6 +38,8 @@ pub(super) struct Scratch {
     pub(super) is_counted: bool,
     /// The permissions that the present access list has given to earlier steps. Thousands of steps may have one parent.
     granted: i32,
+    /// The last access list of a node that a step has deleted.
+    last_access: AccessList,
 }
 
 /// Why a step has not passed.
@@ -72,7 +74,7 @@ struct Run<'r, R> {
 
 impl<S: Read> Draft<'_, S> {
     pub(crate) fn nodes(&mut self, who: &Principal, command: &Nodes) -> Result<Vec<StepDone>, Stop> {
-        check_command(command)?;
+        check_command(command, self.head.state_version)?;
         if let Some(claim) = command.session {
             self.check_holder(claim)?;
         }
@@ -82,22 +84,27 @@ impl<S: Read> Draft<'_, S> {
         let (nodes, events) = (BTreeMap::new(), Vec::new());
         let mut run = Run { store: &self.store, command, rights, revision, stamp_ms, nodes, events };
         let mut results = Vec::with_capacity(command.steps.len());
+        let mut lists = Vec::new();
         for (index, step) in command.steps.iter().enumerate() {
             match run.step(step) {
                 Ok(done) => results.push(done),
                 Err(Failed::Step(reason)) => return Err(Rejection::Step { index, reason }.into()),
                 Err(Failed::Fault(fault)) => return Err(fault.into()),
             }
+            let new_events = &run.events[lists.len()..];
+            lists.extend(new_events.iter().map(|(path, _)| run.event_access(path)));
         }
+        self.event_lists.of_steps = lists;
         let Run { nodes, events, .. } = run;
         self.write_net_change(&command.root, &nodes, events)?;
         Ok(results)
     }
 }
 
-fn check_command(command: &Nodes) -> Result<(), Rejection> {
-    if command.steps.len() > STEPS_MAX {
-        return Err(Rejection::TooManyChanges { limit: u64::try_from(STEPS_MAX).unwrap_or(u64::MAX) });
+fn check_command(command: &Nodes, state_version: u32) -> Result<(), Rejection> {
+    let steps_max = if state_version >= crate::versions::LONG_STEPS { LONG_STEPS_MAX } else { STEPS_MAX };
+    if command.steps.len() > steps_max {
+        return Err(Rejection::TooManyChanges { limit: u64::try_from(steps_max).unwrap_or(u64::MAX) });
     }
     if !records::is_node_path(&command.root) {
         return Err(Rejection::NotAPath { key: command.root.clone() });
@@ -123,6 +130,16 @@ impl<R: Read> Run<'_, R> {
             Step::Import(import) => self.import(import),
             Step::Fail(reason) => Err((*reason).into()),
         }
+    }
+
+    /// The access lists of a node that the last step has changed, and of its parent.
+    fn event_access(&self, path: &Key) -> EventAccess {
+        let list_of = |path: &Key| match self.nodes.get(path) {
+            Some(node) if node.exists => node.records.node.access.clone(),
+            Some(node) => node.last_access.clone(),
+            None => AccessList::open(),
+        };
+        EventAccess { node: list_of(path), parent: list_of(&parent_of(&self.command.root, path)) }
     }
 
     fn create(&mut self, create: &Create) -> Result<StepDone, Failed> {
@@ -213,8 +230,9 @@ impl<R: Read> Run<'_, R> {
             return Err(StepFailure::NotEmpty.into());
         }
         let (stored, stored_record) = (node.stored, std::mem::take(&mut node.stored_record));
+        let last_access = std::mem::take(&mut node.records.node.access);
         // A node that is created again counts its children from 0.
-        *node = Scratch { stored, stored_record, is_counted: true, ..Scratch::default() };
+        *node = Scratch { stored, stored_record, is_counted: true, last_access, ..Scratch::default() };
         let directory = &mut self.change_children(&parent)?.records.directory;
         let left = directory.children.checked_sub(1);
         directory.children = left.ok_or_else(|| Fault::Corrupt(format!("{path} is the child of an empty node")))?;

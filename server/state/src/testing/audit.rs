@@ -57,7 +57,7 @@ pub fn audit<R: Read>(read: &R) {
                 assert!(last <= head.revision.0 && index <= head.applied.expect("applied").index, "r of the future");
             }
             // The machine opens them and compares them with the model.
-            b's' | b'u' | b'g' | b't' | b'k' | b'n' | b'x' => {}
+            b's' | b'u' | b'g' | b't' | b'k' | b'n' | b'x' | b'p' | b'q' => {}
             table => panic!("an unknown table {table}"),
         }
     }

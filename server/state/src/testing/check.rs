@@ -44,7 +44,11 @@ pub(super) fn same<T: PartialEq + Debug>(what: &str, found: T, wanted: T) {
 }
 
 /// Removes the reasons of rejections and the hints for the read cache, which the model does not have.
-fn without_reasons(applied: Applied) -> Applied {
+fn without_reasons(mut applied: Applied) -> Applied {
+    // The model has no access lists in its events. The comparison with ZooKeeper checks them.
+    for event in &mut applied.node_events {
+        event.access = crate::nodes::EventAccess::default();
+    }
     let reduce = |outcome: Outcome| Outcome {
         result: outcome.result.map_err(|rejection| match rejection {
             Rejection::Precondition { key, current, .. } => {

@@ -10,7 +10,7 @@ use super::model_nodes::Extra;
 use super::model_work::Work;
 use crate::apply::{Applied, Entry, Payload};
 use crate::command::{Command, Envelope, Fingerprint, Principal, RequestId};
-use crate::nodes::NodeEvent;
+use crate::nodes::{EventAccess, NodeEvent};
 use crate::outcome::{Change, Changes, Done, KeyValue, Outcome, Rejection, RevisionChanges, TxnDone, TxnResult};
 use crate::view::LeaseRecord;
 
@@ -126,7 +126,8 @@ impl Model {
                 applied.changes.revisions.push(RevisionChanges { revision, changes });
             }
             let revision = self.state.revision;
-            applied.node_events.extend(events.into_iter().map(|(path, kind)| NodeEvent { revision, path, kind }));
+            let event = |(path, kind)| NodeEvent { revision, path, kind, access: EventAccess::default() };
+            applied.node_events.extend(events.into_iter().map(event));
         }
         let outcome = Outcome { revision: self.state.revision, replayed: false, result };
         let asks_for_login = matches!(&outcome.result, Err(Rejection::Access(error)) if error.asks_for_login());

@@ -232,6 +232,9 @@ impl Accounts {
             | Command::LeaseCheckpoint(_)
             | Command::SetStateVersion(_)
             | Command::Accounts(AccountChange::SessionKey { .. }) => return Err(denied()),
+            Command::Edit(edits) => {
+                needs.keys.extend(edits.iter().map(|edit| (Access::ReadWrite, Span::Key(edit.key.clone()))));
+            }
             Command::Put(put) => needs.put(put),
             Command::Delete(delete) => needs.delete(delete),
             Command::Txn(txn) => needs.txn(txn),

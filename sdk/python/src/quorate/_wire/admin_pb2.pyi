@@ -181,7 +181,14 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ["alarms", "api_level", "applied_index", "committed_index", "compact_revision", "compacted_by_client", "digest", "digest_index", "disk_free_bytes", "disk_reserve_bytes", "header", "keys", "last_log_index", "last_log_term", "leader_id", "learner", "leases", "log_bytes", "member", "newest_state_version", "now_unix_ms", "quota_bytes", "recent_leader_changes", "slow_watches", "state_version", "store_bytes", "version", "voters", "watches"]
+    __slots__ = ["alarms", "api_level", "applied_index", "committed_index", "compact_revision", "compacted_by_client", "digest", "digest_index", "disk_free_bytes", "disk_reserve_bytes", "door_settings", "header", "keys", "last_log_index", "last_log_term", "leader_id", "learner", "leases", "log_bytes", "member", "newest_state_version", "now_unix_ms", "quota_bytes", "recent_leader_changes", "slow_watches", "state_version", "store_bytes", "version", "voters", "watches"]
+    class DoorSettingsEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     ALARMS_FIELD_NUMBER: _ClassVar[int]
     API_LEVEL_FIELD_NUMBER: _ClassVar[int]
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -192,6 +199,7 @@ class StatusResponse(_message.Message):
     DIGEST_INDEX_FIELD_NUMBER: _ClassVar[int]
     DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     DISK_RESERVE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DOOR_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -221,6 +229,7 @@ class StatusResponse(_message.Message):
     digest_index: int
     disk_free_bytes: int
     disk_reserve_bytes: int
+    door_settings: _containers.ScalarMap[str, str]
     header: _common_pb2.Header
     keys: int
     last_log_index: int
@@ -240,7 +249,7 @@ class StatusResponse(_message.Message):
     version: str
     voters: int
     watches: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., member: _Optional[_Union[_cluster_pb2.Member, _Mapping]] = ..., leader_id: _Optional[int] = ..., applied_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., compact_revision: _Optional[int] = ..., digest: _Optional[int] = ..., digest_index: _Optional[int] = ..., store_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., version: _Optional[str] = ..., state_version: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., watches: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., learner: bool = ..., now_unix_ms: _Optional[int] = ..., slow_watches: _Optional[int] = ..., disk_reserve_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., voters: _Optional[int] = ..., recent_leader_changes: _Optional[int] = ..., last_log_term: _Optional[int] = ..., api_level: _Optional[int] = ..., newest_state_version: _Optional[int] = ..., compacted_by_client: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., member: _Optional[_Union[_cluster_pb2.Member, _Mapping]] = ..., leader_id: _Optional[int] = ..., applied_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., compact_revision: _Optional[int] = ..., digest: _Optional[int] = ..., digest_index: _Optional[int] = ..., store_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., version: _Optional[str] = ..., state_version: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., watches: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., learner: bool = ..., now_unix_ms: _Optional[int] = ..., slow_watches: _Optional[int] = ..., disk_reserve_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., voters: _Optional[int] = ..., recent_leader_changes: _Optional[int] = ..., last_log_term: _Optional[int] = ..., api_level: _Optional[int] = ..., newest_state_version: _Optional[int] = ..., compacted_by_client: bool = ..., door_settings: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class TopRequest(_message.Message):
     __slots__ = ["depth", "prefix", "window_ms"]

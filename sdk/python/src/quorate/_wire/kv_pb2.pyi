@@ -18,6 +18,24 @@ class AccessEntry(_message.Message):
     scheme: str
     def __init__(self, permissions: _Optional[int] = ..., scheme: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
+class ApplyRequest(_message.Message):
+    __slots__ = ["dry_run", "edits", "id"]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    EDITS_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    edits: _containers.RepeatedCompositeFieldContainer[KeyEdit]
+    id: _common_pb2.WriteId
+    def __init__(self, id: _Optional[_Union[_common_pb2.WriteId, _Mapping]] = ..., edits: _Optional[_Iterable[_Union[KeyEdit, _Mapping]]] = ..., dry_run: bool = ...) -> None: ...
+
+class ApplyResponse(_message.Message):
+    __slots__ = ["header", "log_index"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    log_index: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
+
 class CompactRequest(_message.Message):
     __slots__ = ["id", "revision"]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -222,6 +240,95 @@ class ImportNodesResponse(_message.Message):
     header: _common_pb2.Header
     log_index: int
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., log_index: _Optional[int] = ...) -> None: ...
+
+class InspectRequest(_message.Message):
+    __slots__ = ["end", "keys_only", "limit", "read", "revision", "start"]
+    END_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    keys_only: bool
+    limit: int
+    read: _common_pb2.ReadOptions
+    revision: int
+    start: bytes
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., revision: _Optional[int] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+
+class InspectResponse(_message.Message):
+    __slots__ = ["header", "keys", "more"]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.Header
+    keys: _containers.RepeatedCompositeFieldContainer[InspectedKey]
+    more: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., keys: _Optional[_Iterable[_Union[InspectedKey, _Mapping]]] = ..., more: bool = ...) -> None: ...
+
+class InspectedKey(_message.Message):
+    __slots__ = ["attributes", "attributes_hidden", "details", "kv", "owner", "restricted"]
+    ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    ATTRIBUTES_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    DETAILS_FIELD_NUMBER: _ClassVar[int]
+    KV_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    RESTRICTED_FIELD_NUMBER: _ClassVar[int]
+    attributes: str
+    attributes_hidden: bool
+    details: _containers.RepeatedCompositeFieldContainer[KeyDetail]
+    kv: _common_pb2.KeyValue
+    owner: KeyOwner
+    restricted: bool
+    def __init__(self, kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., attributes: _Optional[str] = ..., attributes_hidden: bool = ..., details: _Optional[_Iterable[_Union[KeyDetail, _Mapping]]] = ..., owner: _Optional[_Union[KeyOwner, _Mapping]] = ..., restricted: bool = ...) -> None: ...
+
+class KeyDetail(_message.Message):
+    __slots__ = ["name", "text"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    text: str
+    def __init__(self, name: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
+
+class KeyEdit(_message.Message):
+    __slots__ = ["attributes", "expect", "force", "key", "lease_id", "remove", "value"]
+    ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    attributes: str
+    expect: Expect
+    force: bool
+    key: bytes
+    lease_id: int
+    remove: bool
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., remove: bool = ..., attributes: _Optional[str] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., force: bool = ...) -> None: ...
+
+class KeyOwner(_message.Message):
+    __slots__ = ["description", "kind", "never_copied", "never_moved"]
+    class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = []
+    CLUSTER: KeyOwner.Kind
+    CONSUL_LOCK: KeyOwner.Kind
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    KIND_UNSPECIFIED: KeyOwner.Kind
+    LEASE: KeyOwner.Kind
+    LOCK_CONTENDER: KeyOwner.Kind
+    NEVER_COPIED_FIELD_NUMBER: _ClassVar[int]
+    NEVER_MOVED_FIELD_NUMBER: _ClassVar[int]
+    REGISTRATION: KeyOwner.Kind
+    ZOOKEEPER_SESSION: KeyOwner.Kind
+    description: str
+    kind: KeyOwner.Kind
+    never_copied: bool
+    never_moved: bool
+    def __init__(self, kind: _Optional[_Union[KeyOwner.Kind, str]] = ..., description: _Optional[str] = ..., never_copied: bool = ..., never_moved: bool = ...) -> None: ...
 
 class ListNodesRequest(_message.Message):
     __slots__ = ["cursor", "root"]

@@ -94,17 +94,21 @@ class TimeToLiveRequest(_message.Message):
     def __init__(self, lease_id: _Optional[int] = ..., with_keys: bool = ..., page_size: _Optional[int] = ..., cursor: _Optional[bytes] = ...) -> None: ...
 
 class TimeToLiveResponse(_message.Message):
-    __slots__ = ["granted_ttl_ms", "header", "keys", "lease_id", "next_cursor", "remaining_ms"]
+    __slots__ = ["granted_ttl_ms", "header", "keys", "lease_id", "next_cursor", "remaining_ms", "session_api", "session_name"]
     GRANTED_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     NEXT_CURSOR_FIELD_NUMBER: _ClassVar[int]
     REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_API_FIELD_NUMBER: _ClassVar[int]
+    SESSION_NAME_FIELD_NUMBER: _ClassVar[int]
     granted_ttl_ms: int
     header: _common_pb2.Header
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     lease_id: int
     next_cursor: bytes
     remaining_ms: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., lease_id: _Optional[int] = ..., granted_ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
+    session_api: str
+    session_name: str
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., lease_id: _Optional[int] = ..., granted_ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., next_cursor: _Optional[bytes] = ..., session_api: _Optional[str] = ..., session_name: _Optional[str] = ...) -> None: ...

@@ -165,24 +165,31 @@ class ListLocksRequest(_message.Message):
 
 class ListLocksResponse(_message.Message):
     __slots__ = ["header", "locks", "more"]
+    class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = []
     class Entry(_message.Message):
-        __slots__ = ["holders", "is_election", "leader_value", "name", "waiters", "waiting"]
+        __slots__ = ["holders", "is_election", "kind", "leader_value", "name", "waiters", "waiting"]
         HOLDERS_FIELD_NUMBER: _ClassVar[int]
         IS_ELECTION_FIELD_NUMBER: _ClassVar[int]
+        KIND_FIELD_NUMBER: _ClassVar[int]
         LEADER_VALUE_FIELD_NUMBER: _ClassVar[int]
         NAME_FIELD_NUMBER: _ClassVar[int]
         WAITERS_FIELD_NUMBER: _ClassVar[int]
         WAITING_FIELD_NUMBER: _ClassVar[int]
         holders: _containers.RepeatedCompositeFieldContainer[Contender]
         is_election: bool
+        kind: ListLocksResponse.Kind
         leader_value: bytes
         name: bytes
         waiters: _containers.RepeatedCompositeFieldContainer[Contender]
         waiting: int
-        def __init__(self, name: _Optional[bytes] = ..., holders: _Optional[_Iterable[_Union[Contender, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Contender, _Mapping]]] = ..., waiting: _Optional[int] = ..., is_election: bool = ..., leader_value: _Optional[bytes] = ...) -> None: ...
+        def __init__(self, name: _Optional[bytes] = ..., holders: _Optional[_Iterable[_Union[Contender, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Contender, _Mapping]]] = ..., waiting: _Optional[int] = ..., is_election: bool = ..., leader_value: _Optional[bytes] = ..., kind: _Optional[_Union[ListLocksResponse.Kind, str]] = ...) -> None: ...
+    CONTENDERS: ListLocksResponse.Kind
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    HELD_KEY: ListLocksResponse.Kind
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    NODE_QUEUE: ListLocksResponse.Kind
     header: _common_pb2.Header
     locks: _containers.RepeatedCompositeFieldContainer[ListLocksResponse.Entry]
     more: bool

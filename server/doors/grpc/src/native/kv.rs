@@ -14,7 +14,7 @@ use quorate_state::command::{Command, RequestId, TxnOp};
 use quorate_state::outcome::Done;
 use tonic::Request;
 
-use super::{nodes, reads, unary};
+use super::{nodes, reads, unary, whole_keys};
 use crate::Reply;
 use crate::answers::convert;
 use crate::answers::errors::{Refusal, Result, unexpected_outcome};
@@ -152,5 +152,13 @@ impl Kv for KvService {
 
     async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
         unary(request, nodes::list).await
+    }
+
+    async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectResponse> {
+        unary(request, whole_keys::inspect).await
+    }
+
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Reply<v1::ApplyResponse> {
+        unary(request, whole_keys::apply).await
     }
 }

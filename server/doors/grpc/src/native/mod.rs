@@ -23,6 +23,7 @@ mod reads;
 mod register_stream;
 mod watch;
 mod watch_snapshots;
+mod whole_keys;
 
 use std::sync::Arc;
 

@@ -134,7 +134,7 @@ pub fn put(request: v1::PutRequest) -> Result<Put> {
     })
 }
 
-fn expect(expect: Option<v1::Expect>) -> Result<Expect> {
+pub fn expect(expect: Option<v1::Expect>) -> Result<Expect> {
     use v1::expect::What;
     match expect.and_then(|expect| expect.what) {
         None => Ok(Expect::Anything),

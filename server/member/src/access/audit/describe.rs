@@ -34,6 +34,7 @@ impl KeyNames {
             (Command::Txn(txn), _) => names.add_txn(txn, None),
             (Command::Nodes(nodes), Some(Done::Nodes(done))) => names.add_steps(&nodes.steps, done),
             (Command::Nodes(nodes), _) => names.add_steps(&nodes.steps, &[]),
+            (Command::Edit(edits), _) => edits.iter().for_each(|edit| names.add_key(&edit.key)),
             (Command::CopyTree(copy), _) => {
                 names.add(&Span::Subtree(copy.to.clone()));
                 if copy.remove_source {
@@ -152,6 +153,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::Put(_) => "put",
         Command::Delete(_) => "delete",
         Command::Txn(_) => "txn",
+        Command::Edit(_) => "apply",
         Command::CopyTree(copy) if copy.remove_source => "move",
         Command::CopyTree(_) => "copy",
         Command::Nodes(nodes) => kind_of_steps(&nodes.steps),

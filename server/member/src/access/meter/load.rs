@@ -86,6 +86,7 @@ pub fn first_keys(command: &Command) -> Option<Span> {
         Command::Delete(delete) => Some(delete.span.clone()),
         Command::Txn(txn) => first_of_txn(txn).or_else(|| Some(txn.compares.first()?.span.clone())),
         Command::CopyTree(copy) => Some(Span::Subtree(copy.to.clone())),
+        Command::Edit(edits) => edits.first().map(|edit| Span::Key(edit.key.clone())),
         Command::Nodes(nodes) => nodes.steps.iter().find_map(Step::path).cloned().map(Span::Key),
         _ => None,
     }

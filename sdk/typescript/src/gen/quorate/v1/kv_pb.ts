@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/kv.proto.
  */
 export const file_quorate_v1_kv: GenFile = /*@__PURE__*/
-  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKbAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAcgASgJIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2In8KDkhpc3RvcnlSZXF1ZXN0EgsKA2tleRgBIAEoDBIXCg9iZWZvcmVfcmV2aXNpb24YAiABKAMSDQoFbGltaXQYAyABKA0SEQoJa2V5c19vbmx5GAQgASgIEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIucBCg9IaXN0b3J5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISNQoIdmVyc2lvbnMYAiADKAsyIy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZS5WZXJzaW9uEgwKBG1vcmUYAyABKAgSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxpRCgdWZXJzaW9uEiAKAmt2GAEgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIPCgdkZWxldGVkGAIgASgIEhMKC3ZhbHVlX2J5dGVzGAMgASgEIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEIuEBCgROb2RlEgwKBHBhdGgYASABKAkSEQoEZGF0YRgCIAEoDEgAiAEBEicKBmFjY2VzcxgDIAMoCzIXLnF1b3JhdGUudjEuQWNjZXNzRW50cnkSDwoHdmVyc2lvbhgEIAEoBRIWCg5hY2Nlc3NfdmVyc2lvbhgFIAEoBRIXCg9jcmVhdGVkX3VuaXhfbXMYBiABKAMSGAoQbW9kaWZpZWRfdW5peF9tcxgHIAEoAxIYChBjaGlsZHJlbl9jcmVhdGVkGAggASgNEhAKCGxlYXNlX2lkGAkgASgDQgcKBV9kYXRhIj4KC0FjY2Vzc0VudHJ5EhMKC3Blcm1pc3Npb25zGAEgASgFEg4KBnNjaGVtZRgCIAEoCRIKCgJpZBgDIAEoCSJkChJJbXBvcnROb2Rlc1JlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcm9vdBgCIAEoCRIfCgVub2RlcxgDIAMoCzIQLnF1b3JhdGUudjEuTm9kZSJMChNJbXBvcnROb2Rlc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBCIwChBMaXN0Tm9kZXNSZXF1ZXN0EgwKBHJvb3QYASABKAkSDgoGY3Vyc29yGAIgASgMIqEBChFMaXN0Tm9kZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVub2RlcxgCIAMoCzIQLnF1b3JhdGUudjEuTm9kZRITCgtuZXh0X2N1cnNvchgDIAEoDBIXCg92YWx1ZV9ieXRlc19tYXgYBCABKAMSGQoRcmVxdWVzdF9ieXRlc19tYXgYBSABKAMyuQYKAkt2EjYKA0dldBIWLnF1b3JhdGUudjEuR2V0UmVxdWVzdBoXLnF1b3JhdGUudjEuR2V0UmVzcG9uc2USNgoDUHV0EhYucXVvcmF0ZS52MS5QdXRSZXF1ZXN0GhcucXVvcmF0ZS52MS5QdXRSZXNwb25zZRI/CgZEZWxldGUSGS5xdW9yYXRlLnYxLkRlbGV0ZVJlcXVlc3QaGi5xdW9yYXRlLnYxLkRlbGV0ZVJlc3BvbnNlEjwKBVJhbmdlEhgucXVvcmF0ZS52MS5SYW5nZVJlcXVlc3QaGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2USOQoETGlzdBIXLnF1b3JhdGUudjEuTGlzdFJlcXVlc3QaGC5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZRI5CgRTdGF0EhcucXVvcmF0ZS52MS5TdGF0UmVxdWVzdBoYLnF1b3JhdGUudjEuU3RhdFJlc3BvbnNlEjYKA1R4bhIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdBoXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2USOQoEQ29weRIXLnF1b3JhdGUudjEuQ29weVJlcXVlc3QaGC5xdW9yYXRlLnYxLkNvcHlSZXNwb25zZRI5CgRNb3ZlEhcucXVvcmF0ZS52MS5Nb3ZlUmVxdWVzdBoYLnF1b3JhdGUudjEuTW92ZVJlc3BvbnNlEkIKB0hpc3RvcnkSGi5xdW9yYXRlLnYxLkhpc3RvcnlSZXF1ZXN0GhsucXVvcmF0ZS52MS5IaXN0b3J5UmVzcG9uc2USQgoHQ29tcGFjdBIaLnF1b3JhdGUudjEuQ29tcGFjdFJlcXVlc3QaGy5xdW9yYXRlLnYxLkNvbXBhY3RSZXNwb25zZRJOCgtJbXBvcnROb2RlcxIeLnF1b3JhdGUudjEuSW1wb3J0Tm9kZXNSZXF1ZXN0Gh8ucXVvcmF0ZS52MS5JbXBvcnROb2Rlc1Jlc3BvbnNlEkgKCUxpc3ROb2RlcxIcLnF1b3JhdGUudjEuTGlzdE5vZGVzUmVxdWVzdBodLnF1b3JhdGUudjEuTGlzdE5vZGVzUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common]);
+  fileDesc("ChNxdW9yYXRlL3YxL2t2LnByb3RvEgpxdW9yYXRlLnYxIlIKCkdldFJlcXVlc3QSCwoDa2V5GAEgASgMEhAKCHJldmlzaW9uGAIgASgDEiUKBHJlYWQYAyABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIl8KC0dldFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiUKAmt2GAIgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBQgUKA19rdiJNCgZFeHBlY3QSEAoGYWJzZW50GAEgASgISAASEQoHcHJlc2VudBgCIAEoCEgAEhYKDG1vZF9yZXZpc2lvbhgDIAEoA0gAQgYKBHdoYXQiIwoFRmVuY2USCwoDa2V5GAEgASgMEg0KBXRva2VuGAIgASgDIpsCCgpQdXRSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgsKA2tleRgCIAEoDBINCgV2YWx1ZRgDIAEoDBISCghsZWFzZV9pZBgEIAEoA0gAEhAKBnR0bF9tcxgFIAEoBEgAEhQKCmtlZXBfbGVhc2UYBiABKAhIABIiCgZleHBlY3QYByABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIXCg9yZXR1cm5fcHJldmlvdXMYCCABKAgSGAoQbXVzdF9oYXZlX3BhcmVudBgJIAEoCBISCgpzZXF1ZW50aWFsGAogASgIEiAKBWZlbmNlGAsgASgLMhEucXVvcmF0ZS52MS5GZW5jZUIHCgVvd25lciKvAQoLUHV0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEisKCHByZXZpb3VzGAMgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZUgAiAEBEhAKCGxlYXNlX2lkGAQgASgDEhEKCWxvZ19pbmRleBgFIAEoBBIQCghyZXBsYXllZBgGIAEoCEILCglfcHJldmlvdXMimgIKDURlbGV0ZVJlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSCwoDa2V5GAIgASgMEi4KBXNjb3BlGAMgASgOMh8ucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0LlNjb3BlEgsKA2VuZBgEIAEoDBIiCgZleHBlY3QYBSABKAsyEi5xdW9yYXRlLnYxLkV4cGVjdBIVCg1tdXN0X2JlX2VtcHR5GAYgASgIEhcKD3JldHVybl9wcmV2aW91cxgHIAEoCBIgCgVmZW5jZRgIIAEoCzIRLnF1b3JhdGUudjEuRmVuY2UiKAoFU2NvcGUSBwoDS0VZEAASCwoHU1VCVFJFRRABEgkKBVJBTkdFEAIikgEKDkRlbGV0ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg8KB2RlbGV0ZWQYAiABKAMSJgoIcHJldmlvdXMYAyADKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLwAQoMUmFuZ2VSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRItCgVvcmRlchgFIAEoDjIeLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0Lk9yZGVyEhEKCWtleXNfb25seRgGIAEoCBISCgpjb3VudF9vbmx5GAcgASgIEiUKBHJlYWQYCCABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIiYKBU9yZGVyEg0KCUFTQ0VORElORxAAEg4KCkRFU0NFTkRJTkcQASJzCg1SYW5nZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiEKA2t2cxgCIAMoCzIULnF1b3JhdGUudjEuS2V5VmFsdWUSDAoEbW9yZRgDIAEoCBINCgVjb3VudBgEIAEoAyKbAQoLTGlzdFJlcXVlc3QSDAoEcGF0aBgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SDgoGY3Vyc29yGAMgASgMEhMKC3dpdGhfdmFsdWVzGAQgASgIEhAKCHJldmlzaW9uGAUgASgDEiUKBHJlYWQYBiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEg0KBWFmdGVyGAcgASgJIuQBCgxMaXN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISMAoIY2hpbGRyZW4YAiADKAsyHi5xdW9yYXRlLnYxLkxpc3RSZXNwb25zZS5DaGlsZBITCgtuZXh0X2N1cnNvchgDIAEoDBppCgVDaGlsZBIMCgRuYW1lGAEgASgJEg4KBmlzX2tleRgCIAEoCBIUCgxpc19kaXJlY3RvcnkYAyABKAgSJQoCa3YYBCABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlSACIAQFCBQoDX2t2In8KDkhpc3RvcnlSZXF1ZXN0EgsKA2tleRgBIAEoDBIXCg9iZWZvcmVfcmV2aXNpb24YAiABKAMSDQoFbGltaXQYAyABKA0SEQoJa2V5c19vbmx5GAQgASgIEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zIucBCg9IaXN0b3J5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISNQoIdmVyc2lvbnMYAiADKAsyIy5xdW9yYXRlLnYxLkhpc3RvcnlSZXNwb25zZS5WZXJzaW9uEgwKBG1vcmUYAyABKAgSGAoQY29tcGFjdF9yZXZpc2lvbhgEIAEoAxpRCgdWZXJzaW9uEiAKAmt2GAEgASgLMhQucXVvcmF0ZS52MS5LZXlWYWx1ZRIPCgdkZWxldGVkGAIgASgIEhMKC3ZhbHVlX2J5dGVzGAMgASgEIkIKC1N0YXRSZXF1ZXN0EgwKBHBhdGgYASABKAkSJQoEcmVhZBgCIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMisgEKDFN0YXRSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIlCgJrdhgCIAEoCzIULnF1b3JhdGUudjEuS2V5VmFsdWVIAIgBARItCglkaXJlY3RvcnkYAyABKAsyFS5xdW9yYXRlLnYxLkRpcmVjdG9yeUgBiAEBEhMKC3ZhbHVlX2J5dGVzGAQgASgDQgUKA19rdkIMCgpfZGlyZWN0b3J5Ik8KCURpcmVjdG9yeRIQCghjaGlsZHJlbhgBIAEoAxIZChFjaGlsZHJlbl9yZXZpc2lvbhgCIAEoAxIVCg1uZXh0X3NlcXVlbmNlGAMgASgDIq0CCgdDb21wYXJlEgsKA2tleRgBIAEoDBIRCglyYW5nZV9lbmQYAiABKAwSDgoGdG9fZW5kGAMgASgIEi4KCHJlbGF0aW9uGAQgASgOMhwucXVvcmF0ZS52MS5Db21wYXJlLlJlbGF0aW9uEhEKB3ZlcnNpb24YBSABKANIABIZCg9jcmVhdGVfcmV2aXNpb24YBiABKANIABIWCgxtb2RfcmV2aXNpb24YByABKANIABISCghsZWFzZV9pZBgIIAEoA0gAEg8KBXZhbHVlGAkgASgMSAASEAoGZXhpc3RzGAogASgISAAiOwoIUmVsYXRpb24SCQoFRVFVQUwQABINCglOT1RfRVFVQUwQARILCgdHUkVBVEVSEAISCAoETEVTUxADQggKBnRhcmdldCLkAQoKVHhuUmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIlCghjb21wYXJlcxgCIAMoCzITLnF1b3JhdGUudjEuQ29tcGFyZRIfCgR0aGVuGAMgAygLMhEucXVvcmF0ZS52MS5UeG5PcBIkCglvdGhlcndpc2UYBCADKAsyES5xdW9yYXRlLnYxLlR4bk9wEiUKBHJlYWQYBSABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEiAKBWZlbmNlGAYgASgLMhEucXVvcmF0ZS52MS5GZW5jZSLaAQoFVHhuT3ASJQoDZ2V0GAEgASgLMhYucXVvcmF0ZS52MS5HZXRSZXF1ZXN0SAASKQoFcmFuZ2UYAiABKAsyGC5xdW9yYXRlLnYxLlJhbmdlUmVxdWVzdEgAEiUKA3B1dBgDIAEoCzIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdEgAEisKBmRlbGV0ZRgEIAEoCzIZLnF1b3JhdGUudjEuRGVsZXRlUmVxdWVzdEgAEiUKA3R4bhgFIAEoCzIWLnF1b3JhdGUudjEuVHhuUmVxdWVzdEgAQgQKAm9wIpcBCgtUeG5SZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIRCglzdWNjZWVkZWQYAiABKAgSLAoJcmVzcG9uc2VzGAMgAygLMhkucXVvcmF0ZS52MS5UeG5PcFJlc3BvbnNlEhEKCWxvZ19pbmRleBgEIAEoBBIQCghyZXBsYXllZBgFIAEoCCLtAQoNVHhuT3BSZXNwb25zZRImCgNnZXQYASABKAsyFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlSAASKgoFcmFuZ2UYAiABKAsyGS5xdW9yYXRlLnYxLlJhbmdlUmVzcG9uc2VIABImCgNwdXQYAyABKAsyFy5xdW9yYXRlLnYxLlB1dFJlc3BvbnNlSAASLAoGZGVsZXRlGAQgASgLMhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZUgAEiYKA3R4bhgFIAEoCzIXLnF1b3JhdGUudjEuVHhuUmVzcG9uc2VIAEIKCghyZXNwb25zZSJdCgtDb3B5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIMCgRmcm9tGAIgASgJEgoKAnRvGAMgASgJEhMKC2tlZXBfbGVhc2VzGAQgASgIIlUKDENvcHlSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIOCgZjb3BpZWQYAiABKAMSEQoJbG9nX2luZGV4GAMgASgEIl0KC01vdmVSZXF1ZXN0Eh8KAmlkGAEgASgLMhMucXVvcmF0ZS52MS5Xcml0ZUlkEgwKBGZyb20YAiABKAkSCgoCdG8YAyABKAkSEwoLa2VlcF9sZWFzZXMYBCABKAgiVAoMTW92ZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEg0KBW1vdmVkGAIgASgDEhEKCWxvZ19pbmRleBgDIAEoBCJDCg5Db21wYWN0UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIQCghyZXZpc2lvbhgCIAEoAyJICg9Db21wYWN0UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEIuEBCgROb2RlEgwKBHBhdGgYASABKAkSEQoEZGF0YRgCIAEoDEgAiAEBEicKBmFjY2VzcxgDIAMoCzIXLnF1b3JhdGUudjEuQWNjZXNzRW50cnkSDwoHdmVyc2lvbhgEIAEoBRIWCg5hY2Nlc3NfdmVyc2lvbhgFIAEoBRIXCg9jcmVhdGVkX3VuaXhfbXMYBiABKAMSGAoQbW9kaWZpZWRfdW5peF9tcxgHIAEoAxIYChBjaGlsZHJlbl9jcmVhdGVkGAggASgNEhAKCGxlYXNlX2lkGAkgASgDQgcKBV9kYXRhIj4KC0FjY2Vzc0VudHJ5EhMKC3Blcm1pc3Npb25zGAEgASgFEg4KBnNjaGVtZRgCIAEoCRIKCgJpZBgDIAEoCSJkChJJbXBvcnROb2Rlc1JlcXVlc3QSHwoCaWQYASABKAsyEy5xdW9yYXRlLnYxLldyaXRlSWQSDAoEcm9vdBgCIAEoCRIfCgVub2RlcxgDIAMoCzIQLnF1b3JhdGUudjEuTm9kZSJMChNJbXBvcnROb2Rlc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEhEKCWxvZ19pbmRleBgCIAEoBCIwChBMaXN0Tm9kZXNSZXF1ZXN0EgwKBHJvb3QYASABKAkSDgoGY3Vyc29yGAIgASgMIqEBChFMaXN0Tm9kZXNSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIfCgVub2RlcxgCIAMoCzIQLnF1b3JhdGUudjEuTm9kZRITCgtuZXh0X2N1cnNvchgDIAEoDBIXCg92YWx1ZV9ieXRlc19tYXgYBCABKAMSGQoRcmVxdWVzdF9ieXRlc19tYXgYBSABKAMihwEKDkluc3BlY3RSZXF1ZXN0Eg0KBXN0YXJ0GAEgASgMEgsKA2VuZBgCIAEoDBIQCghyZXZpc2lvbhgDIAEoAxINCgVsaW1pdBgEIAEoDRIRCglrZXlzX29ubHkYBSABKAgSJQoEcmVhZBgGIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMiawoPSW5zcGVjdFJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiYKBGtleXMYAiADKAsyGC5xdW9yYXRlLnYxLkluc3BlY3RlZEtleRIMCgRtb3JlGAMgASgIItQBCgxJbnNwZWN0ZWRLZXkSIAoCa3YYASABKAsyFC5xdW9yYXRlLnYxLktleVZhbHVlEhcKCmF0dHJpYnV0ZXMYAiABKAlIAIgBARIZChFhdHRyaWJ1dGVzX2hpZGRlbhgDIAEoCBImCgdkZXRhaWxzGAQgAygLMhUucXVvcmF0ZS52MS5LZXlEZXRhaWwSIwoFb3duZXIYBSABKAsyFC5xdW9yYXRlLnYxLktleU93bmVyEhIKCnJlc3RyaWN0ZWQYBiABKAhCDQoLX2F0dHJpYnV0ZXMiJwoJS2V5RGV0YWlsEgwKBG5hbWUYASABKAkSDAoEdGV4dBgCIAEoCSL4AQoIS2V5T3duZXISJwoEa2luZBgBIAEoDjIZLnF1b3JhdGUudjEuS2V5T3duZXIuS2luZBITCgtkZXNjcmlwdGlvbhgCIAEoCRIUCgxuZXZlcl9jb3BpZWQYAyABKAgSEwoLbmV2ZXJfbW92ZWQYBCABKAgiggEKBEtpbmQSFAoQS0lORF9VTlNQRUNJRklFRBAAEgkKBUxFQVNFEAESFQoRWk9PS0VFUEVSX1NFU1NJT04QAhIPCgtDT05TVUxfTE9DSxADEhIKDkxPQ0tfQ09OVEVOREVSEAQSEAoMUkVHSVNUUkFUSU9OEAUSCwoHQ0xVU1RFUhAGImQKDEFwcGx5UmVxdWVzdBIfCgJpZBgBIAEoCzITLnF1b3JhdGUudjEuV3JpdGVJZBIiCgVlZGl0cxgCIAMoCzITLnF1b3JhdGUudjEuS2V5RWRpdBIPCgdkcnlfcnVuGAMgASgIIqIBCgdLZXlFZGl0EgsKA2tleRgBIAEoDBINCgV2YWx1ZRgCIAEoDBIOCgZyZW1vdmUYAyABKAgSFwoKYXR0cmlidXRlcxgEIAEoCUgAiAEBEiIKBmV4cGVjdBgFIAEoCzISLnF1b3JhdGUudjEuRXhwZWN0EhAKCGxlYXNlX2lkGAYgASgDEg0KBWZvcmNlGAcgASgIQg0KC19hdHRyaWJ1dGVzIkYKDUFwcGx5UmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEQoJbG9nX2luZGV4GAIgASgEMrsHCgJLdhI2CgNHZXQSFi5xdW9yYXRlLnYxLkdldFJlcXVlc3QaFy5xdW9yYXRlLnYxLkdldFJlc3BvbnNlEjYKA1B1dBIWLnF1b3JhdGUudjEuUHV0UmVxdWVzdBoXLnF1b3JhdGUudjEuUHV0UmVzcG9uc2USPwoGRGVsZXRlEhkucXVvcmF0ZS52MS5EZWxldGVSZXF1ZXN0GhoucXVvcmF0ZS52MS5EZWxldGVSZXNwb25zZRI8CgVSYW5nZRIYLnF1b3JhdGUudjEuUmFuZ2VSZXF1ZXN0GhkucXVvcmF0ZS52MS5SYW5nZVJlc3BvbnNlEjkKBExpc3QSFy5xdW9yYXRlLnYxLkxpc3RSZXF1ZXN0GhgucXVvcmF0ZS52MS5MaXN0UmVzcG9uc2USOQoEU3RhdBIXLnF1b3JhdGUudjEuU3RhdFJlcXVlc3QaGC5xdW9yYXRlLnYxLlN0YXRSZXNwb25zZRI2CgNUeG4SFi5xdW9yYXRlLnYxLlR4blJlcXVlc3QaFy5xdW9yYXRlLnYxLlR4blJlc3BvbnNlEjkKBENvcHkSFy5xdW9yYXRlLnYxLkNvcHlSZXF1ZXN0GhgucXVvcmF0ZS52MS5Db3B5UmVzcG9uc2USOQoETW92ZRIXLnF1b3JhdGUudjEuTW92ZVJlcXVlc3QaGC5xdW9yYXRlLnYxLk1vdmVSZXNwb25zZRJCCgdIaXN0b3J5EhoucXVvcmF0ZS52MS5IaXN0b3J5UmVxdWVzdBobLnF1b3JhdGUudjEuSGlzdG9yeVJlc3BvbnNlEkIKB0NvbXBhY3QSGi5xdW9yYXRlLnYxLkNvbXBhY3RSZXF1ZXN0GhsucXVvcmF0ZS52MS5Db21wYWN0UmVzcG9uc2USTgoLSW1wb3J0Tm9kZXMSHi5xdW9yYXRlLnYxLkltcG9ydE5vZGVzUmVxdWVzdBofLnF1b3JhdGUudjEuSW1wb3J0Tm9kZXNSZXNwb25zZRJICglMaXN0Tm9kZXMSHC5xdW9yYXRlLnYxLkxpc3ROb2Rlc1JlcXVlc3QaHS5xdW9yYXRlLnYxLkxpc3ROb2Rlc1Jlc3BvbnNlEkIKB0luc3BlY3QSGi5xdW9yYXRlLnYxLkluc3BlY3RSZXF1ZXN0GhsucXVvcmF0ZS52MS5JbnNwZWN0UmVzcG9uc2USPAoFQXBwbHkSGC5xdW9yYXRlLnYxLkFwcGx5UmVxdWVzdBoZLnF1b3JhdGUudjEuQXBwbHlSZXNwb25zZUI6CgpxdW9yYXRlLnYxUAFaKnF1b3JhdGUuaW52YWxpZC9xdW9yYXRlL2ludGVybmFsL3F1b3JhdGV2MWIGcHJvdG8z", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.GetRequest
@@ -1581,6 +1581,371 @@ export const ListNodesResponseSchema: GenMessage<ListNodesResponse> = /*@__PURE_
   messageDesc(file_quorate_v1_kv, 33);
 
 /**
+ * @generated from message quorate.v1.InspectRequest
+ */
+export type InspectRequest = Message<"quorate.v1.InspectRequest"> & {
+  /**
+   * The first key. Empty for no lower bound.
+   *
+   * @generated from field: bytes start = 1;
+   */
+  start: Uint8Array;
+
+  /**
+   * The first key after the range. Empty for no upper bound.
+   *
+   * @generated from field: bytes end = 2;
+   */
+  end: Uint8Array;
+
+  /**
+   * Read the keys at this revision. 0 is the newest.
+   *
+   * @generated from field: int64 revision = 3;
+   */
+  revision: bigint;
+
+  /**
+   * The largest number of keys, at most 10 000. 0 means 1 000. The response also ends at 3 MiB.
+   *
+   * @generated from field: uint32 limit = 4;
+   */
+  limit: number;
+
+  /**
+   * Leave out the values.
+   *
+   * @generated from field: bool keys_only = 5;
+   */
+  keysOnly: boolean;
+
+  /**
+   * @generated from field: quorate.v1.ReadOptions read = 6;
+   */
+  read?: ReadOptions | undefined;
+};
+
+/**
+ * Describes the message quorate.v1.InspectRequest.
+ * Use `create(InspectRequestSchema)` to create a new message.
+ */
+export const InspectRequestSchema: GenMessage<InspectRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 34);
+
+/**
+ * @generated from message quorate.v1.InspectResponse
+ */
+export type InspectResponse = Message<"quorate.v1.InspectResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * @generated from field: repeated quorate.v1.InspectedKey keys = 2;
+   */
+  keys: InspectedKey[];
+
+  /**
+   * The range has more keys. Continue after the last one, with `revision` set to header.revision.
+   *
+   * @generated from field: bool more = 3;
+   */
+  more: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.InspectResponse.
+ * Use `create(InspectResponseSchema)` to create a new message.
+ */
+export const InspectResponseSchema: GenMessage<InspectResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 35);
+
+/**
+ * @generated from message quorate.v1.InspectedKey
+ */
+export type InspectedKey = Message<"quorate.v1.InspectedKey"> & {
+  /**
+   * @generated from field: quorate.v1.KeyValue kv = 1;
+   */
+  kv?: KeyValue | undefined;
+
+  /**
+   * What the key has besides its value, as one opaque text for Apply. Empty for a plain key. The part from a "+" on has
+   * counters, which do not make two texts differ. Missing if the attributes are hidden, or unknown at this revision.
+   *
+   * @generated from field: optional string attributes = 2;
+   */
+  attributes?: string | undefined;
+
+  /**
+   * The attributes have the hash of a password, which only the role `root` may read.
+   *
+   * @generated from field: bool attributes_hidden = 3;
+   */
+  attributesHidden: boolean;
+
+  /**
+   * The attributes for people, without hashes.
+   *
+   * @generated from field: repeated quorate.v1.KeyDetail details = 4;
+   */
+  details: KeyDetail[];
+
+  /**
+   * Missing if the key is not in use.
+   *
+   * @generated from field: quorate.v1.KeyOwner owner = 5;
+   */
+  owner?: KeyOwner | undefined;
+
+  /**
+   * The key has an ACL other than the open one.
+   *
+   * @generated from field: bool restricted = 6;
+   */
+  restricted: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.InspectedKey.
+ * Use `create(InspectedKeySchema)` to create a new message.
+ */
+export const InspectedKeySchema: GenMessage<InspectedKey> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 36);
+
+/**
+ * One attribute for people, such as "Consul flags" and "42". The words may change.
+ *
+ * @generated from message quorate.v1.KeyDetail
+ */
+export type KeyDetail = Message<"quorate.v1.KeyDetail"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string text = 2;
+   */
+  text: string;
+};
+
+/**
+ * Describes the message quorate.v1.KeyDetail.
+ * Use `create(KeyDetailSchema)` to create a new message.
+ */
+export const KeyDetailSchema: GenMessage<KeyDetail> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 37);
+
+/**
+ * What uses a key.
+ *
+ * @generated from message quorate.v1.KeyOwner
+ */
+export type KeyOwner = Message<"quorate.v1.KeyOwner"> & {
+  /**
+   * @generated from field: quorate.v1.KeyOwner.Kind kind = 1;
+   */
+  kind: KeyOwner_Kind;
+
+  /**
+   * For people, such as "the ZooKeeper session 0x2f".
+   *
+   * @generated from field: string description = 2;
+   */
+  description: string;
+
+  /**
+   * Copy leaves the key out.
+   *
+   * @generated from field: bool never_copied = 3;
+   */
+  neverCopied: boolean;
+
+  /**
+   * Move refuses the key.
+   *
+   * @generated from field: bool never_moved = 4;
+   */
+  neverMoved: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.KeyOwner.
+ * Use `create(KeyOwnerSchema)` to create a new message.
+ */
+export const KeyOwnerSchema: GenMessage<KeyOwner> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 38);
+
+/**
+ * @generated from enum quorate.v1.KeyOwner.Kind
+ */
+export enum KeyOwner_Kind {
+  /**
+   * @generated from enum value: KIND_UNSPECIFIED = 0;
+   */
+  KIND_UNSPECIFIED = 0,
+
+  /**
+   * A lease of none of the other kinds. At a past revision, also a ZooKeeper session that has ended since.
+   *
+   * @generated from enum value: LEASE = 1;
+   */
+  LEASE = 1,
+
+  /**
+   * @generated from enum value: ZOOKEEPER_SESSION = 2;
+   */
+  ZOOKEEPER_SESSION = 2,
+
+  /**
+   * A Consul session holds the key, or contends for its semaphore.
+   *
+   * @generated from enum value: CONSUL_LOCK = 3;
+   */
+  CONSUL_LOCK = 3,
+
+  /**
+   * The key holds or awaits a lock or an election, of the native API or of etcd's.
+   *
+   * @generated from enum value: LOCK_CONTENDER = 4;
+   */
+  LOCK_CONTENDER = 4,
+
+  /**
+   * The key is a registered instance of a service.
+   *
+   * @generated from enum value: REGISTRATION = 5;
+   */
+  REGISTRATION = 5,
+
+  /**
+   * The key is a record of the cluster itself, such as "quorate.flags/a".
+   *
+   * @generated from enum value: CLUSTER = 6;
+   */
+  CLUSTER = 6,
+}
+
+/**
+ * Describes the enum quorate.v1.KeyOwner.Kind.
+ */
+export const KeyOwner_KindSchema: GenEnum<KeyOwner_Kind> = /*@__PURE__*/
+  enumDesc(file_quorate_v1_kv, 38, 0);
+
+/**
+ * @generated from message quorate.v1.ApplyRequest
+ */
+export type ApplyRequest = Message<"quorate.v1.ApplyRequest"> & {
+  /**
+   * @generated from field: quorate.v1.WriteId id = 1;
+   */
+  id?: WriteId | undefined;
+
+  /**
+   * At most 10 000, each of another key. If one is refused, nothing changes.
+   *
+   * @generated from field: repeated quorate.v1.KeyEdit edits = 2;
+   */
+  edits: KeyEdit[];
+
+  /**
+   * Change nothing, but fail as the request would. The space on disk is not checked.
+   *
+   * @generated from field: bool dry_run = 3;
+   */
+  dryRun: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.ApplyRequest.
+ * Use `create(ApplyRequestSchema)` to create a new message.
+ */
+export const ApplyRequestSchema: GenMessage<ApplyRequest> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 39);
+
+/**
+ * @generated from message quorate.v1.KeyEdit
+ */
+export type KeyEdit = Message<"quorate.v1.KeyEdit"> & {
+  /**
+   * @generated from field: bytes key = 1;
+   */
+  key: Uint8Array;
+
+  /**
+   * The new value. Leave it out with `remove`.
+   *
+   * @generated from field: bytes value = 2;
+   */
+  value: Uint8Array;
+
+  /**
+   * Delete the key.
+   *
+   * @generated from field: bool remove = 3;
+   */
+  remove: boolean;
+
+  /**
+   * `attributes` of an InspectedKey. If it is missing, the key keeps its attributes, as with Put. Counters never fall.
+   *
+   * @generated from field: optional string attributes = 4;
+   */
+  attributes?: string | undefined;
+
+  /**
+   * @generated from field: quorate.v1.Expect expect = 5;
+   */
+  expect?: Expect | undefined;
+
+  /**
+   * The key gets this lease. With 0 it keeps its lease, if it has one.
+   *
+   * @generated from field: int64 lease_id = 6;
+   */
+  leaseId: bigint;
+
+  /**
+   * Without it, two edits fail with PRECONDITION: that of a key with an owner, and the delete of a restricted key whose
+   * children stay.
+   *
+   * @generated from field: bool force = 7;
+   */
+  force: boolean;
+};
+
+/**
+ * Describes the message quorate.v1.KeyEdit.
+ * Use `create(KeyEditSchema)` to create a new message.
+ */
+export const KeyEditSchema: GenMessage<KeyEdit> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 40);
+
+/**
+ * @generated from message quorate.v1.ApplyResponse
+ */
+export type ApplyResponse = Message<"quorate.v1.ApplyResponse"> & {
+  /**
+   * @generated from field: quorate.v1.Header header = 1;
+   */
+  header?: Header | undefined;
+
+  /**
+   * @generated from field: uint64 log_index = 2;
+   */
+  logIndex: bigint;
+};
+
+/**
+ * Describes the message quorate.v1.ApplyResponse.
+ * Use `create(ApplyResponseSchema)` to create a new message.
+ */
+export const ApplyResponseSchema: GenMessage<ApplyResponse> = /*@__PURE__*/
+  messageDesc(file_quorate_v1_kv, 41);
+
+/**
  * @generated from service quorate.v1.Kv
  */
 export const Kv: GenService<{
@@ -1652,6 +2017,7 @@ export const Kv: GenService<{
   },
   /**
    * Copies a path and all paths below it, at most 10 000 keys, in one revision. The destination must not exist.
+   * From state version 7 on, it leaves out the contenders of locks and ephemeral nodes.
    *
    * @generated from rpc quorate.v1.Kv.Copy
    */
@@ -1661,7 +2027,8 @@ export const Kv: GenService<{
     output: typeof CopyResponseSchema;
   },
   /**
-   * The same, and deletes the source in this revision.
+   * The same, and deletes the source in this revision. From state version 7 on, it fails with PRECONDITION if a key has
+   * an owner other than a plain lease.
    *
    * @generated from rpc quorate.v1.Kv.Move
    */
@@ -1709,6 +2076,27 @@ export const Kv: GenService<{
     methodKind: "unary";
     input: typeof ListNodesRequestSchema;
     output: typeof ListNodesResponseSchema;
+  },
+  /**
+   * Returns keys with their attributes and owners, in byte order.
+   *
+   * @generated from rpc quorate.v1.Kv.Inspect
+   */
+  inspect: {
+    methodKind: "unary";
+    input: typeof InspectRequestSchema;
+    output: typeof InspectResponseSchema;
+  },
+  /**
+   * Writes or deletes up to 10 000 keys with their attributes, in one revision. It needs state version 7, and the rights
+   * to read and write each key.
+   *
+   * @generated from rpc quorate.v1.Kv.Apply
+   */
+  apply: {
+    methodKind: "unary";
+    input: typeof ApplyRequestSchema;
+    output: typeof ApplyResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_quorate_v1_kv, 0);

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file quorate/v1/lock.proto.
  */
 export const file_quorate_v1_lock: GenFile = /*@__PURE__*/
-  fileDesc("ChVxdW9yYXRlL3YxL2xvY2sucHJvdG8SCnF1b3JhdGUudjEi0gIKDkFjcXVpcmVSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSDgoGdHRsX21zGAMgASgEEhIKCmFjcXVpcmVfaWQYBCABKAYSIgoEbW9kZRgFIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgGIAEoDRIQCgh0cnlfb25seRgHIAEoCBIPCgd3YWl0X21zGAggASgEEg0KBW93bmVyGAkgASgJEjoKCG1ldGFkYXRhGAogAygLMigucXVvcmF0ZS52MS5BY3F1aXJlUmVxdWVzdC5NZXRhZGF0YUVudHJ5EhEKCXJlZW50cmFudBgLIAEoCBIVCg1sb2NrX2RlbGF5X21zGAwgASgEGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJ7Cg9BY3F1aXJlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEg0KBXRva2VuGAMgASgDEhAKCGxlYXNlX2lkGAQgASgDEhYKDmRlbGF5X2xlYXNlX2lkGAUgASgDIlMKDlJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSEgoKYWNxdWlyZV9pZBgDIAEoBhINCgV0b2tlbhgEIAEoAyJHCg9SZWxlYXNlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEAoIcmVsZWFzZWQYAiABKAgiVQoQRG93bmdyYWRlUmVxdWVzdBIMCgRuYW1lGAEgASgMEhAKCGxlYXNlX2lkGAIgASgDEhIKCmFjcXVpcmVfaWQYAyABKAYSDQoFdG9rZW4YBCABKAMiNwoRRG93bmdyYWRlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXIiXwoTRGVzY3JpYmVMb2NrUmVxdWVzdBIMCgRuYW1lGAEgASgMEiUKBHJlYWQYAiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEhMKC3dhaXRlcnNfbWF4GAMgASgNIpsBChREZXNjcmliZUxvY2tSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchImCgdob2xkZXJzGAIgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISJgoHd2FpdGVycxgDIAMoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVyEg8KB3dhaXRpbmcYBCABKAQifAoQTGlzdExvY2tzUmVxdWVzdBIOCgZwcmVmaXgYASABKAwSDQoFYWZ0ZXIYAiABKAwSDQoFbGltaXQYAyABKA0SEwoLd2FpdGVyc19tYXgYBCABKA0SJQoEcmVhZBgFIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMinQIKEUxpc3RMb2Nrc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEjIKBWxvY2tzGAIgAygLMiMucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXNwb25zZS5FbnRyeRIMCgRtb3JlGAMgASgIGqEBCgVFbnRyeRIMCgRuYW1lGAEgASgMEiYKB2hvbGRlcnMYAiADKAsyFS5xdW9yYXRlLnYxLkNvbnRlbmRlchImCgd3YWl0ZXJzGAMgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISDwoHd2FpdGluZxgEIAEoBBITCgtpc19lbGVjdGlvbhgFIAEoCBIUCgxsZWFkZXJfdmFsdWUYBiABKAwinwIKCUNvbnRlbmRlchILCgNrZXkYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSIgoEbW9kZRgDIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgEIAEoDRINCgVvd25lchgFIAEoCRI1CghtZXRhZGF0YRgGIAMoCzIjLnF1b3JhdGUudjEuQ29udGVuZGVyLk1ldGFkYXRhRW50cnkSDQoFdG9rZW4YByABKAMSFQoNc2luY2VfdW5peF9tcxgIIAEoAxIQCghkZWxheWluZxgJIAEoCBIPCgdmb3JlaWduGAogASgIGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJMChNGb3JjZVJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSDwoFdG9rZW4YAiABKANIABINCgNrZXkYAyABKAxIAEIHCgV3aGljaCJ1ChRGb3JjZVJlbGVhc2VSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchIsCghyZWxlYXNlZBgCIAEoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVySACIAQFCCwoJX3JlbGVhc2VkKjEKCExvY2tNb2RlEg0KCUVYQ0xVU0lWRRAAEgoKBlNIQVJFRBABEgoKBlBFUk1JVBACMr8DCgRMb2NrEkIKB0FjcXVpcmUSGi5xdW9yYXRlLnYxLkFjcXVpcmVSZXF1ZXN0GhsucXVvcmF0ZS52MS5BY3F1aXJlUmVzcG9uc2USQgoHUmVsZWFzZRIaLnF1b3JhdGUudjEuUmVsZWFzZVJlcXVlc3QaGy5xdW9yYXRlLnYxLlJlbGVhc2VSZXNwb25zZRJICglEb3duZ3JhZGUSHC5xdW9yYXRlLnYxLkRvd25ncmFkZVJlcXVlc3QaHS5xdW9yYXRlLnYxLkRvd25ncmFkZVJlc3BvbnNlEk0KCERlc2NyaWJlEh8ucXVvcmF0ZS52MS5EZXNjcmliZUxvY2tSZXF1ZXN0GiAucXVvcmF0ZS52MS5EZXNjcmliZUxvY2tSZXNwb25zZRJDCgRMaXN0EhwucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXF1ZXN0Gh0ucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXNwb25zZRJRCgxGb3JjZVJlbGVhc2USHy5xdW9yYXRlLnYxLkZvcmNlUmVsZWFzZVJlcXVlc3QaIC5xdW9yYXRlLnYxLkZvcmNlUmVsZWFzZVJlc3BvbnNlQjoKCnF1b3JhdGUudjFQAVoqcXVvcmF0ZS5pbnZhbGlkL3F1b3JhdGUvaW50ZXJuYWwvcXVvcmF0ZXYxYgZwcm90bzM", [file_quorate_v1_common]);
+  fileDesc("ChVxdW9yYXRlL3YxL2xvY2sucHJvdG8SCnF1b3JhdGUudjEi0gIKDkFjcXVpcmVSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSDgoGdHRsX21zGAMgASgEEhIKCmFjcXVpcmVfaWQYBCABKAYSIgoEbW9kZRgFIAEoDjIULnF1b3JhdGUudjEuTG9ja01vZGUSDwoHcGVybWl0cxgGIAEoDRIQCgh0cnlfb25seRgHIAEoCBIPCgd3YWl0X21zGAggASgEEg0KBW93bmVyGAkgASgJEjoKCG1ldGFkYXRhGAogAygLMigucXVvcmF0ZS52MS5BY3F1aXJlUmVxdWVzdC5NZXRhZGF0YUVudHJ5EhEKCXJlZW50cmFudBgLIAEoCBIVCg1sb2NrX2RlbGF5X21zGAwgASgEGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJ7Cg9BY3F1aXJlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISCwoDa2V5GAIgASgMEg0KBXRva2VuGAMgASgDEhAKCGxlYXNlX2lkGAQgASgDEhYKDmRlbGF5X2xlYXNlX2lkGAUgASgDIlMKDlJlbGVhc2VSZXF1ZXN0EgwKBG5hbWUYASABKAwSEAoIbGVhc2VfaWQYAiABKAMSEgoKYWNxdWlyZV9pZBgDIAEoBhINCgV0b2tlbhgEIAEoAyJHCg9SZWxlYXNlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXISEAoIcmVsZWFzZWQYAiABKAgiVQoQRG93bmdyYWRlUmVxdWVzdBIMCgRuYW1lGAEgASgMEhAKCGxlYXNlX2lkGAIgASgDEhIKCmFjcXVpcmVfaWQYAyABKAYSDQoFdG9rZW4YBCABKAMiNwoRRG93bmdyYWRlUmVzcG9uc2USIgoGaGVhZGVyGAEgASgLMhIucXVvcmF0ZS52MS5IZWFkZXIiXwoTRGVzY3JpYmVMb2NrUmVxdWVzdBIMCgRuYW1lGAEgASgMEiUKBHJlYWQYAiABKAsyFy5xdW9yYXRlLnYxLlJlYWRPcHRpb25zEhMKC3dhaXRlcnNfbWF4GAMgASgNIpsBChREZXNjcmliZUxvY2tSZXNwb25zZRIiCgZoZWFkZXIYASABKAsyEi5xdW9yYXRlLnYxLkhlYWRlchImCgdob2xkZXJzGAIgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISJgoHd2FpdGVycxgDIAMoCzIVLnF1b3JhdGUudjEuQ29udGVuZGVyEg8KB3dhaXRpbmcYBCABKAQifAoQTGlzdExvY2tzUmVxdWVzdBIOCgZwcmVmaXgYASABKAwSDQoFYWZ0ZXIYAiABKAwSDQoFbGltaXQYAyABKA0SEwoLd2FpdGVyc19tYXgYBCABKA0SJQoEcmVhZBgFIAEoCzIXLnF1b3JhdGUudjEuUmVhZE9wdGlvbnMihQMKEUxpc3RMb2Nrc1Jlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEjIKBWxvY2tzGAIgAygLMiMucXVvcmF0ZS52MS5MaXN0TG9ja3NSZXNwb25zZS5FbnRyeRIMCgRtb3JlGAMgASgIGtMBCgVFbnRyeRIMCgRuYW1lGAEgASgMEiYKB2hvbGRlcnMYAiADKAsyFS5xdW9yYXRlLnYxLkNvbnRlbmRlchImCgd3YWl0ZXJzGAMgAygLMhUucXVvcmF0ZS52MS5Db250ZW5kZXISDwoHd2FpdGluZxgEIAEoBBITCgtpc19lbGVjdGlvbhgFIAEoCBIUCgxsZWFkZXJfdmFsdWUYBiABKAwSMAoEa2luZBgHIAEoDjIiLnF1b3JhdGUudjEuTGlzdExvY2tzUmVzcG9uc2UuS2luZCI0CgRLaW5kEg4KCkNPTlRFTkRFUlMQABIMCghIRUxEX0tFWRABEg4KCk5PREVfUVVFVUUQAiKfAgoJQ29udGVuZGVyEgsKA2tleRgBIAEoDBIQCghsZWFzZV9pZBgCIAEoAxIiCgRtb2RlGAMgASgOMhQucXVvcmF0ZS52MS5Mb2NrTW9kZRIPCgdwZXJtaXRzGAQgASgNEg0KBW93bmVyGAUgASgJEjUKCG1ldGFkYXRhGAYgAygLMiMucXVvcmF0ZS52MS5Db250ZW5kZXIuTWV0YWRhdGFFbnRyeRINCgV0b2tlbhgHIAEoAxIVCg1zaW5jZV91bml4X21zGAggASgDEhAKCGRlbGF5aW5nGAkgASgIEg8KB2ZvcmVpZ24YCiABKAgaLwoNTWV0YWRhdGFFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIkwKE0ZvcmNlUmVsZWFzZVJlcXVlc3QSDAoEbmFtZRgBIAEoDBIPCgV0b2tlbhgCIAEoA0gAEg0KA2tleRgDIAEoDEgAQgcKBXdoaWNoInUKFEZvcmNlUmVsZWFzZVJlc3BvbnNlEiIKBmhlYWRlchgBIAEoCzISLnF1b3JhdGUudjEuSGVhZGVyEiwKCHJlbGVhc2VkGAIgASgLMhUucXVvcmF0ZS52MS5Db250ZW5kZXJIAIgBAUILCglfcmVsZWFzZWQqMQoITG9ja01vZGUSDQoJRVhDTFVTSVZFEAASCgoGU0hBUkVEEAESCgoGUEVSTUlUEAIyvwMKBExvY2sSQgoHQWNxdWlyZRIaLnF1b3JhdGUudjEuQWNxdWlyZVJlcXVlc3QaGy5xdW9yYXRlLnYxLkFjcXVpcmVSZXNwb25zZRJCCgdSZWxlYXNlEhoucXVvcmF0ZS52MS5SZWxlYXNlUmVxdWVzdBobLnF1b3JhdGUudjEuUmVsZWFzZVJlc3BvbnNlEkgKCURvd25ncmFkZRIcLnF1b3JhdGUudjEuRG93bmdyYWRlUmVxdWVzdBodLnF1b3JhdGUudjEuRG93bmdyYWRlUmVzcG9uc2USTQoIRGVzY3JpYmUSHy5xdW9yYXRlLnYxLkRlc2NyaWJlTG9ja1JlcXVlc3QaIC5xdW9yYXRlLnYxLkRlc2NyaWJlTG9ja1Jlc3BvbnNlEkMKBExpc3QSHC5xdW9yYXRlLnYxLkxpc3RMb2Nrc1JlcXVlc3QaHS5xdW9yYXRlLnYxLkxpc3RMb2Nrc1Jlc3BvbnNlElEKDEZvcmNlUmVsZWFzZRIfLnF1b3JhdGUudjEuRm9yY2VSZWxlYXNlUmVxdWVzdBogLnF1b3JhdGUudjEuRm9yY2VSZWxlYXNlUmVzcG9uc2VCOgoKcXVvcmF0ZS52MVABWipxdW9yYXRlLmludmFsaWQvcXVvcmF0ZS9pbnRlcm5hbC9xdW9yYXRldjFiBnByb3RvMw", [file_quorate_v1_common]);
 
 /**
  * @generated from message quorate.v1.AcquireRequest
@@ -357,7 +357,7 @@ export type ListLocksRequest = Message<"quorate.v1.ListLocksRequest"> & {
   after: Uint8Array;
 
   /**
-   * The largest number of locks, at most 1 000. 0 means 100.
+   * The largest number of names, at most 1 000. 0 means 100.
    *
    * @generated from field: uint32 limit = 3;
    */
@@ -393,7 +393,7 @@ export type ListLocksResponse = Message<"quorate.v1.ListLocksResponse"> & {
   header?: Header | undefined;
 
   /**
-   * In byte order of their names.
+   * In byte order of their names. A name has one entry for each of its kinds, all in the same page.
    *
    * @generated from field: repeated quorate.v1.ListLocksResponse.Entry locks = 2;
    */
@@ -455,6 +455,11 @@ export type ListLocksResponse_Entry = Message<"quorate.v1.ListLocksResponse.Entr
    * @generated from field: bytes leader_value = 6;
    */
   leaderValue: Uint8Array;
+
+  /**
+   * @generated from field: quorate.v1.ListLocksResponse.Kind kind = 7;
+   */
+  kind: ListLocksResponse_Kind;
 };
 
 /**
@@ -463,6 +468,41 @@ export type ListLocksResponse_Entry = Message<"quorate.v1.ListLocksResponse.Entr
  */
 export const ListLocksResponse_EntrySchema: GenMessage<ListLocksResponse_Entry> = /*@__PURE__*/
   messageDesc(file_quorate_v1_lock, 9, 0);
+
+/**
+ * Only CONTENDERS has tokens, and works with the other calls of this service.
+ *
+ * @generated from enum quorate.v1.ListLocksResponse.Kind
+ */
+export enum ListLocksResponse_Kind {
+  /**
+   * A lock or an election of this API, or of etcd's.
+   *
+   * @generated from enum value: CONTENDERS = 0;
+   */
+  CONTENDERS = 0,
+
+  /**
+   * A key that a session of Consul's API holds. `owner` is the name of the session. Its waiters are unknown.
+   *
+   * @generated from enum value: HELD_KEY = 1;
+   */
+  HELD_KEY = 1,
+
+  /**
+   * The ephemeral sequential children of a node, as ZooKeeper's recipes make them. `holders` has the first one, although
+   * a recipe may let several hold. `owner` is the data of the child, if that is a text of at most 256 bytes.
+   *
+   * @generated from enum value: NODE_QUEUE = 2;
+   */
+  NODE_QUEUE = 2,
+}
+
+/**
+ * Describes the enum quorate.v1.ListLocksResponse.Kind.
+ */
+export const ListLocksResponse_KindSchema: GenEnum<ListLocksResponse_Kind> = /*@__PURE__*/
+  enumDesc(file_quorate_v1_lock, 9, 0);
 
 /**
  * @generated from message quorate.v1.Contender
@@ -677,7 +717,7 @@ export const Lock: GenService<{
     output: typeof DescribeLockResponseSchema;
   },
   /**
-   * Lists the locks and elections that have a contender, and that the caller may read. It looks at every key of a lease.
+   * Lists the held locks and elections of all APIs that the caller may read. It looks at every key of a lease.
    *
    * @generated from rpc quorate.v1.Lock.List
    */

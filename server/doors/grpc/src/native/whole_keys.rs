@@ -1,0 +1,132 @@
+//! `Kv.Inspect` and `Kv.Apply`: keys with their attributes and owners.
+//!
+//! Invariants:
+//! - This file names no single attribute but the access list, so a new one passes through it.
+//! - While access control is enabled, only the role `root` gets the hash of a password.
+
+use std::time::Duration;
+
+use prost::Message as _;
+use quorate_member::{Call, Freshness, Needs, StoreView, Weight};
+use quorate_proto::{Key, LeaseId, v1};
+use quorate_state::command::{Command, Owner, RangeQuery, Span};
+use quorate_state::key::{Attributes, EDITS_MAX, KeyEdit, KeyOwner};
+use quorate_state::outcome::Done;
+use quorate_state::versions;
+use quorate_state::view::ReadError;
+
+use crate::answers::convert;
+use crate::answers::errors::{Refusal, Result, unexpected_outcome};
+use crate::requests::limits::ANSWER_BYTES_MAX;
+use crate::requests::validate;
+
+/// A new cluster needs a moment to raise its state version.
+const VERSION_PATIENCE: Duration = Duration::from_millis(500);
+
+pub async fn inspect(call: Call, request: v1::InspectRequest) -> Result<v1::InspectResponse> {
+    // The end of the longest key is too long for a range.
+    let span = if !request.start.is_empty() && request.end == Key::after(&request.start) {
+        Span::Key(Key::new(request.start)?)
+    } else {
+        validate::bounds(request.start, request.end)?
+    };
+    let query = RangeQuery {
+        revision: validate::at_revision(request.revision)?,
+        limit: Some(validate::page(request.limit)?),
+        bytes_max: Some(ANSWER_BYTES_MAX),
+        keys_only: request.keys_only,
+        ..RangeQuery::all(span.clone())
+    };
+    let (sender, needs) = (call.sender(), Needs::Keys(span));
+    let read = move |view: &StoreView<'_>| -> Result<_, ReadError> {
+        Ok((page(view, &query, sender.has(view, &Needs::Root)?)?, query.revision.unwrap_or_else(|| view.revision())))
+    };
+    let (page, revision) =
+        call.read_answer(request.read.into(), needs, Weight::Heavy, read, |(page, _)| page.encoded_len()).await?;
+    Ok(v1::InspectResponse { header: Some(call.header(revision)), ..page })
+}
+
+fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result<v1::InspectResponse, ReadError> {
+    let done = view.range(query)?;
+    let (mut page, mut bytes) = (v1::InspectResponse { more: done.more, ..Default::default() }, 0);
+    for kv in done.kvs {
+        let attributes = view.attributes(&kv, query.revision)?;
+        let attributes_hidden = !shows_secrets && attributes.as_ref().is_some_and(Attributes::has_secret);
+        let details = attributes.iter().flat_map(Attributes::describe);
+        let key = v1::InspectedKey {
+            attributes: attributes.as_ref().filter(|_| !attributes_hidden).map(Attributes::to_text),
+            attributes_hidden,
+            details: details.map(|(name, text)| v1::KeyDetail { name: name.to_owned(), text }).collect(),
+            owner: view.owner(&kv, query.revision)?.as_ref().map(owner),
+            restricted: attributes.as_ref().is_some_and(|attributes| !attributes.access.is_open()),
+            kv: Some(convert::key_value(kv)),
+        };
+        bytes += key.encoded_len();
+        if bytes > ANSWER_BYTES_MAX && !page.keys.is_empty() {
+            page.more = true;
+            break;
+        }
+        page.keys.push(key);
+    }
+    Ok(page)
+}
+
+fn owner(owner: &KeyOwner) -> v1::KeyOwner {
+    use v1::key_owner::Kind;
+    let kind = match owner {
+        KeyOwner::Lease(_) => Kind::Lease,
+        KeyOwner::Session(_) => Kind::ZookeeperSession,
+        KeyOwner::ConsulLock(_) => Kind::ConsulLock,
+        KeyOwner::Contender => Kind::LockContender,
+        KeyOwner::Registration => Kind::Registration,
+        KeyOwner::Cluster => Kind::Cluster,
+    };
+    let (never_copied, never_moved) = (!owner.is_copied(), !owner.is_moved());
+    v1::KeyOwner { kind: kind.into(), description: owner.to_string(), never_copied, never_moved }
+}
+
+pub async fn apply(call: Call, request: v1::ApplyRequest) -> Result<v1::ApplyResponse> {
+    let id = validate::request_id(request.id.as_ref())?;
+    if request.edits.len() > EDITS_MAX {
+        return Err(Refusal::too_large(format!("the request has more than {EDITS_MAX} edits; split it")));
+    }
+    let edits = request.edits.into_iter().map(edit).collect::<Result<Vec<_>>>()?;
+    if request.dry_run {
+        return dry_run(&call, edits).await;
+    }
+    let written = call.write(id, Command::Edit(edits)).await?;
+    let Done::Edit = written.done else { return Err(unexpected_outcome(&written.done)) };
+    Ok(v1::ApplyResponse { header: Some(written.header), log_index: written.log_index })
+}
+
+async fn dry_run(call: &Call, edits: Vec<KeyEdit>) -> Result<v1::ApplyResponse> {
+    let command = Box::new(Command::Edit(edits.clone()));
+    call.check_sizes(&command)?;
+    call.until_state_version(versions::ATTRIBUTES, VERSION_PATIENCE).await?;
+    let read = call.read(Freshness::LINEARIZABLE, Needs::Command(command), Weight::Heavy, move |view| {
+        Ok((view.try_edits(&edits)?, view.revision(), view.log_index()))
+    });
+    let (verdict, revision, log_index) = read.await?;
+    verdict?;
+    Ok(v1::ApplyResponse { header: Some(call.header(revision)), log_index })
+}
+
+fn edit(edit: v1::KeyEdit) -> Result<KeyEdit> {
+    let key = Key::new(edit.key)?;
+    if edit.remove && (!edit.value.is_empty() || edit.attributes.is_some() || edit.lease_id != 0) {
+        return Err(Refusal::invalid(format!("the edit removes {key}; leave out value, attributes and lease_id")));
+    }
+    let attributes = edit.attributes.as_deref().map(Attributes::from_text).transpose().map_err(|error| {
+        Refusal::invalid(format!(
+            "the attributes of {key} cannot be read: {error}; give them as the cluster wrote them"
+        ))
+    })?;
+    Ok(KeyEdit {
+        key,
+        value: (!edit.remove).then_some(edit.value),
+        lease: LeaseId::new(edit.lease_id).map_or(Owner::Keep, Owner::Lease),
+        expect: validate::expect(edit.expect)?,
+        attributes,
+        force: edit.force,
+    })
+}
