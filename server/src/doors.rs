@@ -55,7 +55,8 @@ impl BoundDoors {
         let zookeeper = |address: &str| -> Result<_, StartError> {
             let listener = listen(address)?;
             let port = listener.local_addr()?.port();
-            Ok((listener, ZooKeeperSettings { root: config.zookeeper_root.clone(), sasl_users, port }))
+            let (root, request_bytes_max) = (config.zookeeper_root.clone(), config.zookeeper_request_bytes_max);
+            Ok((listener, ZooKeeperSettings { root, sasl_users, port, request_bytes_max }))
         };
         let dns = |address: &str| Sockets::bind(address).map_err(|error| StartError::listen(address, error));
         Ok(Self {
@@ -71,13 +72,11 @@ impl BoundDoors {
 impl Doors {
     pub fn open(bound: BoundDoors, owner: &MemberOwner, config: &Config, accept_on: &Handle) -> io::Result<Self> {
         let member = owner.member();
-        if let Some(warning) = member.tls().without_users().filter(|_| !member.has_access_control()) {
-            tracing::warn!("{warning}");
-        }
         let discovery = owner.start_discovery()?;
         let domains = [&config.dns_domain].into_iter().chain(&config.other_dns_domains).cloned().collect();
-        let dns = bound.dns.map(|sockets| sockets.serve(member, domains, &discovery)).transpose()?;
+        let dns = bound.dns.map(|dns| dns.serve(member, domains, config.dns_udp_bytes_max, &discovery)).transpose()?;
         if let Some(dns) = &dns {
+            owner.note_dns();
             tracing::info!(address = %dns.address(), domain = %config.dns_domain, "answering names of services");
         }
         let runtimes =
@@ -103,6 +102,9 @@ impl Doors {
         }
         let console = config.console.then_some(&CONSOLE);
         let clients = GrpcDoor::open(member, bound.clients, &config.http, console, threads)?;
+        if let Some(warning) = member.tls().without_users().filter(|_| !member.has_access_control()) {
+            tracing::warn!("{warning}");
+        }
         Ok(Self { clients, metrics, dns, zookeeper, consul })
     }
 

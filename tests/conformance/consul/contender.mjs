@@ -15,7 +15,8 @@ const RETRY_MS = 100;
 
 const [name, address] = process.argv.slice(2);
 const [host, port] = address.split(":");
-const consul = new Consul({ host, port: Number(port) });
+const { CONSUL_HTTP_SSL: ssl, CONSUL_HTTP_TOKEN: token } = process.env;
+const consul = new Consul({ host, port: Number(port), secure: ssl === "true", defaults: token ? { token } : {} });
 
 /** The latest answers of the watches. */
 const seen = /** @type {Record<string, any>} */ ({});

@@ -49,7 +49,10 @@ class Contender:
 
     def connect(self) -> consul.Consul:
         host, port = self.address.split(":")
-        return consul.Consul(host, int(port))
+        client = consul.Consul(host, int(port))
+        # The library sends no token with a transaction.
+        client.http.session.headers["X-Consul-Token"] = client.token or ""
+        return client
 
     def renew(self, client: consul.Consul) -> None:
         while not self.ending.wait(TTL_SECONDS / 3):

@@ -4,7 +4,9 @@
 //! Invariants:
 //! - The configurations of the balancer and of Prometheus are those of docs/consul.md, with other addresses.
 
+mod dns;
 mod faults;
+mod secured;
 mod servers;
 
 use quorate_tests::{consul, foreign, turn};

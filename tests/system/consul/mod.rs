@@ -2,4 +2,5 @@
 
 mod clients;
 mod differential;
+mod doctor;
 mod import;

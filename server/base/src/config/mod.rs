@@ -91,6 +91,8 @@ pub struct Config {
     pub dns_domain: Name,
     /// Further domains with the same names: the rest of `dns-domain`, and those of Consul if `consul-listen` is set.
     pub other_dns_domains: Vec<Name>,
+    /// The largest DNS answer over UDP.
+    pub dns_udp_bytes_max: u16,
     /// The networks to which health checks may connect.
     pub check_networks: Networks,
     /// `host:port` on which clients of `ZooKeeper` are served. `None`: they are not served.
@@ -99,6 +101,8 @@ pub struct Config {
     pub zookeeper_root: Option<quorate_proto::Path>,
     /// The file with the names and passwords for SASL at the port of `zookeeper_listen`. `None`: SASL is refused.
     pub zookeeper_sasl_file: Option<PathBuf>,
+    /// The largest request at the port of `zookeeper_listen`.
+    pub zookeeper_request_bytes_max: usize,
     /// `host:port` on which clients of Consul are served. `None`: they are not served.
     pub consul_listen: Option<String>,
     /// The name of the cluster as a datacenter of Consul, in lower case.

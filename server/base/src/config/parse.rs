@@ -44,10 +44,7 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         peer_advertise: settings.optional_address("peer-advertise")?,
         timing: timing(settings)?,
         limits: limits(settings)?,
-        auto_compaction: AutoCompaction {
-            age: Some(settings.number("compact-age-s")?).filter(|s| *s > 0).map(Duration::from_secs),
-            revisions: Some(settings.number("compact-revisions")?).filter(|n| *n > 0),
-        },
+        auto_compaction: auto_compaction(settings)?,
         history_age_min: Duration::from_secs(settings.number("history-age-min-s")?),
         door_threads: door_threads(settings.size("door-threads")?),
         disk_reserve_bytes: settings.number("disk-reserve-bytes")?,
@@ -58,10 +55,12 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         metrics_listen: settings.optional_address("metrics-listen")?,
         dns_domain,
         other_dns_domains,
+        dns_udp_bytes_max: u16::try_from(settings.number("dns-udp-bytes-max")?).unwrap_or(u16::MAX),
         check_networks: check_networks(settings)?,
         zookeeper_listen: settings.optional_address("zookeeper-listen")?,
         zookeeper_root: root(settings, "zookeeper-root", "/zk")?,
         zookeeper_sasl_file: Some(settings.text("zookeeper-sasl-file")).filter(|file| !file.is_empty()).map(Into::into),
+        zookeeper_request_bytes_max: settings.size("zookeeper-request-bytes-max")?,
         consul_listen: settings.optional_address("consul-listen")?,
         consul_datacenter: consul_datacenter(settings)?,
         consul_kv_root: root(settings, "consul-kv-root", "/consul")?,
@@ -82,6 +81,13 @@ pub fn resolve(settings: &Settings) -> Result<Config, ConfigError> {
         backups: operations::backups(settings)?,
         http: operations::http_access(settings),
         console: operations::switch(settings, "console")?,
+    })
+}
+
+fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
+    Ok(AutoCompaction {
+        age: Some(settings.number("compact-age-s")?).filter(|s| *s > 0).map(Duration::from_secs),
+        revisions: Some(settings.number("compact-revisions")?).filter(|n| *n > 0),
     })
 }
 

@@ -235,6 +235,13 @@ pub const SETTINGS: &[Setting] = &[
         "quorate",
         "The DNS domains of the services: SERVICE.service.DOMAIN. With consul-listen, consul and DATACENTER.consul are added.",
     ),
+    number(
+        "dns-udp-bytes-max",
+        "BYTES",
+        "8192",
+        (512, 63 << 10),
+        "The largest DNS answer over UDP, for clients that offer as much. Raise it if HAProxy must see more than 120 instances of a service; set 1232 if your network drops IP fragments.",
+    ),
     text(
         "check-networks",
         "CIDR,...",
@@ -257,7 +264,14 @@ pub const SETTINGS: &[Setting] = &[
         "zookeeper-sasl-file",
         "FILE",
         "",
-        "Users for ZooKeeper's SASL DIGEST-MD5: lines of NAME=PASSWORD, or a JAAS file; empty: no SASL. It is read at the start.",
+        "Users for ZooKeeper's SASL DIGEST-MD5: lines of NAME=PASSWORD, or a JAAS file; empty: no SASL. It is read again for each login.",
+    ),
+    number(
+        "zookeeper-request-bytes-max",
+        "BYTES",
+        "1048575",
+        (65_536, 16_777_216),
+        "Largest request at the ZooKeeper port. Set it to the jute.maxbuffer of your clients, and raise value-bytes-max with it.",
     ),
     text(
         "consul-listen",

@@ -27,6 +27,9 @@ struct CheckUpdate {
 }
 
 pub(crate) async fn register(request: &ConsulRequest) -> Answered {
+    if request.body.is_empty() {
+        return Err(ConsulError::invalid("Request decode failed: EOF: Missing service name"));
+    }
     let replaces_checks = request.flag("replace-existing-checks")?;
     let document = request.json::<ServiceDefinition>()?.into_document(request.caller())?;
     request.call.services().register_consul(document, replaces_checks).await?;
@@ -48,7 +51,8 @@ pub(crate) async fn maintenance(request: &ConsulRequest) -> Answered {
             })?,
         };
     let reason = is_enabled.then(|| request.param("reason").unwrap_or_default());
-    reply_to(request.call.services().maintain_consul(id, reason).await, || unknown_service(id))
+    let unknown = || unknown_service(id).behind(&format!("No service registered with ID {id:?}"));
+    reply_to(request.call.services().maintain_consul(id, reason).await, unknown)
 }
 
 pub(crate) async fn register_check(request: &ConsulRequest) -> Answered {
@@ -98,7 +102,7 @@ fn reply_to(written: Result<(), DiscoveryError>, unknown: impl FnOnce() -> Consu
     }
 }
 
-/// Clients look for the first words.
+/// Clients look for the first words, which are those of newer versions of Consul.
 fn unknown_service(id: &str) -> ConsulError {
     ConsulError::not_found(format!("Unknown service ID {id:?}. agent/services lists the IDs that you may use."))
 }

@@ -21,7 +21,7 @@ use quorate_state::versions;
 use tonic::Code;
 use tonic::body::Body;
 
-use crate::request::{QueryPairs, normal_path};
+use crate::request::QueryPairs;
 use crate::routes::{self, RouteKind};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest, DoorParts};
 
@@ -61,9 +61,7 @@ impl AgentConnection {
     }
 
     async fn route(&self, head: &Parts, body: Incoming) -> Answered<Response<Body>> {
-        let found = normal_path(head.uri.path())
-            .and_then(|path| routes::find(&head.method, &path).map(|(route, rest)| (route, rest.to_owned())));
-        let (route, rest) = match found {
+        let (route, rest) = match routes::of_request(&head.method, head.uri.path()) {
             Ok(found) => found,
             Err(error) => return Box::pin(self.unrouted(head, error)).await,
         };

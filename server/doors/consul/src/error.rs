@@ -4,6 +4,7 @@
 //! - A missing quorum and a stopping member give 500, never 503. Lock holders repeat a request only after 500, and give
 //!   up their lock after any other status.
 //! - A write with an unknown outcome gives 424, which no client repeats.
+//! - A text begins with the words of Consul, because clients look for them. The advice follows.
 
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
@@ -54,6 +55,11 @@ impl ConsulError {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::InvalidArgument, text)
     }
 
+    /// Programs that can split a value do so after the words `too large`.
+    fn request_too_large(reason: &str) -> Self {
+        Self::too_large(format!("Request body too large: {reason}"))
+    }
+
     /// The state of the cluster does not allow the request. Nothing has happened.
     pub fn failed(text: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, Code::FailedPrecondition, text)
@@ -92,6 +98,11 @@ impl ConsulError {
         Self::unavailable(self.text.split_once(": ").map_or(&*self.text, |(_, reason)| reason))
     }
 
+    /// The same error, behind the words that Consul has for it on one route.
+    pub fn behind(self, words: &str) -> Self {
+        Self { text: shortened(format!("{words}: {}", self.text), REFUSAL_BYTES_MAX), ..self }
+    }
+
     pub fn is_denied(&self) -> bool {
         self.status == StatusCode::FORBIDDEN
     }
@@ -115,7 +126,7 @@ impl From<RequestError> for ConsulError {
             RequestError::Rejected(rejection) => rejection.into(),
             RequestError::Unreadable(error) => error.into(),
             RequestError::Invalid(reason) => Self::invalid(reason),
-            RequestError::TooLarge(reason) => Self::too_large(reason),
+            RequestError::TooLarge(reason) => Self::request_too_large(&reason),
             RequestError::Limited(reached) => reached.into(),
         }
     }
@@ -133,7 +144,7 @@ impl From<ConsensusError> for ConsulError {
                 Self::limited(text, u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
             }
             ConsensusError::DiskSpace { .. } => Self { code: Code::ResourceExhausted, ..Self::failed(text) },
-            ConsensusError::TooLarge { .. } => Self::too_large(text),
+            ConsensusError::TooLarge { .. } => Self::request_too_large(&text),
             ConsensusError::StateVersion { .. } | ConsensusError::Membership { .. } => Self::failed(text),
         }
     }
@@ -150,7 +161,7 @@ impl From<Rejection> for ConsulError {
                 Self { code, ..Self::denied(format!("{words}: {text}")) }
             }
             Rejection::RequestExpired | Rejection::RequestOfOther => Self::unknown_outcome(text),
-            Rejection::TooManyChanges { .. } => Self::too_large(text),
+            Rejection::TooManyChanges { .. } => Self::request_too_large(&text),
             Rejection::NotAPath { .. }
             | Rejection::DuplicateKey { .. }
             | Rejection::Overlap { .. }
@@ -183,7 +194,7 @@ impl From<DiscoveryError> for ConsulError {
         match error {
             DiscoveryError::Request(error) => error.into(),
             DiscoveryError::Invalid(reason) => Self::invalid(reason),
-            DiscoveryError::TooLarge(reason) => Self::too_large(reason),
+            DiscoveryError::TooLarge(reason) => Self::request_too_large(&reason),
             DiscoveryError::NotFound { .. } => Self::not_found(error.to_string()),
             DiscoveryError::Unavailable(reason) => Self::unavailable(reason),
             _ => Self::failed(error.to_string()),
@@ -195,7 +206,7 @@ impl From<BodyError> for ConsulError {
     fn from(error: BodyError) -> Self {
         match error {
             BodyError::Invalid(reason) => Self::invalid(format!("Request decode failed: {reason}")),
-            BodyError::TooLarge(reason) => Self::too_large(reason),
+            BodyError::TooLarge(reason) => Self::request_too_large(&reason),
             BodyError::Limited(reached) => reached.into(),
         }
     }

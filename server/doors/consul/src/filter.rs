@@ -68,7 +68,9 @@ enum FieldTest {
 impl Expression {
     /// A blank text matches every element. The error says what is wrong.
     pub(crate) fn parse(text: &str, schema: &'static Schema) -> Result<Self, String> {
-        parse::clause(text, schema).map(Self).map_err(|cause| format!("Invalid filter: {cause}"))
+        parse::clause(text, schema)
+            .map(Self)
+            .map_err(|cause| format!("Failed to create boolean expression evaluator: Invalid filter: {cause}"))
     }
 
     pub(crate) fn matches(&self, element: &Value) -> bool {

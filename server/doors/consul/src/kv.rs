@@ -112,6 +112,7 @@ pub(crate) async fn put(request: &ConsulRequest) -> Answered {
 
 pub(crate) async fn delete(request: &ConsulRequest) -> Answered {
     refuse_conflict(request, &["cas", "recurse"])?;
+    refuse_empty_part(request.rest())?;
     let root = KvRoot::of(request.door());
     let spans = if request.has("recurse") {
         root.prefix(request.rest())?.spans().collect()
@@ -140,6 +141,17 @@ fn key_in_path(request: &ConsulRequest, root: &KvRoot) -> Answered<Key> {
         "" => Err(ConsulError::invalid("Missing key name")),
         name => root.key(name),
     }
+}
+
+/// An empty variable turns `t/$name/` into `t//`. Reads and puts take that for `t/`, which a delete must not reach.
+fn refuse_empty_part(name: &str) -> Answered<()> {
+    if name.starts_with('/') || name.contains("//") {
+        return Err(ConsulError::invalid(format!(
+            "Invalid key name {name:?}: a part of it is empty, so nothing was deleted; remove the extra slash, or use \
+             txn for a key that has it"
+        )));
+    }
+    Ok(())
 }
 
 fn refuse_conflict(request: &ConsulRequest, exclusive: &[&str]) -> Answered<()> {

@@ -1,13 +1,11 @@
 //! A request as its handler gets it, with the parameters that all routes share.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
-use percent_encoding::percent_decode_str;
 use quorate_member::{Call, Freshness};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -41,17 +39,6 @@ pub(crate) struct QueryPairs(Vec<(String, String)>);
 /// The deadline of a read or a write that begins now.
 pub(crate) fn deadline() -> Instant {
     Instant::now() + LEADER_PATIENCE
-}
-
-/// The decoded path, with each run of slashes as one slash.
-pub(crate) fn normal_path(path: &str) -> Answered<Cow<'_, str>> {
-    let path = percent_decode_str(path).decode_utf8();
-    let path = path.map_err(|_| ConsulError::invalid("Invalid path: it is not UTF-8 after percent-decoding"))?;
-    if !path.contains("//") {
-        return Ok(path);
-    }
-    let mut previous = None;
-    Ok(path.chars().filter(|letter| previous.replace(*letter) != Some('/') || *letter != '/').collect())
 }
 
 impl QueryPairs {

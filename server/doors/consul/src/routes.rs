@@ -2,8 +2,12 @@
 //!
 //! Invariants:
 //! - The first path that fits is taken. So a longer path stands before a shorter one that it begins with.
+//! - A run of slashes counts as one, except in the name of something that the request removes.
+
+use std::borrow::Cow;
 
 use futures::future::BoxFuture;
+use percent_encoding::percent_decode_str;
 use quorate_base::telemetry::requests::MethodKind;
 use quorate_member::{KnownMethod, Login, Member, Method};
 
@@ -115,8 +119,24 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["internal", "ui"], "the console of Quorate is at /ui of the client port"),
 ];
 
-/// The route of a request, and the rest of its path.
-pub(crate) fn find<'p>(verb: &http::Method, whole: &'p str) -> Answered<(FoundRoute, &'p str)> {
+/// The route of a request, and the decoded rest of its path.
+pub(crate) fn of_request(verb: &http::Method, encoded: &str) -> Answered<(FoundRoute, String)> {
+    let written = percent_decode_str(encoded).decode_utf8();
+    let written = written.map_err(|_| ConsulError::invalid("Invalid path: it is not UTF-8 after percent-decoding"))?;
+    let merged = with_single_slashes(&written);
+    let (route, rest) = find(verb, &merged)?;
+    Ok((route, if route.removes() { route.written_rest(&written) } else { rest }.to_owned()))
+}
+
+fn with_single_slashes(path: &str) -> Cow<'_, str> {
+    if !path.contains("//") {
+        return path.into();
+    }
+    let mut previous = None;
+    path.chars().filter(|letter| previous.replace(*letter) != Some('/') || *letter != '/').collect()
+}
+
+fn find<'p>(verb: &http::Method, whole: &'p str) -> Answered<(FoundRoute, &'p str)> {
     let path = whole.strip_prefix("/v1/").ok_or_else(|| refusal(whole))?;
     let fitting = ROUTES.iter().find_map(|route| Some((route.path, route.rest_of(path)?)));
     let (pattern, rest) = fitting.ok_or_else(|| refusal(whole))?;
@@ -142,6 +162,16 @@ impl ConsulRoute {
         let rest = path.strip_prefix(self.path.trim_end_matches('/'))?;
         let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
         (rest.is_empty() || self.path.ends_with('/')).then_some(rest)
+    }
+
+    fn removes(&self) -> bool {
+        self.verb == "DELETE" || self.path.ends_with("/deregister/")
+    }
+
+    /// The rest of a whole path of this route, with all its slashes.
+    fn written_rest<'p>(&self, whole: &'p str) -> &'p str {
+        let names = ["v1"].into_iter().chain(self.path.split_terminator('/'));
+        names.fold(whole, |rest, _| rest.trim_start_matches('/').split_once('/').map_or("", |(_, after)| after))
     }
 
     /// Whether a client may repeat the request although its outcome is unknown.
@@ -191,6 +221,18 @@ impl RouteMethods {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removal_keeps_each_slash_of_its_name() {
+        for route in ROUTES.iter().filter(|route| route.removes()) {
+            for name in ["", "/", "/a", "a//", "a//b/"] {
+                let path = format!("//v1//{}{name}", route.path);
+                for path in [path.replace('/', "%2F"), path] {
+                    assert_eq!(of_request(&route.verb.parse().unwrap(), &path).unwrap().1, name, "{path}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn no_route_hides_another_one() {

@@ -106,7 +106,7 @@ impl SessionBody {
                 return Err(ConsulError::invalid(format!("{field} has {bytes} bytes; a session allows at most {max}")));
             }
         }
-        Ok(SessionRecord { name: self.name, node, behavior, lock_delay_ns, ttl, has_node_check })
+        Ok(SessionRecord { name: self.name, node, behavior, lock_delay_ns, ttl, has_node_check, creator: None })
     }
 }
 

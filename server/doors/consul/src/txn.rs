@@ -11,6 +11,7 @@ use serde_json::Value as Json;
 use crate::kv::{KeyCondition, KeyEntry, KeyOperation, KeyVerb, KeyWrite, KvRoot, SessionText, commit};
 use crate::{Answered, ConsulError, ConsulReply, ConsulRequest};
 
+const UNREADABLE: &str = "Failed to parse body";
 /// An error shows this much of an unknown verb.
 const VERB_CHARACTERS_MAX: usize = 64;
 /// One of these verbs makes a transaction a write, also if its operation is malformed.
@@ -60,7 +61,7 @@ struct ShownRefusal<'a> {
 }
 
 pub(crate) async fn run(request: &ConsulRequest) -> Answered {
-    let sent: Vec<SentOperation> = request.json()?;
+    let sent: Vec<SentOperation> = request.json().map_err(|error| error.behind(UNREADABLE))?;
     let is_write = sent.iter().filter_map(|sent| sent.kv.as_ref()).any(|kv| WRITING_VERBS.contains(&kv.verb.as_str()));
     let operations = operations_of(request, sent)?;
     let decision = commit(request, if is_write { Freshness::LINEARIZABLE } else { request.fresh }, operations).await?;
@@ -140,5 +141,5 @@ fn bytes_of(value: Json) -> Answered<Bytes> {
         other => serde_json::from_value(other).ok(),
     };
     let refusal = || ConsulError::invalid("Request decode failed: KV: Value: encode the value in base64, with padding");
-    bytes.map(Bytes::from).ok_or_else(refusal)
+    bytes.map(Bytes::from).ok_or_else(|| refusal().behind(UNREADABLE))
 }

@@ -6,6 +6,7 @@
 //! - A name that exists has at least an empty answer. Its SOA record says how long others may cache this.
 //! - A name has either an alias or other records, for all record types. A resolver that has cached an alias asks for no
 //!   other records of that name (RFC 1034, 3.6.2). Names that begin with `_` are for SRV records and have no alias.
+//!   Below `consul`, an SRV question never gets the alias, because clients of Consul expect the ports there.
 //! - No record appears twice (RFC 2181, 5).
 
 use std::collections::HashSet;
@@ -127,7 +128,9 @@ impl Question<'_> {
 
     /// The alias, if all instances have only host names whose addresses we do not know.
     fn alias(self, healthy: &[&v1::Instance]) -> Option<Name> {
-        let is_for_services = self.name.iter().next().is_some_and(|label| label.starts_with(b"_"));
+        let is_of_consul = self.domain.iter().next_back().is_some_and(|label| label.eq_ignore_ascii_case(b"consul"));
+        let is_for_services = self.name.iter().next().is_some_and(|label| label.starts_with(b"_"))
+            || (is_of_consul && self.kind == RecordType::SRV);
         let has_address =
             |instance: &&v1::Instance| instance.address.parse::<IpAddr>().is_ok() || self.own_host(instance).is_some();
         if is_for_services || healthy.iter().any(has_address) {

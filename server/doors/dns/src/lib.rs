@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hickory_proto::rr::Name;
+use nix::sys::socket::{setsockopt, sockopt};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use quorate_base::net::open_files::Caller;
 use quorate_base::net::socket::pause_after;
@@ -37,8 +38,6 @@ use server::{NameServer, Transport};
 const QUERIES_MAX: usize = 64;
 const CONNECTIONS_MAX: usize = 256;
 const QUERY_BYTES_MAX: usize = 4_096;
-/// The kernel may return several packets of one sender at once. This is their largest total size.
-const PACKETS_BYTES_MAX: usize = 64 << 10;
 /// With port 0, the kernel chooses a port that is free for UDP. Another program may use the same port for TCP.
 const FREE_PORT_ATTEMPTS: u32 = 50;
 /// How long a connection may wait for its next query, and for each part of a query.
@@ -74,22 +73,47 @@ impl Sockets {
     }
 
     /// Answers queries for `domains` on this runtime, until the member stops. Dropping the port ends TCP.
-    pub fn serve(self, member: &Arc<Member>, domains: Vec<Name>, runtime: &Handle) -> io::Result<Port> {
+    pub fn serve(
+        self,
+        member: &Arc<Member>,
+        domains: Vec<Name>,
+        udp_bytes_max: u16,
+        runtime: &Handle,
+    ) -> io::Result<Port> {
         let answers = Arc::new(NameServer::new(member, domains));
+        let state = prepare(&self.udp)?;
         let entered = runtime.enter();
         let udp = tokio::net::UdpSocket::from_std(self.udp)?;
         drop(entered);
-        let state = UdpSocketState::new((&udp).into())?;
-        member.tasks().spawn(Task::DnsUdp, runtime, packets(udp, state, Arc::clone(&answers), Arc::clone(member)));
+        let serving = packets(udp, state, Transport::Udp(udp_bytes_max), Arc::clone(&answers), Arc::clone(member));
+        member.tasks().spawn(Task::DnsUdp, runtime, serving);
         let threads = PortThreads { accept_on: runtime.clone(), serve_on: vec![runtime.clone()] };
         let rules = PortRules { connections_max: CONNECTIONS_MAX, files: Caller::Client, tls: Tls::default(), threads };
         member.port(self.tcp, rules, DnsDoor(answers))
     }
 }
 
+/// Makes the socket report the address that each packet was sent to.
+fn prepare(socket: &UdpSocket) -> io::Result<UdpSocketState> {
+    let address = socket.local_addr()?;
+    if address.is_ipv4() {
+        setsockopt(socket, sockopt::Ipv4PacketInfo, &true)?;
+    } else {
+        setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true)?;
+    }
+    // The library forbids IP fragments on the socket that it examines, so no answer above the MTU would leave that one.
+    let mut spare = address;
+    spare.set_port(0);
+    UdpSocketState::new((&UdpSocket::bind(spare)?).into())
+}
+
 struct DnsDoor(Arc<NameServer>);
 
 impl Door for DnsDoor {
+    fn changes_data(&self) -> bool {
+        false
+    }
+
     async fn serve(&self, accepted: Accepted) -> io::Result<()> {
         let port = accepted.port.clone();
         tokio::select! {
@@ -103,12 +127,14 @@ impl Door for DnsDoor {
 async fn packets(
     socket: tokio::net::UdpSocket,
     state: UdpSocketState,
+    transport: Transport,
     answers: Arc<NameServer>,
     member: Arc<Member>,
 ) -> Result<(), Infallible> {
     let mut stopped = std::pin::pin!(member.tasks().stopped());
     let mut in_flight = FuturesUnordered::new();
-    let mut buffer = vec![0; PACKETS_BYTES_MAX];
+    // The kernel cuts a longer packet. The extra byte shows that.
+    let mut buffer = vec![0; QUERY_BYTES_MAX + 1];
     loop {
         let received = tokio::select! {
             biased;
@@ -117,19 +143,16 @@ async fn packets(
             received = receive(&socket, &state, &mut buffer), if in_flight.len() < QUERIES_MAX => received,
         };
         match received {
+            Ok(meta) if meta.len > QUERY_BYTES_MAX => {}
             Ok(meta) => {
-                for query in
-                    buffer[..meta.len].chunks(meta.stride.max(1)).filter(|query| query.len() <= QUERY_BYTES_MAX)
-                {
-                    let (socket, state, answers, query) = (&socket, &state, &answers, query.to_vec());
-                    let asked = meta.dst_ip.map(|address| address.to_canonical());
-                    let connection = member.connect(Some(meta.addr), None);
-                    in_flight.push(async move {
-                        if let Some(answer) = answers.answer(&connection, &query, Transport::Udp, asked).await {
-                            send(socket, state, &meta, &answer).await;
-                        }
-                    });
-                }
+                let (socket, state, answers, query) = (&socket, &state, &answers, buffer[..meta.len].to_vec());
+                let asked = meta.dst_ip.map(|address| address.to_canonical());
+                let connection = member.connect(Some(meta.addr), None);
+                in_flight.push(async move {
+                    if let Some(answer) = answers.answer(&connection, &query, transport, asked).await {
+                        send(socket, state, &meta, &answer).await;
+                    }
+                });
             }
             Err(error) => pause_after(&error, "a DNS packet").await,
         }
@@ -181,6 +204,13 @@ async fn queries(Accepted { connection, socket: mut stream, port }: Accepted, an
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_answer_may_leave_in_fragments() {
+        let socket = UdpSocket::bind("[::1]:0").unwrap();
+        prepare(&socket).unwrap();
+        assert_eq!(nix::sys::socket::getsockopt(&socket, sockopt::Ipv6DontFrag), Ok(false));
+    }
 
     #[test]
     fn port_0_finds_a_port_that_is_free_for_both_transports() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_base::error::RequestError;
 use quorate_consensus::leader_call::{GuardedRenewal, KeepAliveGuard};
-use quorate_proto::LeaseId;
+use quorate_proto::{ApiTokenId, LeaseId};
 use quorate_state::accounts::Verdict;
 use quorate_state::command::{Command, Compare, Envelope, Fingerprint, Principal};
 use quorate_state::nodes::LeaseSecret;
@@ -20,6 +20,7 @@ use quorate_state::view::View;
 use tokio::time::Instant;
 
 use super::write::Attempt;
+use crate::holds::may_use_sessions;
 use crate::{Call, Freshness, Needs, SenderRights, StoreView, Weight};
 
 impl Call {
@@ -110,7 +111,10 @@ impl Call {
 
     async fn may_send(&self, envelope: &Envelope) -> Result<Result<(), Rejection>, RequestError> {
         let Envelope { principal, command, .. } = envelope.clone();
-        self.read_view(Weight::Light, move |view| Ok(view.may_send(&principal, &command)?)).await
+        let verdict = move |view: &StoreView<'_>| {
+            Ok(view.may_send(&principal, &command)?.and(may_use_sessions(view, &principal, &command)?))
+        };
+        self.read_view(Weight::Light, verdict).await
     }
 
     /// Completes when a client has lost what it needs, with the refusal.
@@ -132,12 +136,17 @@ impl Call {
 
     /// The time at which the credentials of a client end by themselves. Only API tokens expire while a stream is open.
     pub fn end_of_credentials(&self) -> Option<Instant> {
+        let (expires_ms, _) = self.token_end()?;
+        let left_ms = u64::try_from(expires_ms.saturating_sub(self.member.tasks.wall_ms())).unwrap_or(0);
+        Instant::now().checked_add(Duration::from_millis(left_ms))
+    }
+
+    /// When the API token of the sender expires, in ms since 1970, and its id.
+    pub fn token_end(&self) -> Option<(i64, ApiTokenId)> {
         let Principal::ApiToken(id) = &self.who else { return None };
         let store = self.member.consensus.store();
         let view = View::new(store.snapshot()).ok()?;
-        let expires_ms = view.api_token(*id).ok()??.expires_ms?;
-        let left_ms = u64::try_from(expires_ms.saturating_sub(self.member.tasks.wall_ms())).unwrap_or(0);
-        Instant::now().checked_add(Duration::from_millis(left_ms))
+        Some((view.api_token(*id).ok()??.expires_ms?, *id))
     }
 
     /// The call of an open stream, for its next command: see [`View::current`].

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `records.rs` | the id of a session, and the values of the three records |
 //! | `sessions.rs` | creates, renews, destroys and lists sessions |
+//! | `creator.rs` | keeps other callers from ending a session, and from locking with it |
 //! | `finish.rs` | releases or deletes the keys of ended sessions, and starts their lock delay |
 //! | `job.rs` | the leader's job, which finds those keys |
 //!
@@ -18,6 +19,7 @@
 //! transaction removes the holder from `quorate.flags/a`, puts `/a` again, and puts an empty `quorate.held/a` with a
 //! lease of 15 s. When that lease ends, the next session can acquire `/a`.
 
+mod creator;
 mod finish;
 pub(crate) mod job;
 mod records;
@@ -26,10 +28,16 @@ mod sessions;
 use bytes::Bytes;
 use quorate_proto::Key;
 
+pub use creator::SessionCreator;
+pub(crate) use creator::may_use_sessions;
 pub use records::{FlagsRecord, KeyHolder, SessionBehavior, SessionId, SessionRecord};
 pub use sessions::{HoldingSessions, SessionListing, StoredSession, session, sessions_scope};
 
 use crate::watch::Scope;
+
+/// The flags that Consul's API shows for a key with a lease: `lease` in ASCII. An export of Consul keeps only values and
+/// flags. Without this mark, its import would turn a contender or an ephemeral node into a lock that never ends.
+pub const LEASED_FLAGS: u64 = 0x6c_6561_7365;
 
 /// All keys that begin with the prefix of a kind of records.
 fn bounds(prefix: &'static str) -> (Bytes, Bytes) {

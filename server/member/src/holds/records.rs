@@ -16,6 +16,7 @@ use quorate_state::view::ReadError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::SessionCreator;
 use crate::{StoreView, new_lease_id};
 
 /// The version of both JSON documents.
@@ -74,6 +75,9 @@ pub struct SessionRecord {
     pub ttl: String,
     /// The session names the check `serfHealth`, which always passes.
     pub has_node_check: bool,
+    /// `None`: the session is older than access control, or an older release has created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creator: Option<SessionCreator>,
 }
 
 /// A record behind the field that marks it as one.
@@ -116,6 +120,12 @@ impl SessionId {
     /// The key of the session's record.
     pub(super) fn key(self) -> Key {
         Key::new(format!("{SESSIONS_PREFIX}{self}")).unwrap_or_else(|_| unreachable!("the key has 53 bytes"))
+    }
+
+    /// The range of the records of all ids with this lease.
+    pub(super) fn keys_of(lease: LeaseId) -> (Bytes, Bytes) {
+        let [first, last] = [0, u64::MAX].map(|tail| Self { lease, tail }.key());
+        (first.to_bytes(), Key::after(last.as_bytes()).into())
     }
 
     /// The session whose record has this key.
@@ -242,10 +252,14 @@ mod tests {
             lock_delay_ns: 120_000_000_000,
             ttl: "15s".to_owned(),
             has_node_check: true,
+            creator: None,
         };
         let golden = r#"{"hold":1,"name":"job","node":"10.0.0.7","behavior":"delete","lock_delay_ns":120000000000,"ttl":"15s","has_node_check":true}"#;
         assert_eq!(session.encode(), golden);
         assert_eq!(SessionRecord::decode(golden.as_bytes()).as_ref(), Some(&session));
+        let owned = SessionRecord { creator: Some(SessionCreator::Role("shop".to_owned())), ..session.clone() };
+        assert_eq!(owned.encode(), golden.replace('}', r#","creator":{"role":"shop"}}"#));
+        assert_eq!(SessionRecord::decode(&owned.encode()), Some(owned));
 
         let holder = Some(session.holder(SessionId::parse(ID).unwrap()));
         let held = format!(r#","holder":{{"session":"{ID}","behavior":"delete","delay_ms":60000}}"#);

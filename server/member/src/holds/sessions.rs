@@ -19,6 +19,7 @@ use quorate_state::view::ReadError;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::SessionCreator;
 use super::finish::finish;
 use super::records::{KeyHolder, SessionId, SessionRecord};
 use crate::watch::Scope;
@@ -49,7 +50,7 @@ pub struct SessionListing {
 }
 
 impl StoredSession {
-    fn of(kv: &KeyValue) -> Option<Self> {
+    pub(super) fn of(kv: &KeyValue) -> Option<Self> {
         let id = SessionId::of_key(&kv.key).filter(|id| kv.meta.lease == Some(id.lease()))?;
         Some(Self { id, record: SessionRecord::decode(&kv.value)?, meta: kv.meta })
     }
@@ -76,8 +77,9 @@ impl Call {
 }
 
 impl HoldingSessions {
-    /// Creates a session that ends `lifetime` after its last renewal, or never.
+    /// Creates a session of the caller that ends `lifetime` after its last renewal, or never.
     pub async fn create(&self, record: SessionRecord, lifetime: Option<Duration>) -> Result<SessionId, RequestError> {
+        let record = SessionRecord { creator: SessionCreator::of(&self.call).await?, ..record };
         let ttl_ms = lifetime.and_then(|lifetime| u64::try_from(lifetime.as_millis()).ok()).unwrap_or(WITHOUT_TTL_MS);
         let (sessions, (answer, answered)) = (self.clone(), oneshot::channel());
         // The two writes go on if the client hangs up. A lease without a record would stay, and no list would show it.
@@ -117,7 +119,7 @@ impl HoldingSessions {
         Ok((self.call.renew(id.lease()).await? > 0).then_some(found))
     }
 
-    /// Ends a session, if it exists, and finishes its keys. The caller needs the right to write them all.
+    /// Ends a session, if it exists, and finishes its keys. The caller must be its creator, with the right to write them all.
     pub async fn destroy(&self, id: SessionId) -> Result<(), RequestError> {
         let read = move |view: &StoreView<'_>| session(view, id)?.map(|_| held_keys(view, id.lease())).transpose();
         let Some(keys) = self.call.read(Freshness::LINEARIZABLE, Needs::Login, Weight::Heavy, read).await? else {

@@ -91,7 +91,7 @@ async fn each_refusal_has_its_cause_and_none_looks_empty() {
     agent.put("txn", format!("[{}0]", "0,".repeat(200_000))).await.is(413, "JSON values");
     agent.put("session/create", r#"{"ttl":"soon"}"#).await.is(400, "Request decode failed: ttl: ");
     let announced = exchange(&agent, "PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000000\r\n\r\n").await;
-    assert!(announced.starts_with("HTTP/1.1 413"), "{announced}");
+    assert!(announced.starts_with("HTTP/1.1 413") && announced.contains("body too large"), "{announced}");
     assert_eq!(server.version_of("/a"), 0);
     server.stop().await;
 }

@@ -9,7 +9,7 @@ use quorate_member::access::api_tokens;
 use quorate_proto::{Key, LeaseId, Path, v1};
 use quorate_server::config::{Config, Limits};
 use quorate_state::accounts::{Access, AccountChange, Right};
-use quorate_state::command::{Delete, Owner, Put, Span};
+use quorate_state::command::{Delete, LeaseEnd, Owner, Put, Span};
 use serde_json::json;
 
 use super::*;
@@ -215,6 +215,46 @@ async fn listings_have_odd_names_and_leave_out_the_instances() {
     assert!(native_keys(&server, "quorate.flags").await.is_empty());
     assert!(agent.delete("kv/services/?recurse").await.is_true());
     assert_eq!(native_keys(&server, "/").await, ["/"]);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_reaches_no_other_key_than_it_names() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server);
+    let keys = ["/t", "/t/", "/t/a"];
+    for key in keys {
+        native_put(&server, key, "1").await;
+    }
+    for query in ["", "?recurse"] {
+        for name in ["/", "/t", "t//", "t//a", "t/%2F", "%2Ft"] {
+            agent.delete(&format!("kv/{name}{query}")).await.is(400, "nothing was deleted");
+        }
+        for name in [".", "t/.", "t/a/..", "t/%2e/a", "t/a/", "t%252F"] {
+            assert!(agent.delete(&format!("kv/{name}{query}")).await.is_true());
+        }
+    }
+    transact(&agent, [bare("delete-tree", "t//"), bare("delete-tree", "/"), bare("delete", "t//a")]).await.json();
+    assert_eq!(native_keys(&server, "/").await, keys);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exported_key_with_a_lease_never_returns_without_one() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server);
+    let (lease, key) = (LeaseId::new(7).unwrap(), Key::new("/lock/7").unwrap());
+    run(&server, Command::LeaseGrant { lease, ttl_ms: 3_600_000 }).await;
+    run(&server, Command::Put(Put::new(key, Bytes::new(), Owner::Lease(lease)))).await;
+    let flags = agent.get("kv/?recurse").await.json()[0]["Flags"].clone();
+    // A program may write back what it has read, while the key lives.
+    assert!(agent.put(&format!("kv/lock/7?flags={flags}"), "new").await.is_true());
+    assert!(native_keys(&server, "quorate.flags").await.is_empty());
+    run(&server, Command::LeaseRevoke { leases: vec![lease], cause: LeaseEnd::Asked }).await;
+    for name in ["lock/7", "copy/7"] {
+        assert!(!agent.put(&format!("kv/{name}?flags={flags}"), "").await.is_true());
+    }
+    assert!(native_keys(&server, "/").await.is_empty());
     server.stop().await;
 }
 

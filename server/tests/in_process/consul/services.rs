@@ -289,7 +289,7 @@ const WRONG_SERVICES: &[(&str, &str)] = &[
 const WRONG_CHECKS: &[(&str, &str)] = &[
     (r#""Notes":"a""#, "needs TTL, or Interval"),
     (r#""TCP":"AT""#, "needs TTL, or Interval"),
-    (r#""TTL":"1h","Interval":"1h""#, "both TTL and Interval"),
+    (r#""TTL":"1h","Interval":"1h""#, "Interval and TTL cannot both"),
     (r#""TTL":"10""#, "TTL: \"10\" is no duration"),
     (r#""TTL":"1h","Status":"maintenance""#, "Invalid check status: 'maintenance'"),
     (r#""TTL":"1h","CheckID":"serfHealth""#, "fixed meaning"),

@@ -192,7 +192,7 @@ async fn a_session_is_a_lease_of_its_caller_for_rights_limits_and_the_audit_log(
     owner.put("session/create", "").await.is(429, "leases");
     assert!(owner.acquires("a", &holder).await);
 
-    // Only its id protects a session that holds nothing, so no list shows it.
+    // Only root lists a session that holds nothing.
     assert_eq!(other.get("session/list").await.json(), json!([]));
     assert_eq!(owner.get("session/list").await.json().as_array().unwrap().len(), 1);
     let all = with_role(&server, &agent, ROOT).await.get("session/list").await;
@@ -219,6 +219,30 @@ async fn a_session_is_a_lease_of_its_caller_for_rights_limits_and_the_audit_log(
     for (call, change) in [("session/create", "grant-lease"), ("session/destroy", "revoke-lease")] {
         let parts = [call, change, &format!("lease {}", lease_of(&holder)), "\"api_token\":", "\"ok\""];
         assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{parts:?} in {log}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_belongs_to_its_creator_at_each_door() {
+    let server = TestServer::single().await;
+    let agent = TestAgent::at(&server);
+    secure(&server).await;
+    let (owner, other) = (writer_of(&server, &agent, "a", "/a").await, writer_of(&server, &agent, "b", "/b").await);
+    let (id, token, _) = api_tokens::create("b".to_owned(), None, String::new());
+    change(&server, AccountChange::TokenAdd { id, token }).await;
+    // The first of these is a new token of the creator's role.
+    for role in ["a", ROOT] {
+        let session = owner.session_with(json!({})).await;
+        for path in [format!("session/destroy/{session}"), format!("kv/b?acquire={session}")] {
+            other.put(&path, "").await.is(403, "only its creator");
+        }
+        let revoke = Command::LeaseRevoke { leases: vec![lease_of(&session)], cause: LeaseEnd::Asked };
+        let refused = server.call_as(Principal::ApiToken(id)).write_decided(revoke).await;
+        assert!(refused.is_err_and(|error| error.to_string().contains("only its creator")));
+        owner.put(&format!("session/renew/{session}"), "").await.is(200, &session);
+        with_role(&server, &agent, role).await.destroys(&session).await;
+        owner.put(&format!("session/renew/{session}"), "").await.is(404, "not found");
     }
     server.stop().await;
 }

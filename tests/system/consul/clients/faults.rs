@@ -95,11 +95,11 @@ async fn locks_watches_and_scrapes_survive_killed_leaders_behind_a_balancer() {
     cluster.assert_same_digests().await;
 }
 
-fn installed(name: &str) -> PathBuf {
+pub fn installed(name: &str) -> PathBuf {
     foreign::installed().join("consul-clients").join(name)
 }
 
-fn python(script: &str) -> Command {
+pub fn python(script: &str) -> Command {
     let mut command = Command::from(without_settings(std::process::Command::new(installed("python/bin/python"))));
     command.arg("-B").arg(foreign::root().join("tests/conformance/consul").join(script));
     command

@@ -25,7 +25,7 @@ pub struct Prometheus {
 }
 
 /// Writes a file of the manual into `dir`, with each replacement applied. Returns its path.
-fn write_from_manual(dir: &Path, name: &str, replacements: &[(String, &str)]) -> String {
+pub fn write_from_manual(dir: &Path, name: &str, replacements: &[(String, &str)]) -> String {
     let manual = super::manual();
     let (_, rest) = manual.split_once(&format!("cat > {name} <<'END'\n")).unwrap();
     let mut text = rest.split_once("END\n").unwrap().0.to_owned();

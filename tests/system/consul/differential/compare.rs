@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Each field that differs needs an exception.
+//! - An error with the same status begins with the words of Consul.
 //! - Quorate's index must rise when its answer changes, whatever Consul's does.
 
 use std::collections::BTreeSet;
@@ -11,18 +12,8 @@ use serde_json::Value as Json;
 use super::exceptions::{Exception, History};
 use super::step::{Manner, Step};
 
-/// Clients look for these texts in errors. Other errors may have other words.
-const KNOWN_ERRORS: [&str; 9] = [
-    "Invalid index",
-    "Invalid wait time",
-    "Missing key name",
-    "Missing service name",
-    "Conflicting flags",
-    "No path to datacenter",
-    "invalid session",
-    "Invalid Session TTL",
-    "Session id '",
-];
+/// After these words, Consul quotes Go's decoder, the query with its token, or the address of its manual.
+const LAST_WORDS: [&str; 4] = ["Request decode failed:", "Failed to parse body:", "Conflicting flags:", " bytes."];
 
 /// A field with two values. `None`: that answer lacks the field.
 pub struct Difference<'a> {
@@ -62,9 +53,9 @@ impl Comparison {
             return exception.is_none().then(|| "the status differs".to_owned()).into_iter().collect();
         }
         if is_error(expected) && is_error(got) {
-            let has = |answer: &Json, words: &str| answer["body"].as_str().unwrap().contains(words);
-            let lacking = KNOWN_ERRORS.iter().filter(|words| has(expected, words) && !has(got, words));
-            return lacking.map(|words| format!("the error lacks {words:?}")).collect();
+            let words = words_of(expected);
+            let is_alike = words_of(got).starts_with(&words);
+            return (!is_alike).then(|| format!("the error does not begin with {words:?}")).into_iter().collect();
         }
         let mut differences = Vec::new();
         let root = Difference {
@@ -90,6 +81,13 @@ impl Comparison {
         let Difference { pointer, expected, got, .. } = difference;
         exception.is_none().then(|| format!("{pointer} is {}, not {}", shown(*got), shown(*expected)))
     }
+}
+
+/// The words of an error. Numbers are left out, because the limits differ.
+fn words_of(answer: &Json) -> String {
+    let text = answer["body"].as_str().unwrap().trim_end();
+    let end = LAST_WORDS.iter().filter_map(|words| Some(text.find(words)? + words.len())).min();
+    text[..end.unwrap_or(text.len())].replace(|letter: char| letter.is_ascii_digit(), "")
 }
 
 /// `agent/health` also has the statuses 429 and 503 for its results.

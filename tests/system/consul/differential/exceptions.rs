@@ -38,6 +38,7 @@ pub enum Exception {
     LessStrict,
     OtherFields,
     NoRedirect,
+    EmptyPart,
     MoreFilters,
 }
 
@@ -68,6 +69,7 @@ impl Exception {
         (Self::LessStrict, "Requests may be less exact"),
         (Self::OtherFields, "Fields without content differ"),
         (Self::NoRedirect, "There are no redirects"),
+        (Self::EmptyPart, "A delete with `//` or a leading slash in its key gets 400"),
         (Self::MoreFilters, "Filters accept more"),
     ];
 

@@ -38,7 +38,10 @@ const MISMATCHES_MAX: usize = 3;
 const WORKERS: usize = 4;
 
 /// Consul would otherwise keep a new output of a check from its catalog for five minutes.
-const FLAGS: [&str; 2] = ["-hcl", r#"check_update_interval="0s""#];
+const FLAGS: [&str; 4] =
+    ["-hcl", r#"check_update_interval="0s""#, "-hcl", "limits{kv_max_value_size=16384 txn_max_req_len=16384}"];
+/// Both servers get a low limit. Consul hangs up on a large body, and the client may then miss the answer.
+const LIMIT: [&str; 2] = ["--value-bytes-max", "16384"];
 
 /// The outcomes that the sequences and scenarios must reach.
 const OUTCOMES: [(&str, &str); 25] = [
@@ -80,12 +83,14 @@ PUT kv/~/c 1
 GET kv/~/a
 GET kv/~/?keys
 GET kv/~/b
+PUT kv/~/b <9000:x>
 PUT agent/service/register {"Name":"~","Address":"~.invalid","Port":80,"Tags":["v1"],"Check":{"TTL":"1h"}}
 GET health/service/~"#;
 
 type Falsification = (&'static str, fn(&mut Received));
 
-const FALSIFICATIONS: [Falsification; 9] = [
+const FALSIFICATIONS: [Falsification; 10] = [
+    ("an error in other words", |answer| answer.text = answer.text.replace("too large", "too big")),
     ("a missing key with 200", |answer| answer.status = if answer.status == 404 { 200 } else { answer.status }),
     ("a cas that always succeeds", |answer| answer.text = answer.text.replace("false", "true")),
     ("lost flags", |answer| answer.text = answer.text.replace("\"Flags\":42", "\"Flags\":0")),
@@ -103,7 +108,7 @@ const FALSIFICATIONS: [Falsification; 9] = [
 #[ignore = "slow: needs Consul, and compares many sequences"]
 async fn three_members_answer_as_consul_does() {
     turn::half();
-    let (reference, cluster) = tokio::join!(Reference::start_with(&FLAGS), Cluster::start_with_consul(3, &[]));
+    let (reference, cluster) = tokio::join!(Reference::start_with(&FLAGS), Cluster::start_with_consul(3, &LIMIT));
     let pair = Pair::new(reference.address(), &[0, 1, 2].map(|i| cluster.consul(i)));
     let seeds = seeds(SEEDS, SEEDS);
     let mut stories = sequences(&pair, seeds.clone()).await;

@@ -120,7 +120,9 @@ impl CheckDefinition {
         self.refuse_kind().map_err(invalid)?;
         let status = match self.status.as_str() {
             "" => Health::Critical,
-            word => parse_status(word).map_err(ConsulError::invalid)?,
+            word => parse_status(word).map_err(|reason| {
+                ConsulError::invalid(reason).behind("Status for checks must 'passing', 'warning', 'critical'")
+            })?,
         };
         let remove_after_ms = match milliseconds(&self.deregister_critical_service_after) {
             0 => 0,
@@ -163,7 +165,7 @@ impl CheckDefinition {
         let (ttl_ms, interval_ms) = (milliseconds(&self.ttl), milliseconds(&self.interval));
         match (ttl_ms, interval_ms) {
             (1.., 0) => return Ok(Check { ttl_ms: Some(ttl_ms), ..Check::default() }),
-            (1.., _) => return Err("it has both TTL and Interval; leave out one".to_owned()),
+            (1.., _) => return Err("Interval and TTL cannot both be specified; leave out one".to_owned()),
             _ => {}
         }
         let mut check = Check {
@@ -175,7 +177,12 @@ impl CheckDefinition {
         };
         let target = first_filled([self.http.trim(), self.tcp.trim(), self.grpc.trim()]);
         if target.is_empty() || interval_ms == 0 {
-            return Err("it needs TTL, or Interval with HTTP, TCP or GRPC".to_owned());
+            let words = if target.is_empty() {
+                "TTL must be > 0 for TTL checks"
+            } else {
+                "Interval must be > 0 for Script, HTTP, or TCP checks"
+            };
+            return Err(format!("{words}; it needs TTL, or Interval with HTTP, TCP or GRPC"));
         }
         let (target, was_localhost) = from_afar(&target, address);
         let has_tls = if !self.http.trim().is_empty() {

@@ -75,21 +75,25 @@ pub(crate) async fn service(request: &ConsulRequest) -> Answered {
         return Err(ConsulError::unsupported("Quorate does not wait for a hash; use catalog/service/NAME with ?index"));
     }
     let found = request.call.services().find_consul(id, request.fresh).await?;
-    let instance = found.ok_or_else(|| unknown_service(id))?;
+    let instance = found.ok_or_else(|| unknown_service(id).behind(&format!("unknown service ID: {id}")))?;
     Ok(ConsulReply::json(&ServiceJson::of_agent(&instance)))
 }
 
 pub(crate) async fn health_by_id(request: &ConsulRequest) -> Answered {
     let id = name_in_path(request, "service ID")?;
     let found = request.call.services().find_consul(id, request.fresh).await?;
-    let instance = found.ok_or_else(|| unknown_service(id))?;
+    let instance = found.ok_or_else(|| unknown_service(id).behind(&format!("ServiceId {id} not found")))?;
     Ok(health_reply(Some(overall_health(&instance)), wants_text(request), &AgentHealthJson::new(&instance)))
 }
 
 pub(crate) async fn health_by_name(request: &ConsulRequest) -> Answered {
     let (name, as_text) = (name_in_path(request, "service name")?, wants_text(request));
+    let unknown = format!("ServiceName {name} Not Found: critical");
     let write = move |instances: &[&ListedInstance], _: &str| {
         let entries: Vec<_> = of_this_door(instances).map(AgentHealthJson::new).collect();
+        if as_text && entries.is_empty() {
+            return ConsulReply::raw(unknown.clone().into()).with_status(StatusCode::NOT_FOUND);
+        }
         health_reply(of_this_door(instances).map(overall_health).max(), as_text, &entries)
     };
     answer_with(request, request.call.services().list_service(name, request.fresh).await?, write).await

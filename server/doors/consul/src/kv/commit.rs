@@ -66,8 +66,12 @@ impl WriterTurns {
     }
 }
 
-/// Puts a value without flags in one step. False: the key has a flags record or is contended, and nothing was written.
+/// Puts a value without flags in one step. False: the key needs a plan, and nothing was written.
 pub(super) async fn put_plain(request: &ConsulRequest, key: &Key, value: Bytes) -> Answered<bool> {
+    // The planner refuses a large value with the words of Consul.
+    if value.len() > request.call.member().limits().value_bytes_max {
+        return Ok(false);
+    }
     // A stream of puts would make the writers in the queue lose for ever.
     let Ok(_permit) = request.door().turns.queue(key).try_acquire() else { return Ok(false) };
     let (done, _) = submit(&request.call, plain_put(key, value)).await?;

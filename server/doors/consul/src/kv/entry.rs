@@ -4,7 +4,7 @@ use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use quorate_member::StoreView;
-use quorate_member::holds::FlagsRecord;
+use quorate_member::holds::{FlagsRecord, LEASED_FLAGS};
 use quorate_proto::Revision;
 use quorate_state::outcome::KeyValue;
 use quorate_state::view::ReadError;
@@ -23,6 +23,8 @@ pub(crate) struct KeyEntry {
     pub(super) name: String,
     pub(super) value: Bytes,
     pub(super) record: FlagsRecord,
+    /// Another API has given the key a lease.
+    pub(super) is_leased: bool,
     /// In a plan, zero stands for the revision of its write, here and in `modified`.
     pub(super) created: Revision,
     pub(super) modified: Revision,
@@ -41,6 +43,7 @@ impl KeyEntry {
             name: name.to_owned(),
             value: Bytes::new(),
             record: FlagsRecord::default(),
+            is_leased: false,
             created,
             modified,
             index_min: Revision::ZERO,
@@ -60,6 +63,7 @@ impl KeyEntry {
             name: name.to_owned(),
             value: kv.value.clone(),
             record: record.unwrap_or_default(),
+            is_leased: kv.meta.lease.is_some(),
             created: kv.meta.create_revision,
             modified: kv.meta.mod_revision,
             index_min: root.index_min,
@@ -81,7 +85,8 @@ impl Serialize for KeyEntry {
         let mut entry = serializer.serialize_struct("KeyEntry", 7)?;
         entry.serialize_field("LockIndex", &self.record.lock_index)?;
         entry.serialize_field("Key", &self.name)?;
-        entry.serialize_field("Flags", &self.record.flags)?;
+        let flags = if self.is_leased && self.record.flags == 0 { LEASED_FLAGS } else { self.record.flags };
+        entry.serialize_field("Flags", &flags)?;
         entry.serialize_field("Value", &(!self.value.is_empty()).then_some(InBase64(&self.value)))?;
         if let Some(holder) = self.record.holder {
             entry.serialize_field("Session", &holder.session.to_string())?;

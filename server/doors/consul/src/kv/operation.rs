@@ -93,7 +93,8 @@ impl KeyOperation {
         let (bytes, bytes_max) = (write.value.len(), limits.value_bytes_max);
         if bytes > bytes_max {
             return Err(ConsulError::too_large(format!(
-                "the value of {key} has {bytes} bytes, at most {bytes_max} are allowed; split it, or raise value-bytes-max"
+                "Request body({bytes} bytes) too large, max size: {bytes_max} bytes. Value for key {key} is too large; \
+                 split it, or raise value-bytes-max"
             )));
         }
         let needs_record = write.flags != 0 || matches!(write.condition, KeyCondition::Acquire(_));

@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use quorate_member::StoreView;
-use quorate_member::holds::{self, FlagsRecord, SessionId};
+use quorate_member::holds::{self, FlagsRecord, LEASED_FLAGS, SessionId};
 use quorate_proto::{Key, Revision};
 use quorate_state::holds::{flags_key, held_key};
 use quorate_state::outcome::KeyValue;
@@ -251,6 +251,14 @@ impl PlannedKey {
     }
 
     fn write(&mut self, view: &StoreView<'_>, key: &Key, write: &KeyWrite) -> Result<OpVerdict, ReadError> {
+        let flags = match write.flags {
+            LEASED_FLAGS if self.look(Reliance::Content).is_some_and(|entry| entry.is_leased) => 0,
+            LEASED_FLAGS => {
+                let reason = "its flags mark a key with a lease, and this copy would never end";
+                return Ok(Err(OpRefusal::Unmet(format!("failed to set key {:?}, {reason}", self.name))));
+            }
+            flags => flags,
+        };
         let before = self.look(Reliance::Lifetime).map(|entry| entry.record).unwrap_or_default();
         let record = match &write.condition {
             KeyCondition::Always => Ok(before),
@@ -274,7 +282,7 @@ impl PlannedKey {
                 ))),
             },
         };
-        Ok(record.map(|record| Some(self.put(&write.value, FlagsRecord { flags: write.flags, ..record }))))
+        Ok(record.map(|record| Some(self.put(&write.value, FlagsRecord { flags, ..record }))))
     }
 
     /// Returns the record after the acquisition.
@@ -316,9 +324,11 @@ impl PlannedKey {
         }
         // One transaction cannot delete a key and create it again, so the key keeps its create revision.
         let created = self.stored.as_ref().map_or(Revision::ZERO, |stored| stored.created);
+        let is_leased = self.current.as_ref().is_some_and(|entry| entry.is_leased);
         without_value(self.current.insert(KeyEntry {
             value: value.clone(),
             record,
+            is_leased,
             created,
             ..KeyEntry::blank(&self.name)
         }))

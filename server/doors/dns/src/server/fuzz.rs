@@ -46,7 +46,7 @@ fn queries() {
     let (looked, domain) = (looked(), Name::from_ascii("quorate.").unwrap());
     fuzz("queries", corpus, |input| {
         let mut accepted = false;
-        for transport in [Transport::Udp, Transport::Tcp] {
+        for transport in [Transport::Udp(1_232), Transport::Tcp] {
             if let Ok(answer) = answer(input, transport, &looked, &domain) {
                 let read = Message::from_vec(&answer).unwrap();
                 assert_eq!(answer[..2], input[..2]);
@@ -69,7 +69,7 @@ fn a_transfer_of_the_whole_domain_is_refused() {
 
 #[test]
 fn a_query_with_fewer_records_than_its_header_says_is_refused_before_memory_is_reserved() {
-    let refused = |query: &[u8]| matches!(begin(query, Transport::Udp), Err(ResponseCode::FormErr));
+    let refused = |query: &[u8]| matches!(begin(query, Transport::Udp(1_232)), Err(ResponseCode::FormErr));
     let question = [0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1];
     assert!(!refused(&question));
     for count in [4, 6, 8, 10] {

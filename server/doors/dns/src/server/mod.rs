@@ -27,8 +27,8 @@ use crate::question::{DnsTarget, Instances, parse_name};
 
 /// The largest UDP answer for a client without EDNS.
 const UDP_BYTES_MIN: u16 = 512;
-/// The largest UDP answer. Larger packets would be split on their way.
-const UDP_BYTES_MAX: u16 = 1_232;
+/// The size of queries that answers offer to accept. No network splits such a packet.
+const OFFERED_BYTES: u16 = 1_232;
 const TCP_BYTES_MAX: u16 = u16::MAX;
 const HEADER_BYTES: usize = 12;
 /// An empty name, a type and a class.
@@ -43,7 +43,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    Udp,
+    /// With the size of the largest answer, whatever the client offers.
+    Udp(u16),
     Tcp,
 }
 
@@ -235,14 +236,14 @@ fn begin(bytes: &[u8], transport: Transport) -> Result<Prepared, ResponseCode> {
     response.add_queries(query.queries.iter().cloned());
     let bytes_max = match (transport, &query.edns) {
         (Transport::Tcp, _) => TCP_BYTES_MAX,
-        (Transport::Udp, None) => UDP_BYTES_MIN,
-        (Transport::Udp, Some(edns)) => edns.max_payload().clamp(UDP_BYTES_MIN, UDP_BYTES_MAX),
+        (Transport::Udp(_), None) => UDP_BYTES_MIN,
+        (Transport::Udp(bytes_max), Some(edns)) => edns.max_payload().min(bytes_max).max(UDP_BYTES_MIN),
     };
     let mut newer_edns = false;
     if let Some(asked) = &query.edns {
         newer_edns = asked.version() > 0;
         let mut edns = Edns::new();
-        edns.set_max_payload(UDP_BYTES_MAX).set_version(0);
+        edns.set_max_payload(OFFERED_BYTES).set_version(0);
         response.set_edns(edns);
     }
     let mut question = None;
@@ -294,7 +295,7 @@ fn fit(mut response: Message, bytes_max: usize, transport: Transport) -> Option<
             encoded(&response, bytes_max)
         });
     }
-    response.metadata.truncation = transport == Transport::Udp;
+    response.metadata.truncation = transport != Transport::Tcp;
     most(answers.len(), |count| {
         response.answers = answers[..count].to_vec();
         encoded(&response, bytes_max)

@@ -1,0 +1,78 @@
+//! A session belongs to its creator. Its id is no secret, because each reader of a held key sees it.
+//!
+//! Invariants:
+//! - The check is on commands, so it also covers a revocation of the session's lease through another API.
+//! - The member checks before the log, and apply does not. The record of a session never changes.
+
+use quorate_base::error::RequestError;
+use quorate_proto::LeaseId;
+use quorate_state::command::{Command, Owner, Principal, Put, TxnOp};
+use quorate_state::holds::HELD_PREFIX;
+use quorate_state::outcome::{AccessError, Fault, Rejection};
+use quorate_state::view::ReadError;
+use serde::{Deserialize, Serialize};
+
+use super::{SessionId, StoredSession};
+use crate::{Call, Freshness, Needs, StoreView, Weight, scan};
+
+/// The caller that has created a session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SessionCreator {
+    User(String),
+    /// The role of an API token, so that a program keeps its sessions when its token is replaced.
+    Role(String),
+}
+
+impl SessionCreator {
+    pub(super) async fn of(call: &Call) -> Result<Option<Self>, RequestError> {
+        match call.who().clone() {
+            Principal::User { name, .. } => Ok(Some(Self::User(name))),
+            Principal::ApiToken(id) => {
+                let role = move |view: &StoreView<'_>| Ok(view.api_token(id)?.map(|token| Self::Role(token.role)));
+                call.read(Freshness::LOCAL, Needs::Login, Weight::Light, role).await
+            }
+            Principal::Nobody | Principal::Cluster => Ok(None),
+        }
+    }
+
+    fn includes(&self, view: &StoreView<'_>, who: &Principal) -> Result<bool, Fault> {
+        match self {
+            Self::User(user) => Ok(matches!(who, Principal::User { name, .. } if name == user)),
+            Self::Role(role) => view.has_role(who, role),
+        }
+    }
+}
+
+/// Refuses a command that ends the session of another creator, or locks a key with it. The role `root` may do both.
+pub(crate) fn may_use_sessions(
+    view: &StoreView<'_>,
+    who: &Principal,
+    command: &Command,
+) -> Result<Result<(), Rejection>, ReadError> {
+    let leases = match command {
+        Command::LeaseRevoke { leases, .. } => leases.clone(),
+        Command::Txn(txn) => txn.then.iter().filter_map(acquiring_lease).collect(),
+        _ => Vec::new(),
+    };
+    for lease in leases {
+        let mut creator = None;
+        scan(view, SessionId::keys_of(lease), None, |kv| {
+            creator = StoredSession::of(&kv).and_then(|session| session.record.creator);
+            creator.is_none()
+        })?;
+        if let Some(creator) = creator
+            && !creator.includes(view, who)?
+            && view.may_change_accounts(who)?.is_err()
+        {
+            let reason = format!("{who} may not use the session of the lease {lease}; only its creator and root can");
+            return Ok(Err(Rejection::Access(AccessError::Denied(reason))));
+        }
+    }
+    Ok(Ok(()))
+}
+
+fn acquiring_lease(op: &TxnOp) -> Option<LeaseId> {
+    let TxnOp::Put(Put { key, owner: Owner::Lease(lease), .. }) = op else { return None };
+    key.as_bytes().starts_with(HELD_PREFIX.as_bytes()).then_some(*lease)
+}
