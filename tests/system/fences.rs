@@ -148,8 +148,8 @@ async fn a_held_command_inherits_its_fences() {
 async fn each_page_of_a_large_delete_is_fenced() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    // The first page deletes the key of the lock, which comes before the others.
-    let guard = client.lock("/big/a").ttl(TTL).acquire().await.unwrap();
+    // The first page deletes the key of the lock, which is the last key.
+    let guard = client.lock("/big/z").ttl(TTL).acquire().await.unwrap();
     for batch in 0..101 {
         let puts = (0..100).map(|key| Op::put(format!("/big/b-{batch}-{key}"), ""));
         client.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - All stories share one member, and each has its own directory of keys.
 
+mod doors;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -21,7 +23,7 @@ async fn keys_go_to_files_and_back_and_old_values_return() {
     let user = User { client: cluster.client().await, cluster, dir: tempfile::tempdir().unwrap() };
     every_format_is_read_back_without_loss(&user).await;
     an_import_shows_its_changes_and_writes_one_revision(&user).await;
-    a_large_import_says_that_it_needs_several_revisions(&user).await;
+    an_import_needs_several_revisions_only_above_10000_changes(&user).await;
     a_change_during_the_question_is_not_overwritten(&user).await;
     keys_with_a_lease_are_left_alone(&user).await;
     an_edit_is_written_or_kept(&user).await;
@@ -98,6 +100,9 @@ async fn every_format_is_read_back_without_loss(user: &User) {
     }
     assert_eq!(user.json("export /trip/text"), json!({"$value": "one\ntwo\n"}));
     user.expect(3, "export /tri");
+    let longest = format!("/{}", "x".repeat(4095));
+    user.put(&longest, "1").await;
+    assert_eq!(user.json(&format!("mv {longest} /short"))["moved"], 1);
 }
 
 async fn an_import_shows_its_changes_and_writes_one_revision(user: &User) {
@@ -122,17 +127,20 @@ async fn an_import_shows_its_changes_and_writes_one_revision(user: &User) {
     assert_eq!(user.json("export /app"), json!({"db": {"tls": "no"}, "port": "010"}));
 }
 
-async fn a_large_import_says_that_it_needs_several_revisions(user: &User) {
-    let lines = (0..300).map(|at| format!("k.{at}={at}")).collect::<Vec<_>>().join("\n");
+async fn an_import_needs_several_revisions_only_above_10000_changes(user: &User) {
+    let lines = |count: usize| (0..count).map(|at| format!("k.{at}={at}")).collect::<Vec<_>>().join("\n");
     let import = |text: &str| format!("import file {} --to /many --separator . -y", user.file("a.properties", text));
-    assert!(user.expect(1, &import(&format!("{lines}\nz={}", "x".repeat(2 << 20)))).contains("/many/z is too large"));
-    user.expect(1, &format!("{} --atomic", import(&lines)));
-    user.expect(1, &format!("{} --atomic --dry-run", import(&lines)));
+    for flag in ["", " --dry-run"] {
+        let large = import(&format!("{}\nz={}", lines(300), "x".repeat(2 << 20)));
+        assert!(user.expect(1, &format!("{large}{flag}")).contains("/many/z is too large"));
+        user.expect(1, &format!("{} --atomic{flag}", import(&lines(10_001))));
+    }
     user.expect(0, &format!("{} --atomic --dry-run", import("a=1")));
     assert_eq!(user.keys("/many").await, []);
-    let said = user.expect(0, &import(&lines));
-    assert!(said.contains("do not fit into one revision") && said.contains("in 3 revisions"), "{said}");
-    assert_eq!(user.keys("/many/k/").await.len(), 300);
+    assert_eq!(user.json(&import(&lines(500)))["revisions"], 1);
+    let said = user.expect(0, &format!("{} --timeout 1m", import(&lines(10_501))));
+    assert!(said.contains("do not fit into one revision") && said.contains("in 5 revisions"), "{said}");
+    assert_eq!(user.keys("/many/k/").await.len(), 10_501);
 }
 
 async fn a_change_during_the_question_is_not_overwritten(user: &User) {

@@ -1,13 +1,17 @@
 //! `quorate diff`: compares a subtree with an earlier revision, or with another subtree.
 //!
-//! `import file` and `revert` use the same parts: [`subtree`] reads, [`changes`] compares and shows, [`apply`] writes.
+//! The other tools use the same parts: [`subtree`] reads, [`changes`] compares and shows, [`owners`] has the rules for
+//! keys in use, [`apply`] checks and asks, and [`send`] writes.
 //!
 //! Invariants:
 //! - Two subtrees of the present are read at the same revision.
 
 pub mod apply;
 pub mod changes;
+pub mod owners;
+pub mod send;
 pub mod subtree;
+pub mod wanted;
 
 use quorate::Client;
 
@@ -66,7 +70,8 @@ async fn diff(args: DiffArgs, client: &Client, output: Output) -> Result<(), Fai
             args.path, old.revision, new.revision
         )));
     }
-    let mut changes = Changes::between(&old, &new.values());
+    new.note_keys_outside(client).await?;
+    let mut changes = Changes::between(&old, new.wanted());
     // An added key exists only on the new side, so it gets the path of that side.
     let base_bytes = old.key(b"").len();
     for change in changes.0.iter_mut().filter(|change| change.before.is_none()) {

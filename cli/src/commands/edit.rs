@@ -11,13 +11,17 @@ use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use quorate::{Client, Key, KeyValue, Reason, Revision};
+use quorate::{Client, InspectedKey, Key, Reason, Revision};
 use quorate_member::discovery;
 use serde_json::json;
 
 use self::draft::Draft;
 use super::diff::apply::ask;
-use super::diff::changes::value_diff;
+use super::diff::changes::{Change, value_diff};
+use super::diff::owners::in_use;
+use super::diff::send::{Purpose, send};
+use super::diff::subtree::inspect_key;
+use super::diff::wanted::Wanted;
 use super::export::formats::FileFormat;
 use super::kv::note_if_hidden;
 use crate::args::Global;
@@ -30,7 +34,7 @@ pub const EXAMPLES: &str = "\
 Opens the value in $VISUAL, $EDITOR or vi. A key that does not exist is created.
 The syntax is checked if the key ends with .json, .yaml, .yml or .toml, or if its value is a JSON object or list.
 An edit that cannot be written stays in ~/.local/state/quorate, and the error names the file.
-Exit code 2 if the syntax is wrong, 4 if the key has a lease or another client has changed it meanwhile.
+Exit code 2 if the syntax is wrong, 4 if the key is in use or another client has changed it meanwhile.
 
 Examples:
   quorate edit /config/app.yaml
@@ -45,7 +49,7 @@ pub struct EditArgs {
     /// Syntax to check; text checks nothing [default: by the key and its value]
     #[arg(long)]
     format: Option<Syntax>,
-    /// Edit the key even if it has a lease, as locks and instances do; it keeps the lease
+    /// Edit the key even if it is in use, as locks and instances are; it keeps its owner
     #[arg(long)]
     include_leased: bool,
 }
@@ -62,9 +66,9 @@ enum Syntax {
 pub fn run(args: EditArgs, global: &Global, output: Output) -> Result<(), Failure> {
     let mut edit = Edit { args, connection: global.connection()?, output, seen: None };
     edit.seen = edit.read()?;
-    edit.refuse_leased()?;
+    edit.refuse_in_use()?;
     let key = edit.args.key.clone();
-    let value = edit.seen.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
+    let value = edit.seen.as_ref().map(|seen| seen.kv.value.clone()).unwrap_or_default();
     let Some(original) = str::from_utf8(&value).ok().filter(|text| !text.contains('\0')) else {
         return Err(Failure::Usage(format!("the value of {key} is not text; use quorate get and quorate put")));
     };
@@ -104,7 +108,7 @@ struct Edit {
     connection: Connection,
     output: Output,
     /// The newest version that the user has seen, in the editor or as a diff.
-    seen: Option<KeyValue>,
+    seen: Option<InspectedKey>,
 }
 
 impl Edit {
@@ -129,21 +133,19 @@ impl Edit {
         }
     }
 
-    fn read(&self) -> Result<Option<KeyValue>, Failure> {
-        self.request(async |client| Ok(client.get(&self.args.key).await?.kv))
+    fn read(&self) -> Result<Option<InspectedKey>, Failure> {
+        self.request(async |client| Ok(inspect_key(self.args.key.as_bytes(), None, client).await?))
     }
 
     /// Returns `None` if the key is no longer as the user has seen it.
     fn write(&self, value: &str) -> Result<Option<Revision>, Failure> {
         let key = &self.args.key;
         let revision = self.request(async |client| {
-            let put = match &self.seen {
-                Some(kv) => client.put(key, value).keep_lease().expect_revision(kv.mod_revision),
-                None => client.put(key, value).expect_absent(),
-            };
-            match put.await {
+            let after = Some(Wanted::value(value.to_owned().into()));
+            let change = Change { key: key.to_bytes(), before: self.seen.clone(), after };
+            match send(&[change], Purpose::Write, client).await {
                 Err(error) if matches!(error.reason(), Some(Reason::Precondition | Reason::KeyNotFound)) => Ok(None),
-                written => Ok(Some(written?.header.revision)),
+                written => Ok(Some(written?)),
             }
         })?;
         if revision.is_some() {
@@ -159,32 +161,30 @@ impl Edit {
     fn show_conflict(&mut self) -> Result<Failure, Failure> {
         let current = self.read()?;
         let output = self.output.to_stderr();
-        let (before, after) = (self.seen.as_ref().map(|kv| &kv.value[..]), current.as_ref().map(|kv| &kv.value[..]));
+        let (before, after) =
+            (self.seen.as_ref().map(|key| &key.kv.value[..]), current.as_ref().map(|key| &key.kv.value[..]));
         // In a terminal a question follows, and its yes replaces this change.
         if before != after && (!output.is_json() || std::io::stdin().is_terminal()) {
             output.line(&format!("The change of another client:\n{}", value_diff(before, after, output.paint)))?;
         }
         let what = if current.is_some() { "changed" } else { "deleted" };
         self.seen = current;
-        self.refuse_leased()?;
+        self.refuse_in_use()?;
         Ok(Failure::Precondition(format!("another client has {what} {} during the edit", self.args.key)))
     }
 
-    fn refuse_leased(&self) -> Result<(), Failure> {
-        if self.args.include_leased || self.seen.as_ref().is_none_or(|kv| kv.lease.is_none()) {
-            return Ok(());
+    fn refuse_in_use(&self) -> Result<(), Failure> {
+        match self.seen.as_ref().filter(|seen| seen.owner.is_some() && !self.args.include_leased) {
+            Some(seen) => Err(in_use(seen, "--include-leased edits it anyway")),
+            None => Ok(()),
         }
-        Err(Failure::Precondition(format!(
-            "{} has a lease, so a running program may own it; --include-leased edits it anyway",
-            self.args.key
-        )))
     }
 
     /// Adds the place of the edit to a failure, and the command that writes it.
     fn keeping(&self, draft: &Draft, failure: Failure) -> Failure {
         draft.normalise();
         let file = draft.file.display().to_string();
-        let condition = match &self.seen {
+        let condition = match self.seen.as_ref().map(|seen| &seen.kv) {
             Some(kv) if kv.lease.is_some() => format!("--keep-lease --if-revision {}", kv.mod_revision),
             Some(kv) => format!("--if-revision {}", kv.mod_revision),
             None => "--if-absent".to_owned(),

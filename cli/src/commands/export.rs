@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The export shows one revision, and `import file` reads it back without loss.
-//! - Keys with a lease are left out unless the user asks, because an import would make them permanent.
+//! - Keys that end with their owner are left out unless the user asks, because an import would make them permanent.
+//! - Contenders of locks are never exported.
 
 pub mod formats;
 
@@ -14,8 +15,10 @@ use bytes::Bytes;
 use quorate::Client;
 use serde_json::json;
 
-use self::formats::{BYTES_MAX, FileFormat, VALUES_MAX, Values, folder, write};
-use super::diff::subtree::{Subtree, counted, note_leased};
+use self::formats::{BYTES_MAX, FileFormat, VALUES_MAX, Values, attributes_entry, folder, write};
+use super::diff::owners::{LeftOut, NEVER_COPIED, is_never_copied, note_keys, outlives_owner, unknown_attributes};
+use super::diff::subtree::{Subtree, counted};
+use super::diff::wanted::{Wanted, has_unknown_attributes};
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{Output, note};
@@ -24,7 +27,8 @@ use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
 Each directory becomes a mapping, and each value a string. `quorate import file` reads the result back without loss.
-Keys with a lease, such as locks and instances, are left out. Exit code 3 if there is no key to export.
+A key with an ACL, flags or other attributes has them in the field $attributes.
+Locks, instances and other keys with a lease are left out. Exit code 3 if there is no key to export.
 
 Examples:
   quorate export /config                                 JSON on stdout
@@ -50,7 +54,7 @@ pub struct ExportArgs {
     /// Export the state at this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
-    /// Also export keys that have a lease; the file does not hold the lease
+    /// Also export instances and keys that have a lease, but no locks; the file does not hold the lease
     #[arg(long)]
     include_leased: bool,
 }
@@ -80,13 +84,15 @@ async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(),
     let document =
         as_text.map(|as_text| OutputFile::open(to, args.overwrite).map(|file| (as_text, file))).transpose()?;
     let mut subtree = Subtree::read(&args.path, args.revision, client).await?;
-    let mut leased: Vec<Bytes> = Vec::new();
-    if !args.include_leased {
-        leased.extend(subtree.keys.values().filter(|kv| kv.lease.is_some()).map(|kv| kv.key.clone()));
-        subtree.keys.retain(|_, kv| kv.lease.is_none());
-    }
-    note_leased(&leased, "--include-leased exports such keys too");
-    let values = subtree.values();
+    let outside = subtree.note_keys_outside(client).await?;
+    let left_out = leave_out_owned(&mut subtree, args.include_leased);
+    left_out.note();
+    let unknown = subtree.keys.values().filter(|key| has_unknown_attributes(key));
+    let unknown = note_keys(unknown.map(|key| &key.kv.key), unknown_attributes);
+    note_keys(subtree.keys.values().filter(|key| key.attributes_hidden).map(|key| &key.kv.key), |keys| {
+        format!("only the role root may export the ACL of {keys}; an import of this file does not create such a key")
+    });
+    let values = entries(&subtree);
     if values.is_empty() {
         return Err(Failure::NotFound(format!("{} has no key to export", args.path)));
     }
@@ -107,11 +113,42 @@ async fn export(args: ExportArgs, client: &Client, output: Output) -> Result<(),
     if is_stdout(to) {
         return Ok(());
     }
-    let (keys, revision, file) = (values.len(), subtree.revision, to.display().to_string());
+    let (keys, revision, file) = (subtree.keys.len(), subtree.revision, to.display().to_string());
     output.either(
         || format!("{} of revision {revision} written to {file}", counted(keys, "key")),
-        || json!({"keys": keys, "revision": revision.get(), "file": file, "leased_left_out": leased.len()}),
+        || {
+            json!({
+                "keys": keys, "revision": revision.get(), "file": file, "leased_left_out": left_out.count(),
+                "left_out": left_out.json(), "attributes_unknown": unknown, "outside_tree": outside,
+            })
+        },
     )
+}
+
+fn leave_out_owned(subtree: &mut Subtree, include_leased: bool) -> LeftOut {
+    let mut left_out = LeftOut::default();
+    subtree.keys.retain(|_, key| {
+        if is_never_copied(key) {
+            left_out.add_owned(key, NEVER_COPIED);
+        } else if include_leased || outlives_owner(key) {
+            return true;
+        } else {
+            left_out.add_owned(key, "--include-leased exports such keys too");
+        }
+        false
+    });
+    left_out
+}
+
+fn entries(subtree: &Subtree) -> Values {
+    let mut values = Values::new();
+    for (part, key) in &subtree.keys {
+        values.insert(part.clone(), key.kv.value.clone());
+        if let Some(text) = Wanted::like(key).exported_attributes() {
+            values.insert(attributes_entry(part).into(), Bytes::copy_from_slice(text.as_bytes()));
+        }
+    }
+    values
 }
 
 fn format_of(to: &Path) -> Result<ExportFormat, Failure> {

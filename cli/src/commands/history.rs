@@ -4,10 +4,13 @@
 //! - The newest version comes first.
 //! - The command says so if older versions exist, or if compaction may have removed some.
 
-use quorate::{Client, Error, Key, KeyValue, KeyVersion, Reason, Revision};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use quorate::{Client, Error, InspectedKey, Key, KeyValue, KeyVersion, Reason, Revision};
 use serde_json::{Value as Json, json};
 
-use super::diff::changes::value_diff;
+use super::diff::changes::{attributes_diff, value_diff};
+use super::diff::subtree::inspect_key;
+use super::diff::wanted::{Wanted, details, has_unknown_attributes};
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::{Output, Style, note};
@@ -26,6 +29,8 @@ Examples:
 
 /// The largest page that a member sends.
 const PAGE_VERSIONS: u32 = 10_000;
+/// The attributes of each version need a read of their own.
+const READS_IN_FLIGHT: usize = 16;
 
 #[derive(Debug, clap::Args)]
 pub struct HistoryArgs {
@@ -56,13 +61,25 @@ async fn history(args: HistoryArgs, client: &Client, output: Output) -> Result<(
         )));
     };
     if output.is_json() {
-        let versions: Vec<Json> = shown.iter().map(version_json).collect();
+        let inspected = inspect(shown, client).await?;
+        let versions: Vec<Json> =
+            shown.iter().zip(&inspected).map(|(version, key)| version_json(version, key.as_ref())).collect();
         let document = json!({"versions": versions, "more": !older.is_empty(), "compact_revision": compacted.get()});
         return output.json(&render::with_bytes([("key", args.key.as_bytes())], document));
     }
     if args.diff {
+        let inspected = inspect(&versions, client).await?;
         for (index, version) in shown.iter().enumerate() {
             print_diff(version, versions.get(index + 1), output)?;
+            let before = inspected.get(index + 1).and_then(Option::as_ref);
+            let after = inspected[index].as_ref().map(Wanted::like);
+            if let Some(after) = after.filter(|after| after.changes_attributes_of(before)) {
+                output.line(&attributes_diff(
+                    &before.map(details).unwrap_or_default(),
+                    &after.details,
+                    output.paint,
+                ))?;
+            }
         }
     } else {
         output.table(&["REVISION", "TIME", "CHANGE", "VALUE"], &shown.iter().map(row).collect::<Vec<_>>())?;
@@ -87,6 +104,25 @@ async fn read(key: &Key, count: usize, client: &Client) -> Result<(Vec<KeyVersio
         if is_last || versions.len() >= count {
             return Ok((versions, page.compact_revision));
         }
+    }
+}
+
+/// Each version with the attributes that it had last. `None` for a deletion, or if they are unknown.
+async fn inspect(versions: &[KeyVersion], client: &Client) -> Result<Vec<Option<InspectedKey>>, Error> {
+    let ends = std::iter::once(None).chain(versions.iter().map(|newer| Some(Revision(newer.revision.get() - 1))));
+    let reads = versions.iter().zip(ends).map(|(version, end)| inspect_version(version, end, client));
+    stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await
+}
+
+async fn inspect_version(
+    version: &KeyVersion,
+    at: Option<Revision>,
+    client: &Client,
+) -> Result<Option<InspectedKey>, Error> {
+    let Some(kv) = &version.kv else { return Ok(None) };
+    match inspect_key(&kv.key, at, client).await {
+        Err(error) if error.reason() == Some(Reason::Compacted) => Ok(None),
+        found => Ok(found?.filter(|key| key.kv.mod_revision == version.revision && !has_unknown_attributes(key))),
     }
 }
 
@@ -127,9 +163,10 @@ fn print_diff(version: &KeyVersion, previous: Option<&KeyVersion>, output: Outpu
     if before == after { Ok(()) } else { output.line(&value_diff(before, after, output.paint)) }
 }
 
-fn version_json(version: &KeyVersion) -> Json {
+fn version_json(version: &KeyVersion, inspected: Option<&InspectedKey>) -> Json {
     let mut document = version.kv.as_ref().map_or_else(|| json!({}), |kv| render::key_value(kv, true));
     document["revision"] = version.revision.get().into();
     document["change"] = change(version).into();
+    document["attributes"] = json!(inspected.map(details));
     document
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures::TryStreamExt as _;
-use quorate::{Client, Key, LeaseId, Path, Put, Range, Revision};
+use quorate::{Client, Error, Key, LeaseId, Path, Put, Range, Revision};
 use quorate_member::discovery;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
+use super::diff::owners::{belongs_to, is_never_moved, note_keys, reason_json};
+use super::diff::subtree::{Pages, counted};
 use super::fence::FenceArgs;
 use super::paged;
 use crate::candidates;
@@ -132,7 +134,7 @@ pub const DELETE_EXAMPLES: &str = "\
 Exit code 3 if there is nothing to delete (see --ignore-missing), 4 if a condition does not hold,
 8 if the lock of --fence is lost.
 Up to 10000 keys are deleted in one revision. More keys are deleted in pages, so that other clients may see a part of
-them. If the command is interrupted, repeat it.
+them. If the command is interrupted, repeat it. Locks and instances are deleted too, and a note names them.
 
 Examples:
   quorate delete /config/db/url
@@ -306,12 +308,50 @@ pub async fn delete(args: DeleteArgs, client: &Client, output: Output) -> Result
     if deleted.keys == 0 && !args.ignore_missing {
         return Err(missing(&args.key, client, "--recursive deletes everything below it").await);
     }
+    let mut document = json!({"deleted": deleted.keys, "revision": revision.get()});
+    if deleted.keys > 0 {
+        let before = Revision(deleted.first_page.unwrap_or(revision).get() - 1);
+        // The delete has succeeded, also if this user may not read the keys.
+        let _ = note_effects(&args, before, &mut document, client).await;
+    }
     output.either(
         || match deleted.keys {
             0 => "nothing to delete".to_owned(),
             1 => format!("1 key deleted at revision {revision}"),
             count => format!("{count} keys deleted at revision {revision}"),
         },
-        || json!({"deleted": deleted.keys, "revision": revision.get()}),
+        || document,
     )
+}
+
+/// Names the deleted keys that were in use, and a deleted ACL whose node stays as a directory.
+async fn note_effects(args: &DeleteArgs, before: Revision, document: &mut Json, client: &Client) -> Result<(), Error> {
+    let (key, text) = (args.key.as_bytes(), String::from_utf8_lossy(args.key.as_bytes()));
+    let pages = if args.recursive {
+        Pages::of_path(text.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(&text), Some(before), client)
+            .await?
+    } else {
+        let end = if args.prefix { Key::prefix_end(key).unwrap_or_default() } else { Key::after(key).into() };
+        Pages::of_range(args.key.to_bytes(), end, Some(before), client)
+    };
+    let (mut pages, mut used, mut had_acl) = (pages.keys_only(), Vec::new(), false);
+    while let Some(page) = pages.next().await? {
+        had_acl |= page.iter().any(|key| key.restricted);
+        used.extend(page.into_iter().filter(is_never_moved));
+    }
+    if let Some(first) = used.first() {
+        let (count, name) = (counted(used.len(), "key"), printable(&first.kv.key));
+        note(&format!(
+            "deleted {count} in use, such as {name}, which {}; its program may still run",
+            belongs_to(first)
+        ));
+        document["in_use"] = used.iter().map(|key| reason_json(&key.kv.key, &belongs_to(key))).collect();
+    }
+    let children = client.prefix(prefix_below(key)).keys_only().limit(1);
+    if had_acl && !args.recursive && !args.prefix && !children.await?.kvs.is_empty() {
+        document["acl_replaced"] = note_keys(std::iter::once(&args.key.to_bytes()), |key| {
+            format!("the ACL of {key} is gone, so all ZooKeeper clients can list, create and delete its children")
+        });
+    }
+    Ok(())
 }

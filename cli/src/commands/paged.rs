@@ -2,24 +2,29 @@
 //!
 //! Invariants:
 //! - During a move, each key exists at exactly one of its two paths: one transaction puts the new key and deletes the old.
+//!   Only a parent with an ACL is at both for a time, because it protects its children at both.
+//! - Attributes travel, and keys in use are treated as in the server's own copy and move.
 //! - A copy or a move never overwrites a key at the destination.
 //! - An interrupted run can be repeated: `delete` unchanged, `cp` and `mv` with `--resume`.
 
-use bytes::Bytes;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use quorate::{Client, Delete, Error, Fence, Key, KeyValue, Range, Reason, Revision, Txn};
+use std::collections::{BTreeMap, HashMap};
 
+use bytes::Bytes;
+use quorate::{Client, Delete, Error, Fence, InspectedKey, Key, Range, Reason, Revision};
+
+use super::diff::apply::refusal;
+use super::diff::changes::Change;
+use super::diff::owners::{LeftOut, NEVER_COPIED, in_use, is_never_copied, is_never_moved, unknown_attributes};
+use super::diff::send::{Purpose, hidden_attributes, is_too_old, send};
+use super::diff::subtree::{Pages, ancestors, inspect_key};
+use super::diff::wanted::{Wanted, has_unknown_attributes};
 use crate::failure::Failure;
-use crate::input::prefix_below;
 use crate::output::{note, printable};
 use crate::progress::Progress;
 
 /// Keys in one page of deletes: half of what a transaction may change, because other clients may add keys in between.
 const DELETE_PAGE: u32 = 5_000;
-/// Operations in one transaction of a copy or a move. A cluster may allow fewer.
-const OPS: usize = 128;
-/// Transactions in flight during a copy or a move.
-const IN_FLIGHT: usize = 8;
+const NOT_MOVED: &str = "it cannot move until that program has ended or released it";
 
 /// The result of a command that changed many keys.
 #[derive(Debug, Clone, Copy, Default)]
@@ -27,6 +32,8 @@ pub struct Changed {
     pub keys: u64,
     /// Revision of the last change.
     pub revision: Revision,
+    /// Revision of the first page, if a delete needed pages.
+    pub first_page: Option<Revision>,
 }
 
 pub fn is_too_large(error: &Error) -> bool {
@@ -34,7 +41,8 @@ pub fn is_too_large(error: &Error) -> bool {
 }
 
 /// Runs `delete`. While that is too much for one transaction, deletes the keys of `range` page by page. Each
-/// write has the fences.
+/// write has the fences. The pages go from the last key to the first, so that children never stay without the ACL of
+/// their parent.
 pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Client) -> Result<Changed, Failure> {
     let guarded = |delete: Delete| fences.iter().cloned().fold(delete, Delete::fence);
     let failure = |error: Error, keys: u64| match error.into() {
@@ -42,13 +50,13 @@ pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Cli
         failure => failure,
     };
     let mut progress = Progress::new();
-    let mut keys = 0;
+    let (mut keys, mut first_page) = (0, None);
     loop {
         match guarded(delete.clone()).await {
             Err(error) if is_too_large(&error) => {}
             answer => {
                 let answer = answer.map_err(|error| failure(error, keys))?;
-                return Ok(Changed { keys: keys + answer.deleted, revision: answer.header.revision });
+                return Ok(Changed { keys: keys + answer.deleted, revision: answer.header.revision, first_page });
             }
         }
         if keys == 0 {
@@ -56,10 +64,13 @@ pub async fn delete(delete: Delete, range: Range, fences: &[Fence], client: &Cli
         }
         let mut page_size = DELETE_PAGE;
         loop {
-            let page = range.clone().keys_only().page_size(page_size).page().await?;
-            let (Some(first), Some(last), true) = (page.kvs.first(), page.kvs.last(), page.more) else { break };
+            let page = range.clone().keys_only().descending().page_size(page_size).page().await?;
+            let (Some(first), Some(last), true) = (page.kvs.last(), page.kvs.first(), page.more) else { break };
             match guarded(client.delete_range(&first.key, Key::after(&last.key))).await {
-                Ok(answer) => keys += answer.deleted,
+                Ok(answer) => {
+                    keys += answer.deleted;
+                    first_page = first_page.or(Some(answer.header.revision));
+                }
                 Err(error) if is_too_large(&error) && page_size > 1 => page_size /= 2,
                 Err(error) => return Err(failure(error, keys)),
             }
@@ -79,98 +90,178 @@ pub struct Transfer<'a> {
     pub remove_source: bool,
 }
 
+/// The keys of the source that need special care.
+#[derive(Default)]
+pub struct Survey {
+    pub left_out: LeftOut,
+    /// The keys that have an ACL and children. A move deletes them last.
+    parents: BTreeMap<Bytes, InspectedKey>,
+    /// One key with attributes, which an older cluster could not write in pages.
+    pub with_attributes: Option<InspectedKey>,
+    /// One key whose attributes the user may not read.
+    hidden: Option<Bytes>,
+    has_unknown_attributes: bool,
+}
+
 impl Transfer<'_> {
-    pub async fn run(self) -> Result<Changed, Failure> {
+    /// Reads the source without its values. Refuses the move of a key that is in use, before anything has changed.
+    pub async fn survey(&self) -> Result<Survey, Failure> {
+        let mut survey = Survey::default();
+        let mut restricted: HashMap<Bytes, InspectedKey> = HashMap::new();
+        let mut pages = Pages::of_path(self.from, None, self.client).await?.keys_only();
+        while let Some(page) = pages.next().await? {
+            for key in page {
+                if self.remove_source && is_never_moved(&key) {
+                    return Err(in_use(&key, NOT_MOVED));
+                }
+                if is_never_copied(&key) {
+                    survey.left_out.add_owned(&key, NEVER_COPIED);
+                    continue;
+                }
+                survey.has_unknown_attributes |= has_unknown_attributes(&key);
+                if key.attributes_hidden {
+                    survey.hidden = Some(key.kv.key.clone());
+                } else if survey.with_attributes.is_none() && Wanted::like(&key).changes_attributes_of(None) {
+                    survey.with_attributes = Some(key.clone());
+                }
+                survey.parents.extend(ancestors(&key.kv.key).filter_map(|path| restricted.remove_entry(path)));
+                if key.restricted && self.remove_source {
+                    restricted.insert(key.kv.key.clone(), key);
+                }
+            }
+        }
+        Ok(survey)
+    }
+
+    pub async fn run(self, survey: &Survey) -> Result<Changed, Failure> {
         let below = |path: &str, other: &str| format!("{path}/").starts_with(&format!("{other}/"));
         if below(self.from, self.to) || below(self.to, self.from) {
             return Err(Failure::Usage(format!("{} and {} overlap", self.from, self.to)));
         }
+        self.check_attributes(survey).await?;
         let mut progress = Progress::new();
         let mut changed = Changed::default();
         loop {
             let before = changed.keys;
-            self.transfer_all(&mut changed, &mut progress).await?;
+            let mut pages = Pages::of_path(self.from, None, self.client).await?;
+            changed.revision = changed.revision.max(pages.revision);
+            while let Some(page) = pages.next().await? {
+                let page = self.without_copied(page, survey).await?;
+                self.transfer(page, survey, &mut changed).await?;
+                progress.show(|| format!("{} keys at {}", changed.keys, self.to));
+            }
             // A copy shows the source at one revision. A move repeats until no client has put more keys at the source.
             if !self.remove_source || changed.keys == before {
-                return Ok(changed);
+                break;
             }
         }
-    }
-
-    /// Transfers all keys that exist at the source now.
-    async fn transfer_all(&self, changed: &mut Changed, progress: &mut Progress) -> Result<(), Failure> {
-        let top = self.client.get(self.from).await?;
-        changed.revision = changed.revision.max(top.header.revision);
-        let below = self.client.prefix(prefix_below(self.from)).at(top.header.revision).stream();
-        let batches = stream::iter(top.kv.map(Ok))
-            .chain(below)
-            .try_chunks(if self.remove_source { OPS / 2 } else { OPS })
-            .map_err(|error| Failure::from(error.1));
-        let mut transfers = batches.map_ok(|kvs| self.transfer(kvs)).try_buffer_unordered(IN_FLIGHT);
-        while let Some(part) = transfers.try_next().await? {
-            changed.keys += part.keys;
-            changed.revision = changed.revision.max(part.revision);
-            progress.show(|| format!("{} keys at {}", changed.keys, self.to));
-        }
-        Ok(())
-    }
-
-    /// Transfers these keys in one transaction. If the cluster refuses it because of some keys, smaller ones follow.
-    async fn transfer(&self, kvs: Vec<KeyValue>) -> Result<Changed, Failure> {
-        let mut changed = Changed::default();
-        let mut left = vec![kvs];
-        while let Some(mut kvs) = left.pop() {
-            match self.send(&kvs).await {
-                Ok(revision) => {
-                    changed.keys += kvs.len() as u64;
-                    changed.revision = changed.revision.max(revision);
-                }
-                Err(error) if !may_accept_fewer_keys(&error) => return Err(error.into()),
-                Err(error) if kvs.len() == 1 => left.extend(self.after_refusal(&kvs[0], error).await?),
-                Err(_) => {
-                    let second = kvs.split_off(kvs.len() / 2);
-                    left.extend([second, kvs]);
-                }
+        for (key, parent) in survey.parents.iter().rev() {
+            match send(&[Change::delete(parent)], Purpose::Write, self.client).await {
+                Ok(revision) => changed.revision = revision,
+                // The cluster itself deletes a container whose children are gone.
+                Err(_) if self.client.get(key).await.is_ok_and(|found| found.kv.is_none()) => {}
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(changed)
     }
 
-    async fn send(&self, kvs: &[KeyValue]) -> Result<Revision, Error> {
-        let mut txn = Txn::new();
-        for kv in kvs {
-            let mut put = self.client.put(self.destination(&kv.key), &kv.value).expect_absent();
-            if let Some(lease) = kv.lease.filter(|_| self.keep_leases) {
-                put = put.lease(lease);
-            }
-            txn = txn.then(put);
-            if self.remove_source {
-                txn = txn.then(self.client.delete(&kv.key).expect_revision(kv.mod_revision));
+    /// Fails before the first page if a key would lose its attributes.
+    async fn check_attributes(&self, survey: &Survey) -> Result<(), Failure> {
+        if let Some(key) = &survey.hidden {
+            return Err(hidden_attributes(key));
+        }
+        if survey.has_unknown_attributes {
+            note(&unknown_attributes(&format!("the keys of {}", self.from)));
+        }
+        let Some(key) = &survey.with_attributes else { return Ok(()) };
+        let put = [self.put(key)];
+        match send(&put, Purpose::Check, self.client).await {
+            Err(error) if is_too_old(&error) => Err(refusal(error, &put)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the keys that an earlier run has copied. Fails if another key is at the destination of one.
+    async fn without_copied(&self, page: Vec<InspectedKey>, survey: &Survey) -> Result<Vec<InspectedKey>, Failure> {
+        let mut missing: BTreeMap<Bytes, InspectedKey> =
+            page.into_iter().map(|key| (self.destination(&key.kv.key), key)).collect();
+        let targets: Vec<Bytes> = missing.keys().cloned().collect();
+        // The path itself is read alone: the user may have no right on the keys between `/a` and `/a/`.
+        for group in targets.chunk_by(|earlier, _| earlier.len() > self.to.len()) {
+            let (Some(first), Some(last)) = (group.first(), group.last()) else { continue };
+            let mut pages = Pages::of_range(first.clone(), Key::after(last).into(), None, self.client);
+            while let Some(page) = pages.next().await? {
+                for existing in page {
+                    let Some(key) = missing.remove(&existing.kv.key) else { continue };
+                    if self.deletes_at_once(&key, survey) || Wanted::like(&key).differs_from(&existing) {
+                        let name = printable(&existing.kv.key);
+                        return Err(Failure::Precondition(format!("{name} exists, and is not overwritten")));
+                    }
+                }
             }
         }
-        Ok(self.client.txn(txn).await?.header.revision)
+        Ok(missing.into_values().collect())
+    }
+
+    /// Transfers these keys in one revision. If the cluster refuses that because of some keys, smaller parts follow.
+    async fn transfer(&self, keys: Vec<InspectedKey>, survey: &Survey, changed: &mut Changed) -> Result<(), Failure> {
+        let mut left = vec![keys];
+        while let Some(mut keys) = left.pop() {
+            keys.retain(|key| self.remove_source || !is_never_copied(key));
+            if keys.is_empty() {
+                continue;
+            }
+            match send(&self.changes(&keys, survey)?, Purpose::Write, self.client).await {
+                Ok(revision) => {
+                    changed.keys += keys.len() as u64;
+                    changed.revision = revision;
+                }
+                Err(error) if !may_accept_fewer_keys(&error) => return Err(error.into()),
+                Err(error) if keys.len() == 1 => match inspect_key(&keys[0].kv.key, None, self.client).await? {
+                    // Another client or the end of its lease has deleted it.
+                    None => {}
+                    Some(now) if now.kv.mod_revision != keys[0].kv.mod_revision => left.push(vec![now]),
+                    Some(_) => return Err(error.into()),
+                },
+                Err(_) => {
+                    let second = keys.split_off(keys.len() / 2);
+                    left.extend([second, keys]);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the keys again, because they may have changed since the survey.
+    fn changes(&self, keys: &[InspectedKey], survey: &Survey) -> Result<Vec<Change>, Failure> {
+        let mut changes = Vec::new();
+        for key in keys {
+            if self.remove_source && is_never_moved(key) {
+                return Err(in_use(key, &format!("{NOT_MOVED}. Then --resume moves the rest")));
+            }
+            if key.attributes_hidden {
+                return Err(hidden_attributes(&key.kv.key));
+            }
+            changes.push(self.put(key));
+            if self.deletes_at_once(key, survey) {
+                changes.push(Change::delete(key));
+            }
+        }
+        Ok(changes)
+    }
+
+    fn put(&self, key: &InspectedKey) -> Change {
+        let wanted = Wanted { lease: key.kv.lease.filter(|_| self.keep_leases), ..Wanted::like(key) };
+        Change { key: self.destination(&key.kv.key), before: None, after: Some(wanted) }
+    }
+
+    fn deletes_at_once(&self, key: &InspectedKey, survey: &Survey) -> bool {
+        self.remove_source && !survey.parents.contains_key(&key.kv.key)
     }
 
     fn destination(&self, key: &[u8]) -> Bytes {
         [self.to.as_bytes(), &key[self.from.len()..]].concat().into()
-    }
-
-    /// Finds out why the cluster refused a single key. Returns the key's new value if it must be sent again.
-    async fn after_refusal(&self, kv: &KeyValue, refused: Error) -> Result<Option<Vec<KeyValue>>, Failure> {
-        let destination = self.destination(&kv.key);
-        if let Some(existing) = self.client.get(&destination).await?.kv {
-            if existing.value == kv.value && !self.remove_source {
-                // An earlier run has copied it.
-                return Ok(None);
-            }
-            return Err(Failure::Precondition(format!("{} exists, and is not overwritten", printable(&destination))));
-        }
-        match self.client.get(&kv.key).await?.kv {
-            // Another client or the end of its lease has deleted it.
-            None => Ok(None),
-            Some(now) if now.mod_revision != kv.mod_revision => Ok(Some(vec![now])),
-            Some(_) => Err(refused.into()),
-        }
     }
 }
 

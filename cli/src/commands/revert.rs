@@ -3,22 +3,24 @@
 //! Invariants:
 //! - A revert is a new write, so it can be reverted too.
 //! - A key that had a lease never returns without one. It would be a lock or an instance that never ends.
+//! - A key returns with its attributes. The health of an instance and the holder of a lock do not go back.
 
-use bytes::Bytes;
-use quorate::{Client, Key, KeyValue, Reason, Revision};
+use quorate::{Client, InspectedKey, Key, Reason, Revision};
 
 use super::diff::apply::ApplyArgs;
 use super::diff::changes::Changes;
-use super::diff::subtree::{Subtree, note_leased};
+use super::diff::owners::{LeftOut, in_use, is_never_copied, outlives_owner, owner_text};
+use super::diff::subtree::{Subtree, inspect_key};
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
-Shows the changes and asks. Keys that did not exist at the revision are deleted. Keys with a lease are left alone.
+Shows the changes and asks. Keys that did not exist at the revision are deleted. Keys return with their ACL and flags.
+Keys that are in use, such as locks and instances, are left alone.
 Exit code 3 if the key exists neither now nor at the revision.
-Exit code 4 if a lease prevents the revert of the key, or another client has changed a key since the diff.
+Exit code 4 if an owner prevents the revert of the key, or another client has changed a key since the diff.
 
 Examples:
   quorate history /config/db/url                              find the revision
@@ -47,53 +49,62 @@ pub fn run(args: RevertArgs, global: &Global, output: Output) -> Result<(), Fail
 
 async fn revert(args: RevertArgs, client: &Client, output: Output) -> Result<(), Failure> {
     let (key, revision) = (&args.key, Revision(args.revision));
-    let (mut old, mut now) = if args.recursive {
+    let (old, now) = if args.recursive {
         let path = str::from_utf8(key.as_bytes()).map_err(|error| error.to_string()).and_then(input::directory);
         let path = path.map_err(|cause| Failure::Usage(format!("--recursive needs a path: {cause}")))?;
         (Subtree::read(&path, Some(args.revision), client).await?, Subtree::read(&path, None, client).await?)
     } else {
-        let (old, now) = (key_at(key, revision, client).await?, client.get(key).await?);
-        (Subtree::of_key(key.as_bytes(), revision, old), Subtree::of_key(key.as_bytes(), now.header.revision, now.kv))
+        let (old, now) = (key_at(key, revision, client).await?, inspect_key(key.as_bytes(), None, client).await?);
+        (Subtree::of_key(key.as_bytes(), revision, old), Subtree::of_key(key.as_bytes(), Revision::ZERO, now))
     };
     if old.keys.is_empty() && now.keys.is_empty() {
         let hint = if args.recursive { "" } else { "; a directory needs --recursive" };
         return Err(Failure::NotFound(format!("the key {key} exists neither now nor at revision {revision}{hint}")));
     }
-    let mut left_out: Vec<Bytes> = Vec::new();
-    old.keys.retain(|part, kv| {
-        let current = now.keys.get(part);
-        if kv.lease.is_none() || (args.apply.include_leased && current.is_some_and(|kv| kv.lease.is_some())) {
-            return true;
+    now.note_keys_outside(client).await?;
+    let mut changes = Changes::between(&now, old.wanted());
+    let mut left_out = LeftOut::default();
+    let base_bytes = old.key(b"").len();
+    for change in std::mem::take(&mut changes.0) {
+        match (old.keys.get(&change.key[base_bytes..]), change.in_use()) {
+            (Some(then), _) if !may_return(then, change.before.as_ref(), args.apply.include_leased) => {
+                let reason = format!("belonged to {} at revision {revision}", owner_text(then).unwrap_or_default());
+                let advice = "--include-leased restores such a key, unless its lease is gone";
+                if !args.recursive {
+                    return Err(Failure::Precondition(format!("{key} {reason}, so nothing was changed; {advice}")));
+                }
+                left_out.add(&change.key, reason, advice);
+            }
+            (None, Some(current)) if !args.recursive && !args.apply.include_leased => {
+                return Err(in_use(current, "nothing was changed. --include-leased deletes it"));
+            }
+            _ => changes.0.push(change),
         }
-        if now.keys.remove(part).is_none_or(|current| current.value != kv.value) {
-            left_out.push(kv.key.clone());
-        }
-        false
-    });
-    if !args.recursive && !left_out.is_empty() {
-        return Err(Failure::Precondition(format!(
-            "{key} had a lease at revision {revision}, so nothing was changed; \
-             --include-leased restores it only while it still has a lease"
-        )));
     }
-    let has_lease = now.keys.values().any(|kv| kv.lease.is_some());
-    if !args.recursive && !args.apply.include_leased && old.keys.is_empty() && has_lease {
-        return Err(Failure::Precondition(format!(
-            "{key} has a lease, so a running program may own it; nothing was changed. --include-leased deletes it"
-        )));
-    }
-    note_leased(&left_out, "--include-leased restores those that still have a lease");
-    args.apply.run(Changes::between(&now, &old.values()), client, output).await
+    args.apply.run(changes, &now, left_out, client, output).await
 }
 
-async fn key_at(key: &Key, revision: Revision, client: &Client) -> Result<Option<KeyValue>, Failure> {
-    match client.get(key).at(revision).await {
+/// Whether the owner that a key had at the revision allows its return.
+fn may_return(then: &InspectedKey, current: Option<&InspectedKey>, include_leased: bool) -> bool {
+    if then.kv.lease.is_some() {
+        return include_leased && current.is_some_and(|key| key.kv.lease.is_some());
+    }
+    if current.is_some_and(|key| key.owner.is_some()) {
+        return include_leased || then.owner.is_none();
+    }
+    outlives_owner(then) || (include_leased && !is_never_copied(then))
+}
+
+async fn key_at(key: &Key, revision: Revision, client: &Client) -> Result<Option<InspectedKey>, Failure> {
+    match inspect_key(key.as_bytes(), Some(revision), client).await {
         // Compaction keeps the version that was current then, and `history` shows it with its own, older revision.
         Err(error) if error.reason() == Some(Reason::Compacted) => {
             let page = client.history(key).before(Revision(revision.get().saturating_add(1))).limit(1).await;
-            let version = page.ok().and_then(|page| page.versions.into_iter().next());
-            Ok(version.ok_or(error)?.kv)
+            let page = page.ok().filter(|page| !page.versions.is_empty()).ok_or(error)?;
+            let Some(kv) = page.versions.into_iter().next().and_then(|version| version.kv) else { return Ok(None) };
+            let kept = inspect_key(key.as_bytes(), Some(page.compact_revision), client).await?;
+            Ok(kept.filter(|kept| kept.kv.mod_revision == kv.mod_revision).or_else(|| Some(kv.into())))
         }
-        answer => Ok(answer?.kv),
+        answer => Ok(answer?),
     }
 }

@@ -4,11 +4,15 @@
 //! - All pages of a listing are read at the same revision.
 
 use clap::Args;
-use quorate::{Child, Client, KeyValue, Path, Revision, StatResponse};
+use quorate::{Child, Client, KeyEdit, KeyValue, Path, Revision, StatResponse};
 use serde_json::{Value as Json, json};
 
+use super::diff::owners::owner_text;
+use super::diff::send::is_too_old;
+use super::diff::subtree::inspect_key;
+use super::diff::wanted::{details, has_unknown_attributes};
 use super::kv::ReadArgs;
-use super::paged::{self, Changed, Transfer};
+use super::paged::{self, Changed, Survey, Transfer};
 use crate::candidates;
 use crate::drawing::{DrawingOptions, KeyTree};
 use crate::failure::Failure;
@@ -88,7 +92,8 @@ pub struct StatArgs {
 }
 
 pub const CP_EXAMPLES: &str = "\
-The copies are new keys (version 1). Exit code 3 if FROM does not exist, 4 if TO exists.
+The copies are new keys (version 1) with the same ACL and flags. Contenders of locks and ephemeral nodes are left out.
+Exit code 3 if FROM does not exist, 4 if TO exists.
 Up to 10000 keys are copied in one revision. More keys are copied in pages, with their values from the beginning of the
 command; other clients may see a part of them. If the command is interrupted, repeat it with --resume.
 
@@ -97,13 +102,14 @@ Examples:
   quorate cp /services/web /services/web2 --keep-leases";
 
 pub const MV_EXAMPLES: &str = "\
-The moved keys are new keys (version 1). Exit code 3 if FROM does not exist, 4 if TO exists.
+The moved keys are new keys (version 1) with the same ACL and flags.
+Exit code 3 if FROM does not exist, 4 if TO exists or a key is a held lock, an ephemeral node or an instance.
 Up to 10000 keys are moved in one revision. More keys are moved in pages; other clients may see some keys at FROM and
-others at TO, but never a key at both. If the command is interrupted, repeat it with --resume.
+others at TO, but only a parent with an ACL at both. If the command is interrupted, repeat it with --resume.
 
 Examples:
   quorate mv /config/db /config/database
-  quorate mv /services/web /services/web2 --keep-leases";
+  quorate mv /workers/new /workers/active --keep-leases";
 
 #[derive(Debug, Args)]
 pub struct CopyArgs {
@@ -279,6 +285,9 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
     let found = look_up(&args.path, client).await?;
     let below =
         if args.size { Some(client.sizes(input::prefix_below(&args.path), 1, usize::MAX).await?) } else { None };
+    let inspected = if found.kv.is_some() { inspect_key(args.path.as_bytes(), None, client).await? } else { None };
+    let owner = inspected.as_ref().and_then(owner_text);
+    let attributes = inspected.as_ref().filter(|key| !has_unknown_attributes(key)).map(details);
     if output.is_json() {
         let key = found.kv.as_ref().map(|kv| render::key_value(kv, false));
         let directory = found.directory.as_ref().map(|directory| {
@@ -289,7 +298,7 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         });
         let mut document = json!({
             "path": args.path, "revision": found.header.revision.get(), "key": key, "directory": directory,
-            "value_bytes": found.value_bytes,
+            "value_bytes": found.value_bytes, "owner": owner, "attributes": attributes,
         });
         if let Some(below) = below {
             document["below"] = json!({"keys": below.keys, "stored_bytes": below.stored_bytes});
@@ -314,46 +323,63 @@ pub async fn stat(args: StatArgs, client: &Client, output: Output) -> Result<(),
         field("keys below", below.keys.to_string())?;
         field("bytes below", below.stored_bytes.to_string())?;
     }
-    Ok(())
+    if let Some(owner) = owner {
+        field("belongs to", owner)?;
+    }
+    attributes.iter().flatten().try_for_each(|text| field("attribute", printable(text.as_bytes())))
 }
 
 pub async fn copy(args: CopyArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let copied = transfer(&args, false, client).await?;
-    report_copy("copied", &args, copied, output)
+    copy_or_move(&args, false, client, output).await
 }
 
 pub async fn rename(args: CopyArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let moved = transfer(&args, true, client).await?;
-    report_copy("moved", &args, moved, output)
+    copy_or_move(&args, true, client, output).await
+}
+
+async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, output: Output) -> Result<(), Failure> {
+    let paged = Transfer { client, from: &args.from, to: &args.to, keep_leases: args.keep_leases, remove_source };
+    let survey = paged.survey().await?;
+    survey.left_out.note();
+    let changed = if args.resume { paged.run(&survey).await? } else { transfer(paged, &survey).await? };
+    let (count, revision) = (changed.keys, changed.revision.get());
+    let verb = if remove_source { "moved" } else { "copied" };
+    let mut document = json!({"from": args.from, "to": args.to, verb: count, "revision": revision});
+    if survey.left_out.count() > 0 {
+        document["left_out"] = survey.left_out.json();
+    }
+    output.either(
+        || format!("{count} {} {verb} to {} at revision {revision}", if count == 1 { "key" } else { "keys" }, args.to),
+        || document,
+    )
 }
 
 /// Copies or moves in one transaction if that is possible, otherwise in pages.
-async fn transfer(args: &CopyArgs, remove_source: bool, client: &Client) -> Result<Changed, Failure> {
-    let (from, to, keep_leases) = (&*args.from, &*args.to, args.keep_leases);
-    let paged = Transfer { client, from, to, keep_leases, remove_source };
-    if args.resume {
-        return paged.run().await;
-    }
-    let mut call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
-    if keep_leases {
-        call = call.keep_leases();
-    }
-    match call.await {
-        Err(error) if paged::is_too_large(&error) => {}
-        answer => return Ok(answer.map(|answer| Changed { keys: answer.keys, revision: answer.header.revision })?),
-    }
+async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failure> {
+    let Transfer { client, from, to, keep_leases, remove_source } = paged;
+    let has_locks = survey.left_out.count() > 0;
+    let is_old = (has_locks || survey.with_attributes.is_some())
+        && client.apply([KeyEdit::put(to, "")]).dry_run().await.is_err_and(|error| is_too_old(&error));
+    let cause = if is_old && has_locks {
+        "below state version 7, one transaction would copy the locks too"
+    } else {
+        let call = if remove_source { client.rename(from, to) } else { client.copy(from, to) };
+        let call = if keep_leases { call.keep_leases() } else { call };
+        match call.await {
+            Err(error) if paged::is_too_large(&error) => "there are too many keys for one transaction",
+            Err(error) => return Err(error.into()),
+            Ok(answer) => {
+                if is_old {
+                    note("below state version 7, the new keys get their ACLs, but no Consul flags");
+                }
+                return Ok(Changed { keys: answer.keys, revision: answer.header.revision, first_page: None });
+            }
+        }
+    };
     let existing = client.stat(to).await?;
     if existing.kv.is_some() || existing.directory.is_some_and(|directory| directory.children > 0) {
         return Err(Failure::Precondition(format!("{to} exists; --resume continues an interrupted run")));
     }
-    note("there are too many keys for one transaction: working in pages; after an interruption, repeat with --resume");
-    paged.run().await
-}
-
-fn report_copy(verb: &str, args: &CopyArgs, changed: Changed, output: Output) -> Result<(), Failure> {
-    let (count, revision) = (changed.keys, changed.revision.get());
-    output.either(
-        || format!("{count} {} {verb} to {} at revision {revision}", if count == 1 { "key" } else { "keys" }, args.to),
-        || json!({"from": args.from, "to": args.to, verb: count, "revision": revision}),
-    )
+    note(&format!("{cause}: working in pages; after an interruption, repeat with --resume"));
+    paged.run(survey).await
 }

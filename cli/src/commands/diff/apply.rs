@@ -2,34 +2,35 @@
 //!
 //! Invariants:
 //! - Each write requires the revision that the diff has shown. So a concurrent change of a key is never overwritten.
-//! - The changes get one revision if the cluster accepts them in one transaction. Otherwise the user learns this first.
-//! - A key with a lease changes only with `--include-leased`, and then keeps its lease.
+//! - The changes get one revision if the cluster accepts that. Otherwise the user learns this first.
+//! - A key that is in use changes only with `--include-leased`, and then keeps its owner.
+//! - The children of a node never stay without its ACL, also not between two pages.
+//! - The cluster checks all changes before the first write. A dry run makes the same checks.
 //! - A repeated command compares again, so it is safe after an interruption or an unknown outcome.
 
-use std::cell::Cell;
+use std::collections::HashSet;
 
-use bytes::Bytes;
-use futures::{StreamExt as _, future, stream};
-use quorate::{Client, Compare, Error, Key, Op, Revision, Txn};
+use quorate::{Apply, Client, Error, Key, Revision};
 use quorate_member::discovery;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 use super::changes::{Change, Changes};
-use super::subtree::{counted, note_leased};
+use super::owners::{LeftOut, in_use, is_never_copied, note_keys, unknown_attributes};
+use super::send::{Purpose, hidden_attributes, is_too_old, send};
+use super::subtree::{Subtree, ancestors, counted};
+use super::wanted::{WantedAttributes, has_unknown_attributes};
 use crate::commands::paged::is_too_large;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::progress::Progress;
 use crate::prompt;
 
-/// No cluster accepts a transaction with more changes or bytes.
-const TXN_CHANGES_MAX: usize = 10_000;
-const TXN_BYTES_MAX: usize = 16 << 20;
-/// The changes in a page: the default of `txn-ops-max`. A page that the cluster refuses is split.
-const PAGE_CHANGES: usize = 128;
+/// No cluster accepts more bytes in one revision.
+const REVISION_BYTES_MAX: usize = 16 << 20;
+/// The changes in a page. Pages are halved while the cluster refuses them, which meets the default of `txn-ops-max`.
+const PAGE_CHANGES: usize = 2_048;
 /// A page ends at this size, so that it does not delay the writes of other clients.
 const PAGE_BYTES: usize = 1 << 20;
-const PAGES_IN_FLIGHT: usize = 4;
 /// The changes that are printed before they are written.
 const SHOWN_MAX: usize = 200;
 
@@ -40,13 +41,13 @@ pub struct ApplyArgs {
     /// Do not ask
     #[arg(long, short)]
     yes: bool,
-    /// Show the changes, and write nothing
+    /// Show and check the changes, and write nothing
     #[arg(long)]
     dry_run: bool,
     /// Write nothing unless all changes fit into one revision
     #[arg(long)]
     atomic: bool,
-    /// Also change or delete keys that have a lease, such as locks and instances
+    /// Also change or delete keys that are in use, such as locks, instances and other keys with a lease
     #[arg(long)]
     pub include_leased: bool,
 }
@@ -59,98 +60,144 @@ struct Written {
 }
 
 impl ApplyArgs {
-    pub async fn run(&self, mut changes: Changes, client: &Client, output: Output) -> Result<(), Failure> {
-        let left_out = self.leave_out_leased(&mut changes)?;
+    /// `now` has the keys that the changes were compared with.
+    pub async fn run(
+        &self,
+        mut changes: Changes,
+        now: &Subtree,
+        mut left_out: LeftOut,
+        client: &Client,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let leased_kept = self.spare_keys_in_use(&mut changes, &mut left_out)?;
+        spare_parents(&mut changes, now, &mut left_out);
         check_keys(&changes)?;
+        self.show(&changes, output)?;
+        left_out.note();
+        let (acl_replaced, attributes_unknown) = note_attributes(&changes);
+        let (summary, mut document) =
+            (changes.summary(), if output.is_json() { changes.json(true) } else { json!({}) });
+        let changes = in_order_of_writing(changes);
+        let fits = match self.check(&changes, client).await {
+            // A pipeline may show the changes of a pull request with a token that only reads.
+            Err(Failure::Denied(cause)) if self.dry_run && !self.atomic => {
+                note(&format!("the real run would be refused, so the cluster has checked nothing else: {cause}"));
+                document["denied"] = cause.into();
+                false
+            }
+            checked => checked?,
+        };
         let mut written = Written::default();
-        if self.dry_run {
-            if self.atomic {
-                self.fits_one_revision(&changes.0, client).await?;
-            }
-            if !output.is_json() {
-                changes.print(usize::MAX, true, output)?;
-            }
-        } else if !changes.0.is_empty() {
-            self.show(&changes, output)?;
-            let fits = self.fits_one_revision(&changes.0, client).await?;
+        if !self.dry_run && !changes.is_empty() {
             if !self.yes {
                 let no_terminal = "nothing was changed; without a terminal, --yes applies these changes";
-                ask(format!("{}. Apply? [y/N] ", changes.summary()), no_terminal).await?;
+                ask(format!("{summary}. Apply? [y/N] "), no_terminal).await?;
             }
-            written = write(&changes.0, fits, client).await?;
+            let result = written.send_all(&changes, fits, Purpose::Write, client).await;
+            result.map_err(|error| explained(error.into(), written.changes, changes.len()))?;
         }
         output.either(
             || match (written.revision, written.transactions) {
-                _ if changes.0.is_empty() => "nothing to change".to_owned(),
-                (None, _) => format!("dry run: {}", changes.summary()),
-                (Some(revision), 1) => format!("{} at revision {revision}", changes.summary()),
-                (Some(last), count) => format!("{} in {count} revisions, up to revision {last}", changes.summary()),
+                _ if changes.is_empty() => "nothing to change".to_owned(),
+                (None, _) => format!("dry run: {summary}"),
+                (Some(revision), 1) => format!("{summary} at revision {revision}"),
+                (Some(last), count) => format!("{summary} in {count} revisions, up to revision {last}"),
             },
             || {
-                let mut document = changes.json(true);
                 document["revision"] = json!(written.revision.map(Revision::get));
                 document["revisions"] = written.transactions.into();
                 document["dry_run"] = self.dry_run.into();
-                document["leased_kept"] = left_out.into();
+                document["leased_kept"] = leased_kept.into();
+                document["left_out"] = left_out.json();
+                document["acl_replaced"] = acl_replaced;
+                document["attributes_unknown"] = attributes_unknown;
                 document
             },
         )
     }
 
-    /// Keeps leased keys that would be deleted, and returns their number. A new value for a leased key is refused.
-    fn leave_out_leased(&self, changes: &mut Changes) -> Result<usize, Failure> {
+    /// Keeps keys in use that would be deleted, and returns their number. Another change of such a key is refused.
+    fn spare_keys_in_use(&self, changes: &mut Changes, left_out: &mut LeftOut) -> Result<usize, Failure> {
         if self.include_leased {
             return Ok(0);
         }
-        if let Some(change) = changes.0.iter().find(|change| change.has_lease() && change.after.is_some()) {
-            return Err(Failure::Precondition(format!(
-                "{} has a lease, so a running program may own it; nothing was changed. --include-leased changes it too",
-                printable(&change.key)
-            )));
+        for change in &changes.0 {
+            let Some(key) = change.in_use() else { continue };
+            if change.after.is_some() {
+                return Err(in_use(key, "nothing was changed. --include-leased changes it too"));
+            }
+            left_out.add_owned(key, "--include-leased deletes such keys too");
         }
-        let kept: Vec<Bytes> = changes.0.extract_if(.., |change| change.has_lease()).map(|change| change.key).collect();
-        note_leased(&kept, "--include-leased deletes such keys too");
-        Ok(kept.len())
+        Ok(changes.0.extract_if(.., |change| change.in_use().is_some()).count())
     }
 
     fn show(&self, changes: &Changes, output: Output) -> Result<(), Failure> {
-        if self.yes && output.is_json() {
+        if (self.yes || self.dry_run) && output.is_json() {
             return Ok(());
         }
-        match changes.print(SHOWN_MAX, true, if output.is_json() { output.to_stderr() } else { output }) {
+        let count_max = if self.dry_run { usize::MAX } else { SHOWN_MAX };
+        match changes.print(count_max, true, if output.is_json() { output.to_stderr() } else { output }) {
             // A closed pipe ends a command with code 0, which must not happen before the write.
             Err(Failure::OutputClosed) => Ok(()),
             shown => shown,
         }
     }
 
-    /// Also fails if the cluster would refuse the largest value, so that the command does not stop halfway.
-    async fn fits_one_revision(&self, changes: &[Change], client: &Client) -> Result<bool, Failure> {
-        let Some(largest) = changes.iter().max_by_key(|change| change.after.as_ref().map(Bytes::len)) else {
-            return Ok(true);
-        };
-        if changes.len() <= TXN_CHANGES_MAX && changes.iter().map(size).sum::<usize>() <= TXN_BYTES_MAX {
-            match probe(changes, client).await {
+    /// Fails if the cluster would refuse a change, so that the command does not stop halfway. Returns whether all changes
+    /// fit into one revision.
+    async fn check(&self, changes: &[Change], client: &Client) -> Result<bool, Failure> {
+        if changes.len() <= Apply::EDITS_MAX && changes.iter().map(size).sum::<usize>() <= REVISION_BYTES_MAX {
+            match Written::default().send_all(changes, true, Purpose::Check, client).await {
                 Ok(()) => return Ok(true),
                 Err(error) if is_too_large(&error) => {}
-                Err(error) => return Err(before_writing(error)),
+                Err(error) => return Err(refusal(error, changes)),
             }
         }
-        match probe(std::slice::from_ref(largest), client).await {
-            Err(error) if is_too_large(&error) => {
-                return Err(Failure::Failed(format!("{} is too large: {error}", printable(&largest.key))));
-            }
-            result => result.map_err(before_writing)?,
-        }
+        let mut checked = Written::default();
+        let result = checked.send_all(changes, false, Purpose::CheckPage, client).await;
+        result.map_err(|error| refusal(error, &changes[checked.changes..]))?;
         let cause = format!(
-            "{} do not fit into one revision (settings txn-ops-max and request-bytes-max)",
-            counted(changes.len(), "change")
+            "{} do not fit into one revision (at most {} changes, or txn-ops-max below state version 7, and \
+             request-bytes-max)",
+            counted(changes.len(), "change"),
+            Apply::EDITS_MAX
         );
         if self.atomic {
             return Err(Failure::Failed(format!("{cause}; nothing was changed")));
         }
         note(&format!("{cause}, so other clients may see a part of them; if the command is interrupted, repeat it"));
         Ok(false)
+    }
+}
+
+impl Written {
+    /// Sends the changes at once, or page after page. After a failure, `self` counts the accepted ones.
+    async fn send_all(
+        &mut self,
+        changes: &[Change],
+        at_once: bool,
+        purpose: Purpose,
+        client: &Client,
+    ) -> Result<(), Error> {
+        let mut progress = Progress::new();
+        let verb = if purpose == Purpose::Write { "written" } else { "checked" };
+        let mut count_max = PAGE_CHANGES;
+        while self.changes < changes.len() {
+            let page = if at_once { changes } else { first_page(&changes[self.changes..], count_max) };
+            match send(page, purpose, client).await {
+                Ok(revision) => {
+                    self.changes += page.len();
+                    self.transactions += 1;
+                    self.revision = Some(revision);
+                }
+                Err(error) if !at_once && is_too_large(&error) && page.len() > 1 => {
+                    count_max = page.len().next_power_of_two() / 2;
+                }
+                Err(error) => return Err(error),
+            }
+            progress.show(|| format!("{} of {} changes {verb}", self.changes, changes.len()));
+        }
+        Ok(())
     }
 }
 
@@ -170,24 +217,89 @@ pub async fn on_thread<T: Send + 'static>(
     receiver.await.map_err(|_| Failure::Failed("a thread ended without a result".to_owned()))?
 }
 
-/// Refuses keys that no cluster accepts, and warns of documents that discovery cannot read.
+/// Keeps a key that would be deleted if its ACL protects keys that stay, or if a lock below it needs its counter.
+fn spare_parents(changes: &mut Changes, now: &Subtree, left_out: &mut LeftOut) {
+    let (deletes, puts): (Vec<&Change>, Vec<&Change>) = changes.0.iter().partition(|change| change.after.is_none());
+    if deletes.is_empty() {
+        return;
+    }
+    let gone: HashSet<&[u8]> = deletes.iter().map(|change| &change.key[..]).collect();
+    let staying = now.keys.values().filter(|key| !gone.contains(&key.kv.key[..]));
+    let above_locks: HashSet<&[u8]> =
+        staying.clone().filter(|key| is_never_copied(key)).flat_map(|key| ancestors(&key.kv.key)).collect();
+    let later_keys = staying.map(|key| &key.kv.key[..]).chain(puts.iter().map(|change| &change.key[..]));
+    let above_keys: HashSet<&[u8]> = later_keys.flat_map(ancestors).collect();
+    let mut spared = HashSet::new();
+    for Change { key, before, .. } in deletes {
+        let reason = if before.as_ref().is_some_and(|before| before.restricted) && above_keys.contains(&key[..]) {
+            "has an ACL, and children that stay"
+        } else if above_locks.contains(&key[..]) {
+            "has a key in use below it"
+        } else {
+            continue;
+        };
+        left_out.add(key, reason.to_owned(), "`quorate delete` deletes such a parent");
+        spared.insert(key.clone());
+    }
+    changes.0.retain(|change| !spared.contains(&change.key));
+}
+
+/// Warns of each way in which the changes may open a node. Returns the keys whose ACL may change, and the keys whose
+/// source has unknown attributes.
+fn note_attributes(changes: &Changes) -> (Json, Json) {
+    let keys = |is_meant: fn(&Change) -> bool| {
+        changes.0.iter().filter(move |change| is_meant(change)).map(|change| &change.key)
+    };
+    note_keys(keys(|change| change.before.as_ref().is_some_and(has_unknown_attributes)), |keys| {
+        format!("the member is too old to tell whether a Consul lock, an instance or an ACL depends on {keys}")
+    });
+    let replaced =
+        keys(|change| change.changes_attributes() && change.before.as_ref().is_some_and(|key| key.restricted));
+    let unknown =
+        keys(|change| change.after.as_ref().is_some_and(|after| after.attributes == WantedAttributes::Unknown));
+    (
+        note_keys(replaced, |keys| format!("this replaces the attributes, and with them the ACL, of {keys}")),
+        note_keys(unknown, unknown_attributes),
+    )
+}
+
+/// A parent is put before its children, and deleted after them.
+fn in_order_of_writing(Changes(mut changes): Changes) -> Vec<Change> {
+    let deletes: Vec<Change> = changes.extract_if(.., |change| change.after.is_none()).collect();
+    changes.extend(deletes.into_iter().rev());
+    changes
+}
+
+/// Refuses keys that cannot be written, and warns of documents that discovery cannot read.
 fn check_keys(changes: &Changes) -> Result<(), Failure> {
     for change in &changes.0 {
         let key = Key::new(change.key.clone()).map_err(|error| {
             Failure::Usage(format!("cannot write the key `{}`: {error}", crate::render::short_value(&change.key)))
         })?;
-        if let Some(fault) = change.after.as_ref().and_then(|value| discovery::fault(&key, value)) {
+        let Some(after) = &change.after else { continue };
+        if after.attributes == WantedAttributes::Hidden && change.changes_attributes() {
+            return Err(hidden_attributes(&change.key));
+        }
+        if let Some(fault) = discovery::fault(&key, &after.value) {
             note(&printable(format!("{key}: {fault}").as_bytes()));
         }
     }
     Ok(())
 }
 
-/// Asks whether the cluster accepts a transaction. Its conditions contradict each other, so it changes nothing.
-async fn probe(changes: &[Change], client: &Client) -> Result<(), Error> {
-    let Some(first) = changes.first() else { return Ok(()) };
-    let never = Txn::when(vec![Compare::exists(&first.key), Compare::absent(&first.key)]);
-    client.txn(with_changes(never, changes, client)).await.map(drop)
+/// Explains why the check of these changes has failed. A change that is too large is the first one.
+pub fn refusal(error: Error, changes: &[Change]) -> Failure {
+    match (changes.first(), changes.iter().find(|change| change.changes_attributes())) {
+        (Some(first), _) if is_too_large(&error) => {
+            Failure::Failed(format!("{} is too large: {error}", printable(&first.key)))
+        }
+        (_, Some(change)) if is_too_old(&error) => Failure::Failed(format!(
+            "this cluster cannot write the attributes of {}, such as an ACL or flags; nothing was changed. Upgrade all \
+             members, and run `quorate upgrade finish`",
+            printable(&change.key)
+        )),
+        _ => before_writing(error),
+    }
 }
 
 /// The failure of a transaction that cannot have changed anything.
@@ -195,31 +307,6 @@ pub fn before_writing(error: Error) -> Failure {
     match error.into() {
         Failure::OutcomeUnknown(text) => Failure::Unavailable(format!("{text}; nothing was changed")),
         failure => failure,
-    }
-}
-
-async fn write(changes: &[Change], fits: bool, client: &Client) -> Result<Written, Failure> {
-    let has_failed = Cell::new(false);
-    let pages = if fits { vec![changes] } else { pages(changes) };
-    // After a failure, the pages in flight still finish, so that the count in the message is right.
-    let mut results = stream::iter(pages)
-        .take_while(|_| future::ready(!has_failed.get()))
-        .map(|page| write_page(page, !fits, client))
-        .buffer_unordered(PAGES_IN_FLIGHT);
-    let (mut all, mut failure, mut progress) = (Written::default(), None, Progress::new());
-    while let Some((written, error)) = results.next().await {
-        all.changes += written.changes;
-        all.transactions += written.transactions;
-        all.revision = all.revision.max(written.revision);
-        progress.show(|| format!("{} of {} changes written", all.changes, changes.len()));
-        if let Some(error) = error.filter(|_| !matches!(failure, Some(Failure::OutcomeUnknown(_)))) {
-            has_failed.set(true);
-            failure = Some(Failure::from(error));
-        }
-    }
-    match failure {
-        Some(failure) => Err(explained(failure, all.changes, changes.len())),
-        None => Ok(all),
     }
 }
 
@@ -241,50 +328,15 @@ fn explained(failure: Failure, written: usize, total: usize) -> Failure {
     }
 }
 
-fn pages(mut changes: &[Change]) -> Vec<&[Change]> {
-    let mut pages = Vec::new();
-    while !changes.is_empty() {
-        let mut bytes = 0;
-        let has_room = |change: &&Change| {
-            bytes += size(change);
-            bytes <= PAGE_BYTES
-        };
-        let (page, rest) = changes.split_at(changes.iter().take(PAGE_CHANGES).take_while(has_room).count().max(1));
-        pages.push(page);
-        changes = rest;
-    }
-    pages
-}
-
-async fn write_page(page: &[Change], may_split: bool, client: &Client) -> (Written, Option<Error>) {
-    let mut written = Written::default();
-    let mut count = page.len();
-    while written.changes < page.len() {
-        let part = &page[written.changes..page.len().min(written.changes + count)];
-        match client.txn(with_changes(Txn::new(), part, client)).await {
-            Ok(answer) => {
-                written.changes += part.len();
-                written.transactions += 1;
-                written.revision = Some(answer.header.revision);
-            }
-            Err(error) if may_split && is_too_large(&error) && part.len() > 1 => count = part.len() / 2,
-            Err(error) => return (written, Some(error)),
-        }
-    }
-    (written, None)
-}
-
-fn with_changes(txn: Txn, changes: &[Change], client: &Client) -> Txn {
-    let operation = |Change { key, before, after }: &Change| -> Op {
-        match (before, after) {
-            (Some(kv), Some(value)) => client.put(key, value).keep_lease().expect_revision(kv.mod_revision).into(),
-            (Some(kv), None) => client.delete(key).expect_revision(kv.mod_revision).into(),
-            (None, value) => client.put(key, value.clone().unwrap_or_default()).expect_absent().into(),
-        }
+fn first_page(changes: &[Change], count_max: usize) -> &[Change] {
+    let mut bytes = 0;
+    let has_room = |change: &&Change| {
+        bytes += size(change);
+        bytes <= PAGE_BYTES
     };
-    changes.iter().map(operation).fold(txn, Txn::then)
+    &changes[..changes.iter().take(count_max).take_while(has_room).count().max(1)]
 }
 
 fn size(change: &Change) -> usize {
-    change.key.len() + change.after.as_ref().map_or(0, Bytes::len)
+    change.key.len() + change.after.as_ref().map_or(0, |after| after.value.len())
 }

@@ -1,18 +1,19 @@
 //! The changes that turn the keys of a subtree into other values, and their text and JSON.
 //!
 //! Invariants:
-//! - Changes are sorted by key. Only values are compared, not revisions or leases.
+//! - Changes are sorted by key. Values and attributes are compared, but not revisions, owners or counters.
 //! - The text has no control character of a key or a value, other than the tab.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::KeyValue;
+use quorate::InspectedKey;
 use serde_json::{Value as Json, json};
 use similar::{ChangeTag, TextDiff};
 
 use super::subtree::Subtree;
-use crate::commands::export::formats::Values;
+use super::wanted::{Wanted, details};
 use crate::failure::Failure;
 use crate::output::{Output, Paint, Style, byte_count, printable};
 use crate::render::with_bytes;
@@ -25,26 +26,25 @@ const LINE_CHARS_MAX: usize = 200;
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A key that differs. At least one of `before` and `after` is set.
+#[derive(Clone)]
 pub struct Change {
     pub key: Bytes,
-    pub before: Option<KeyValue>,
-    pub after: Option<Bytes>,
+    pub before: Option<InspectedKey>,
+    pub after: Option<Wanted>,
 }
 
 pub struct Changes(pub Vec<Change>);
 
 impl Changes {
     /// Compares the keys of `subtree` with `wanted`. Keys that `wanted` lacks are deleted.
-    pub fn between(subtree: &Subtree, wanted: &Values) -> Self {
-        let mut changes = Vec::new();
-        for (part, value) in wanted {
-            let before = subtree.keys.get(part);
-            if before.is_none_or(|kv| kv.value != value) {
-                changes.push(Change { key: subtree.key(part), before: before.cloned(), after: Some(value.clone()) });
+    pub fn between(subtree: &Subtree, wanted: BTreeMap<Bytes, Wanted>) -> Self {
+        let unwanted = subtree.keys.iter().filter(|(part, _)| !wanted.contains_key(*part));
+        let mut changes: Vec<Change> = unwanted.map(|(_, key)| Change::delete(key)).collect();
+        for (part, after) in wanted {
+            let before = subtree.keys.get(&part);
+            if before.is_none_or(|before| after.differs_from(before)) {
+                changes.push(Change { key: subtree.key(&part), before: before.cloned(), after: Some(after) });
             }
-        }
-        for (_, kv) in subtree.keys.iter().filter(|(part, _)| !wanted.contains_key(*part)) {
-            changes.push(Change { key: kv.key.clone(), before: Some(kv.clone()), after: None });
         }
         changes.sort_by(|one, other| one.key.cmp(&other.key));
         Self(changes)
@@ -54,6 +54,9 @@ impl Changes {
     pub fn print(&self, count_max: usize, with_values: bool, output: Output) -> Result<(), Failure> {
         for change in self.0.iter().take(count_max) {
             output.line(&change.text(with_values, output.paint))?;
+            if let Some((before, after)) = change.details().filter(|_| with_values) {
+                output.line(&attributes_diff(&before, &after, output.paint))?;
+            }
         }
         match self.0.len().saturating_sub(count_max) {
             0 => Ok(()),
@@ -68,10 +71,14 @@ impl Changes {
 
     pub fn json(&self, with_values: bool) -> Json {
         let each = |change: &Change| {
-            let before = change.before.as_ref().map(|kv| ("before", &kv.value[..]));
-            let after = change.after.as_deref().map(|value| ("after", value));
-            let values = before.into_iter().chain(after).filter(|_| with_values);
-            with_bytes(values.chain([("key", &change.key[..])]), json!({"change": change.kind()}))
+            let (before, after) = change.values();
+            let values = before.map(|value| ("before", value)).into_iter().chain(after.map(|value| ("after", value)));
+            let mut fields = json!({"change": change.kind()});
+            if let Some((before, after)) = change.details().filter(|_| with_values) {
+                fields["attributes_before"] = before.into();
+                fields["attributes_after"] = after.into();
+            }
+            with_bytes(values.filter(|_| with_values).chain([("key", &change.key[..])]), fields)
         };
         let mut document =
             json!({"added": self.count("added"), "changed": self.count("changed"), "deleted": self.count("deleted")});
@@ -85,8 +92,27 @@ impl Changes {
 }
 
 impl Change {
-    pub fn has_lease(&self) -> bool {
-        self.before.as_ref().is_some_and(|kv| kv.lease.is_some())
+    pub fn delete(key: &InspectedKey) -> Self {
+        Self { key: key.kv.key.clone(), before: Some(key.clone()), after: None }
+    }
+
+    /// The present key, if it has an owner.
+    pub fn in_use(&self) -> Option<&InspectedKey> {
+        self.before.as_ref().filter(|key| key.owner.is_some())
+    }
+
+    pub fn changes_attributes(&self) -> bool {
+        self.after.as_ref().is_some_and(|after| after.changes_attributes_of(self.before.as_ref()))
+    }
+
+    fn values(&self) -> (Option<&[u8]>, Option<&[u8]>) {
+        (self.before.as_ref().map(|key| &key.kv.value[..]), self.after.as_ref().map(|after| &after.value[..]))
+    }
+
+    /// The attributes before and after, if they differ.
+    fn details(&self) -> Option<(Vec<String>, Vec<String>)> {
+        let after = self.after.as_ref().filter(|_| self.changes_attributes())?;
+        Some((self.before.as_ref().map(details).unwrap_or_default(), after.details.clone()))
     }
 
     fn kind(&self) -> &'static str {
@@ -98,7 +124,7 @@ impl Change {
     }
 
     fn text(&self, with_values: bool, paint: Paint) -> String {
-        let (before, after) = (self.before.as_ref().map(|kv| &kv.value[..]), self.after.as_deref());
+        let (before, after) = self.values();
         let (sign, style, only) = match (before, after) {
             (None, value) => ('+', Style::Green, value),
             (value, None) => ('-', Style::Red, value),
@@ -106,13 +132,22 @@ impl Change {
         };
         let head = format!("{sign} {}", printable(&self.key));
         match only {
-            _ if !with_values => paint.paint(style, &head),
+            _ if !with_values || before == after => paint.paint(style, &head),
             Some(value) if !has_lines(value) => {
                 paint.paint(style, format!("{head} = {}", one_line(value, 0)).trim_end())
             }
             _ => format!("{}\n{}", paint.paint(style, &head), value_diff(before, after, paint)),
         }
     }
+}
+
+/// The attributes of two versions as indented lines. The brackets set them apart from the lines of a value.
+pub fn attributes_diff(before: &[String], after: &[String], paint: Paint) -> String {
+    let sides = [('-', Style::Red, before), ('+', Style::Green, after)].into_iter();
+    let lines = sides
+        .filter(|(_, _, details)| !details.is_empty())
+        .map(|(sign, style, details)| paint.paint(style, &format!("  {sign} ({})", escaped(&details.join("; ")))));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The difference of two values as indented lines. `None` is a key that does not exist.

@@ -1,60 +1,53 @@
-//! Reads a path and all keys below it.
+//! Reads keys with their attributes and owners. All tools that copy, compare or restore keys read them here.
 //!
 //! Invariants:
 //! - All keys are read at one revision.
 //! - Keys that are not paths, such as `/a//b`, belong to the subtree too.
+//! - At a member of version 0.3 or older, attributes are unknown, and only a lease is an owner.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
-use quorate::{Client, Error, KeyValue, Reason, Revision};
+use quorate::{Client, Error, InspectResponse, InspectedKey, Key, OwnerKind, Range, Reason, Revision};
 
-use crate::commands::export::formats::Values;
+use super::wanted::Wanted;
 use crate::input::prefix_below;
 use crate::output::{note, printable};
 use crate::progress::Progress;
 
-/// The largest page that a member sends.
-const PAGE_KEYS: u32 = 10_000;
+/// A page is small enough to be moved in one revision, and does not delay other clients.
+const PAGE_KEYS: u32 = 2_000;
 
 pub struct Subtree {
     /// The path, or empty for the root.
     base: Bytes,
     pub revision: Revision,
     /// The keys, by their part after the path.
-    pub keys: BTreeMap<Bytes, KeyValue>,
+    pub keys: BTreeMap<Bytes, InspectedKey>,
 }
 
 impl Subtree {
     /// Reads the subtree at a revision, or as it is now.
     pub async fn read(path: &str, at: Option<i64>, client: &Client) -> Result<Self, Error> {
-        let below = client.prefix(prefix_below(path));
         let revision = match at {
             Some(revision) => Revision(revision),
-            None => below.clone().keys_only().limit(1).page().await?.header.revision,
+            None => newest_revision(path, client).await?,
         };
         let mut subtree = Self::of_key(if path == "/" { b"" } else { path.as_bytes() }, revision, None);
-        if path != "/" {
-            match client.get(path).at(revision).await {
-                Ok(answer) => subtree.keys.extend(answer.kv.map(|kv| (Bytes::new(), kv))),
-                // A grant for `/app/` does not cover the key `/app`.
-                Err(error) if error.reason() == Some(Reason::PermissionDenied) => {}
-                Err(error) => return Err(error),
-            }
-        }
         let mut progress = Progress::new();
-        let mut kvs = below.at(revision).page_size(PAGE_KEYS).stream();
-        while let Some(kv) = kvs.try_next().await? {
-            subtree.keys.insert(kv.key.slice(subtree.base.len().min(kv.key.len())..), kv);
+        let mut pages = Pages::of_path(path, Some(revision), client).await?;
+        while let Some(page) = pages.next().await? {
+            for key in page {
+                subtree.keys.insert(key.kv.key.slice(subtree.base.len().min(key.kv.key.len())..), key);
+            }
             progress.show(|| format!("{} keys read", subtree.keys.len()));
         }
         Ok(subtree)
     }
 
     /// A single key, without the keys below it.
-    pub fn of_key(key: &[u8], revision: Revision, kv: Option<KeyValue>) -> Self {
-        let keys = kv.map(|kv| (Bytes::new(), kv)).into_iter().collect();
+    pub fn of_key(key: &[u8], revision: Revision, found: Option<InspectedKey>) -> Self {
+        let keys = found.map(|found| (Bytes::new(), found)).into_iter().collect();
         Self { base: Bytes::copy_from_slice(key), revision, keys }
     }
 
@@ -63,17 +56,128 @@ impl Subtree {
         [&self.base, part].concat().into()
     }
 
-    pub fn values(&self) -> Values {
-        self.keys.iter().map(|(part, kv)| (part.clone(), kv.value.clone())).collect()
+    pub fn wanted(&self) -> BTreeMap<Bytes, Wanted> {
+        self.keys.iter().map(|(part, key)| (part.clone(), Wanted::like(key))).collect()
+    }
+
+    /// For the root: counts and notes the keys that it lacks because they do not begin with `/`.
+    pub async fn note_keys_outside(&self, client: &Client) -> Result<usize, Error> {
+        if !self.base.is_empty() {
+            return Ok(0);
+        }
+        let (mut count, mut first) = (0, None);
+        // `0` is the byte after `/`.
+        for (start, end) in [("", "/"), ("0", "")] {
+            let mut pages = Pages::of_range(start.into(), end.into(), Some(self.revision), client).keys_only();
+            while let Some(mut page) = unless_denied(pages.next().await)? {
+                page.retain(|key| key.owner.as_ref().is_none_or(|owner| owner.kind != OwnerKind::Cluster));
+                count += page.len();
+                first = first.or_else(|| page.first().map(|key| printable(&key.kv.key)));
+            }
+        }
+        if let Some(first) = first {
+            note(&format!(
+                "left out {} without a leading /, such as {first}; `quorate get '' --prefix` prints all keys, and \
+                 `quorate snapshot save` saves them",
+                counted(count, "key")
+            ));
+        }
+        Ok(count)
     }
 }
 
-/// Says that a command has left out these keys because they have a lease.
-pub fn note_leased(keys: &[Bytes], what_happens: &str) {
-    if let Some(first) = keys.first() {
-        let (count, first) = (counted(keys.len(), "key"), printable(first));
-        note(&format!("left out {count} with a lease, such as {first}; {what_happens}"));
+/// A read of many keys in byte order, which holds only one page in memory.
+pub struct Pages<'a> {
+    client: &'a Client,
+    /// The key at the path itself, which begins the first page.
+    top: Option<InspectedKey>,
+    /// `None` after the last page.
+    start: Option<Bytes>,
+    end: Bytes,
+    keys_only: bool,
+    /// 0 until the first page of the present is read.
+    pub revision: Revision,
+}
+
+impl<'a> Pages<'a> {
+    /// An empty `end` is no bound.
+    pub fn of_range(start: Bytes, end: Bytes, at: Option<Revision>, client: &'a Client) -> Self {
+        Self { client, top: None, start: Some(start), end, keys_only: false, revision: at.unwrap_or_default() }
     }
+
+    /// A path and all keys below it.
+    pub async fn of_path(path: &str, at: Option<Revision>, client: &'a Client) -> Result<Self, Error> {
+        if path.len() >= Key::BYTES_MAX {
+            // No key is below such a path, and its prefix would be too long for a range.
+            return Ok(Self::of_range(path.to_owned().into(), Key::after(path.as_bytes()).into(), at, client));
+        }
+        let at = Some(match at {
+            Some(revision) => revision,
+            None => newest_revision(path, client).await?,
+        });
+        let start = prefix_below(path);
+        let end = Key::prefix_end(&start).unwrap_or_default();
+        // A grant for `/app/` does not cover the key `/app`.
+        let top = if path == "/" { None } else { unless_denied(inspect_key(path.as_bytes(), at, client).await)? };
+        Ok(Self { top, ..Self::of_range(start, end, at, client) })
+    }
+
+    pub fn keys_only(self) -> Self {
+        Self { keys_only: true, ..self }
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Vec<InspectedKey>>, Error> {
+        let Some(start) = self.start.take() else { return Ok(None) };
+        let range = self.client.range(start, &self.end).at(self.revision).page_size(PAGE_KEYS);
+        let page = inspect_page(if self.keys_only { range.keys_only() } else { range }).await?;
+        if self.revision == Revision::ZERO {
+            self.revision = page.header.revision;
+        }
+        self.start = page.keys.last().filter(|_| page.more).and_then(|last| key_after(&last.kv.key));
+        Ok(Some(self.top.take().into_iter().chain(page.keys).collect()))
+    }
+}
+
+/// Reads one key at a revision, or as it is now.
+pub async fn inspect_key(key: &[u8], at: Option<Revision>, client: &Client) -> Result<Option<InspectedKey>, Error> {
+    let get = || client.get(key).at(at.unwrap_or_default());
+    match Box::pin(get().inspect()).await {
+        Err(error) if error.reason() == Some(Reason::Unimplemented) => Ok(get().await?.kv.map(Into::into)),
+        answer => Ok(answer?.keys.pop()),
+    }
+}
+
+async fn inspect_page(range: Range) -> Result<InspectResponse, Error> {
+    match Box::pin(range.clone().inspect_page()).await {
+        Err(error) if error.reason() == Some(Reason::Unimplemented) => {
+            let page = Box::pin(range.page()).await?;
+            let keys = page.kvs.into_iter().map(Into::into).collect();
+            Ok(InspectResponse { header: page.header, keys, more: page.more })
+        }
+        answer => answer,
+    }
+}
+
+/// The next possible key. The start of a range may not be longer than a key.
+fn key_after(key: &[u8]) -> Option<Bytes> {
+    if key.len() < Key::BYTES_MAX { Some(Key::after(key).into()) } else { Key::prefix_end(key) }
+}
+
+async fn newest_revision(path: &str, client: &Client) -> Result<Revision, Error> {
+    Ok(client.prefix(prefix_below(path)).keys_only().limit(1).await?.header.revision)
+}
+
+fn unless_denied<T>(read: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(error) if error.reason() == Some(Reason::PermissionDenied) => Ok(None),
+        read => read,
+    }
+}
+
+/// The paths above a key: `/a` and `/a/b` for `/a/b/c`, and the key `/`, which has the ACL of the root.
+pub fn ancestors(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let ends = (0..key.len()).filter(|at| key[*at] == b'/').map(|at| at.max(1));
+    ends.filter(|end| *end < key.len()).map(|end| &key[..end])
 }
 
 /// Formats a count, as in `1 key` and `2 keys`.

@@ -9,7 +9,7 @@
 //! | `/app/logo` | the byte 0xff | `"logo": {"$base64": "/w=="}}` |
 //!
 //! Invariants:
-//! - Reading a written document gives the same keys and values, byte for byte.
+//! - Reading a written document gives the same keys, values and attributes, byte for byte.
 //! - A value keeps its spelling: `no` is not `false`, and `010` is not `8`.
 //! - A reader refuses input past the limits below, and each fault names its line.
 
@@ -21,6 +21,7 @@ mod keys;
 mod lines;
 mod names;
 mod node;
+mod profiles;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -44,7 +45,20 @@ pub const VALUES_MAX: usize = 2_000_000;
 const DEPTH_MAX: usize = 64;
 
 /// The values of a subtree, by the part of the key after the subtree's path: `/db/port`, or empty for the path itself.
+/// The attributes of a key are a second entry, whose name [`attributes_entry`] gives.
 pub type Values = BTreeMap<Bytes, Bytes>;
+
+/// No part of a key begins with this byte, and it sorts after `/`. So all attributes follow all values.
+const ATTRIBUTES_MARK: &[u8] = b"@";
+
+pub fn attributes_entry(part: &[u8]) -> Vec<u8> {
+    [ATTRIBUTES_MARK, part].concat()
+}
+
+/// The part of the key that an entry of [`Values`] belongs to, and whether the entry has its attributes.
+pub fn split_entry(entry: &[u8]) -> (&[u8], bool) {
+    entry.strip_prefix(ATTRIBUTES_MARK).map_or((entry, false), |part| (part, true))
+}
 
 /// Why a text cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -95,18 +109,18 @@ impl FileFormat {
     }
 
     /// Reads the content of a file. A `separator` in a name separates directories, as `/` does.
-    pub fn read(self, bytes: &[u8], separator: Option<&str>) -> Result<Values, Fault> {
+    pub fn read(self, bytes: &[u8], separator: Option<&str>, profiles: &[String]) -> Result<Values, Fault> {
         let text = if self == Self::Properties { text::decode_or_latin1(bytes)? } else { text::decode(bytes)? };
         let text = text::with_line_feeds(text);
-        let document = match self {
-            Self::Json => json::read(&text)?,
+        let documents = match self {
+            Self::Json => vec![json::read(&text)?],
             Self::Yaml => yaml::read(&text)?,
-            Self::Toml => toml::read(&text)?,
+            Self::Toml => vec![toml::read(&text)?],
             Self::Env => lines::read_env(&text)?,
             Self::Properties => lines::read_properties(&text)?,
             Self::Folder => return Err(Fault::new(1, "this is a file, not a folder")),
         };
-        keys::of(&document, separator)
+        profiles::merge(&documents, separator, profiles, self == Self::Properties)
     }
 
     /// Checks only the syntax of a value. Formats without nesting accept every text.

@@ -4,24 +4,28 @@
 //! - The whole file is read before the first write, so a fault in it changes nothing.
 //! - Keys are deleted only with `--prune`, and never because a file is empty.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use quorate::Client;
 
 use crate::commands::diff::apply::{ApplyArgs, on_thread};
 use crate::commands::diff::changes::Changes;
+use crate::commands::diff::owners::LeftOut;
 use crate::commands::diff::subtree::Subtree;
-use crate::commands::export::formats::{BYTES_MAX, FileFormat, Values, folder};
+use crate::commands::diff::wanted::Wanted;
+use crate::commands::export::formats::{BYTES_MAX, FileFormat, Values, folder, split_entry};
 use crate::failure::Failure;
-use crate::output::{Output, byte_count, note};
+use crate::output::{Output, byte_count, note, printable};
 use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
-Shows the changes and asks. They get one revision if they fit into a transaction; otherwise the command says so first.
+Shows the changes and asks. Up to 10000 changes get one revision; otherwise the command says so first.
 A mapping becomes a directory, and a list one key with JSON. Values keep their spelling, also `no` and `010`.
 Limits: 256 MiB, 2000000 values, 64 levels of nesting. Aliases of YAML may add 100000 values and 16 MiB.
-Exit code 2 if the file has a fault, 4 if a key has a lease or another client has changed it since the diff.
+Exit code 2 if the file has a fault, 4 if a key is in use or another client has changed it since the diff.
 
 Examples:
   quorate import file config.yaml --to /config
@@ -44,6 +48,9 @@ pub struct FileArgs {
     /// Split the names in the file into directories at this text, such as . or __
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     separator: Option<String>,
+    /// Spring's profiles, which choose among the documents of a file; `default` for none
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    profile: Vec<String>,
     /// Delete the keys at and below PATH that the file does not have
     #[arg(long)]
     prune: bool,
@@ -52,8 +59,9 @@ pub struct FileArgs {
 }
 
 pub async fn run(args: FileArgs, client: &Client, output: Output) -> Result<(), Failure> {
-    let FileArgs { file, to, format, separator, prune, apply } = args;
-    let wanted = on_thread(move || read(&file, format, separator.as_deref())).await?;
+    let FileArgs { file, to, format, separator, profile, prune, apply } = args;
+    let wanted =
+        on_thread(move || read(&file, format, separator.as_deref(), &profile).and_then(with_attributes)).await?;
     if prune && wanted.is_empty() {
         return Err(Failure::Usage(format!(
             "the file has no keys, so --prune would delete all of {to}; `quorate delete --recursive` does that"
@@ -62,12 +70,31 @@ pub async fn run(args: FileArgs, client: &Client, output: Output) -> Result<(), 
     if wanted.is_empty() {
         note("the file has no keys");
     }
-    let mut changes = Changes::between(&Subtree::read(&to, None, client).await?, &wanted);
+    let now = Subtree::read(&to, None, client).await?;
+    let mut changes = Changes::between(&now, wanted);
     changes.0.retain(|change| prune || change.after.is_some());
-    apply.run(changes, client, output).await
+    apply.run(changes, &now, LeftOut::default(), client, output).await
 }
 
-fn read(file: &Path, format: Option<FileFormat>, separator: Option<&str>) -> Result<Values, Failure> {
+fn with_attributes(values: Values) -> Result<BTreeMap<Bytes, Wanted>, Failure> {
+    let mut wanted: BTreeMap<Bytes, Wanted> = BTreeMap::new();
+    for (entry, content) in values {
+        if let (part, true) = split_entry(&entry) {
+            let lone = || Failure::Usage(format!("the file has attributes for `{}`, but no value", printable(part)));
+            wanted.get_mut(part).ok_or_else(lone)?.import_attributes(&content);
+        } else {
+            wanted.insert(entry, Wanted::value(content));
+        }
+    }
+    Ok(wanted)
+}
+
+fn read(
+    file: &Path,
+    format: Option<FileFormat>,
+    separator: Option<&str>,
+    profiles: &[String],
+) -> Result<Values, Failure> {
     let name = if file == "-" { "stdin".to_owned() } else { file.display().to_string() };
     let cannot = |error: std::io::Error| Failure::io(&format!("cannot read {name}"), &error);
     let is_folder = file != "-" && file.metadata().map_err(cannot)?.is_dir();
@@ -83,7 +110,12 @@ fn read(file: &Path, format: Option<FileFormat>, separator: Option<&str>) -> Res
             let bytes = folder::read_at_most(file, BYTES_MAX).map_err(cannot)?.ok_or_else(|| {
                 Failure::Usage(format!("{name} has more than {}; split it", byte_count(BYTES_MAX as u64)))
             })?;
-            format.read(&bytes, separator).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))
+            let values =
+                format.read(&bytes, separator, profiles).map_err(|fault| Failure::Usage(format!("{name}, {fault}")))?;
+            if format == FileFormat::Env && values.values().any(|value| value.windows(2).any(|pair| pair == b"${")) {
+                note("values with ${…} are stored as that text; variables are not expanded");
+            }
+            Ok(values)
         }
     }
 }

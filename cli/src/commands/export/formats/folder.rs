@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{BYTES_MAX, DEPTH_MAX, VALUES_MAX, Values, names};
+use super::{BYTES_MAX, DEPTH_MAX, VALUES_MAX, Values, attributes_entry, names, split_entry};
 use crate::failure::Failure;
 use crate::output::{byte_count, note, printable};
 use crate::progress::Progress;
@@ -36,10 +36,14 @@ pub fn write(values: &Values, folder: &Path) -> Result<(), Failure> {
     let exists = target.is_dir();
     let mut temporary = builder.tempdir_in(target.parent().filter(|_| !exists).unwrap_or(&target)).map_err(cannot)?;
     let mut progress = Progress::new();
-    for (done, (key, value)) in values.iter().enumerate() {
+    for (done, (entry, value)) in values.iter().enumerate() {
+        let (key, is_attributes) = split_entry(entry);
         let mut file: PathBuf = key.split(|byte| *byte == b'/').skip(1).map(names::to_file).collect();
         let below = Bytes::from([key, &b"/"[..]].concat());
-        if key.is_empty() || values.range(below.clone()..).next().is_some_and(|(next, _)| next.starts_with(&below)) {
+        let has_children = values.range(below.clone()..).next().is_some_and(|(next, _)| next.starts_with(&below));
+        if is_attributes {
+            file.push(names::ATTRIBUTES_FILE);
+        } else if key.is_empty() || has_children || values.contains_key(&attributes_entry(key)[..]) {
             file.push(names::VALUE_FILE);
         }
         write_file(temporary.path(), &file, value).map_err(|error| match error.kind() {
@@ -113,6 +117,7 @@ impl Reader {
                     continue;
                 }
                 name if name == names::VALUE_FILE.as_bytes() => directory.to_vec(),
+                name if name == names::ATTRIBUTES_FILE.as_bytes() => attributes_entry(directory),
                 name => [directory, b"/", &names::from_file(name)].concat(),
             };
             let mut kind = entry.file_type().map_err(|error| cannot_read(&path, &error))?;

@@ -11,8 +11,10 @@ const CORPUS: &str = include_str!("../../../../../tests/corpus/files.txt");
 fn files() {
     use FileFormat::{Env, Json, Properties, Toml, Yaml};
     fuzz("files", CORPUS, |input| {
-        let is_read = |format: FileFormat| match format.read(input, None) {
-            Ok(values) => values.keys().all(|key| key.is_empty() || key[0] == b'/') || unreachable!("{values:?}"),
+        let is_read = |format: FileFormat| match format.read(input, None, &[]) {
+            Ok(values) => {
+                values.keys().all(|key| matches!(split_entry(key).0, [] | [b'/', ..])) || unreachable!("{values:?}")
+            }
             Err(fault) => {
                 assert!(fault.line <= input.len() + 2 && !fault.to_string().contains(char::is_control), "{fault:?}");
                 false

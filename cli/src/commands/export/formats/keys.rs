@@ -13,7 +13,7 @@ use quorate::Key;
 
 use super::node::{Content, Field, Node, repeated};
 use super::write::quoted;
-use super::{BYTES_MAX, Fault, Values, names};
+use super::{BYTES_MAX, Fault, Values, attributes_entry, names};
 use crate::output::byte_count;
 use crate::render::short_value;
 
@@ -46,12 +46,17 @@ struct Collected<'a> {
 
 impl Collected<'_> {
     fn add_fields(&mut self, directory: &[u8], fields: &[Field]) -> Result<(), Fault> {
+        // Other programs use the name `$attributes` too. Without a value beside it, it is an ordinary name.
+        let has_value = fields.iter().any(|field| [names::VALUE, names::BASE64].contains(&field.name.as_str()));
         for field in fields {
             match (field.name.as_str(), &field.value.content) {
                 (names::BASE64, Content::Text(text) | Content::Literal(text)) => {
                     self.add(directory.to_vec(), base64(text, field.line)?, field.line)?;
                 }
                 (names::BASE64, _) => return Err(Fault::new(field.line, "the value of $base64 must be text")),
+                (names::ATTRIBUTES, Content::Text(text) | Content::Literal(text)) if has_value => {
+                    self.add(attributes_entry(directory), text.clone().into_bytes(), field.line)?;
+                }
                 (names::VALUE, _) => self.add(directory.to_vec(), value(&field.value)?, field.line)?,
                 (_, Content::Mapping(children)) => self.add_fields(&self.key(directory, field)?, children)?,
                 _ => self.add(self.key(directory, field)?, value(&field.value)?, field.line)?,

@@ -11,15 +11,19 @@ use std::fmt::Write as _;
 pub const VALUE: &str = "$value";
 /// The field with a value that is not UTF-8.
 pub const BASE64: &str = "$base64";
+/// The field with the attributes of a key, beside one of the two above.
+pub const ATTRIBUTES: &str = "$attributes";
 /// Begins a name in a document whose rest is percent-encoded.
 pub const ENCODED: &str = "$name:";
 /// The file with the value of a path that is also a directory.
 pub const VALUE_FILE: &str = "%value";
+/// The file with the attributes of a key, beside that of its value.
+pub const ATTRIBUTES_FILE: &str = "%attributes";
 const EMPTY_FILE: &str = "%empty";
 
 pub fn to_field(segment: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(segment) {
-        Ok(name) if !["", VALUE, BASE64].contains(&name) && !name.starts_with(ENCODED) => name.into(),
+        Ok(name) if !["", VALUE, BASE64, ATTRIBUTES].contains(&name) && !name.starts_with(ENCODED) => name.into(),
         _ => format!("{ENCODED}{}", encode(segment)).into(),
     }
 }

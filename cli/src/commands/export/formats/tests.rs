@@ -7,29 +7,33 @@ use super::*;
 
 fn pairs(format: FileFormat, text: impl AsRef<[u8]>) -> Vec<String> {
     let pair = |(key, value): (&Bytes, &Bytes)| format!("{}={}", key.escape_ascii(), String::from_utf8_lossy(value));
-    format.read(text.as_ref(), None).unwrap().iter().map(pair).collect()
+    format.read(text.as_ref(), None, &[]).unwrap().iter().map(pair).collect()
 }
 
 #[track_caller]
 fn assert_refused(format: FileFormat, text: impl AsRef<[u8]>, line: usize, cause: &str) {
-    let fault = format.read(text.as_ref(), None).unwrap_err();
+    let fault = format.read(text.as_ref(), None, &[]).unwrap_err();
     assert!(fault.line == line && fault.cause.contains(cause), "{fault}");
 }
 
 pub fn assert_round_trip(values: &Values) {
     for (format, text) in [(Json, write::json(values)), (Yaml, write::yaml(values)), (Toml, write::toml(values))] {
-        assert_eq!(format.read(text.as_bytes(), None).as_ref(), Ok(values), "{text}");
+        assert_eq!(format.read(text.as_bytes(), None, &[]).as_ref(), Ok(values), "{text}");
     }
 }
 
 fn awkward_values() -> Values {
     let words = "|.|..|.git|$value|$base64|$name:x|%value|%empty|%41|<<|no|010|~|null|a b| a|a: b|a #b|a.b|-|---|ä\u{202e}|\
-                 \0|\"'\\|a\nb|a\n|a\n\n|a\n  b\n\nc|a\r\nb|\ta\n|\u{feff}|\u{85}\u{2028}|😀|a\n---\n...\n";
+                 \0|\"'\\|a\nb|a\n|a\n\n|a\n  b\n\nc|a\r\nb|\ta\n|\u{feff}|\u{85}\u{2028}|😀|a\n---\n...\n|\
+                 $attributes|%attributes|@";
     let mut values = Values::from([(Bytes::new(), Bytes::from_static(b"\xfe"))]);
     for word in words.split('|').map(str::as_bytes).chain([&b"\xff\xc3"[..]]) {
         for key in [[b"/", word].concat(), [b"/", word, b"/", word].concat(), [b"/leaves/", word].concat()] {
             values.insert(key.into(), Bytes::copy_from_slice(word));
         }
+    }
+    for part in ["", "/$attributes", "/leaves/no", "/leaves/"] {
+        values.insert(attributes_entry(part.as_bytes()).into(), "0102+3".into());
     }
     values
 }
@@ -88,6 +92,31 @@ fn yaml_merges_mappings() {
 }
 
 #[test]
+fn yaml_needs_no_indentation_between_brackets() {
+    let yaml = "l: [\n  \"x\"\n]\nm:\n  n: {\na: 1,\n\"b\": [\n2]\n  }\no: |\n  ]\n";
+    assert_eq!(pairs(Yaml, yaml), ["/l=[\"x\"]", "/m/n/a=1", "/m/n/b=[2]", "/o=]\n"]);
+    assert!(Yaml.check("l: [\n  x,\nm: 1\n").is_err());
+}
+
+#[test]
+fn profiles_choose_the_documents() {
+    let yaml = "a: {b: 1}\n---\nspring: {profiles: [dev, eu]}\na.b: 2\n---\n\
+                spring.config.activate.on-profile: prod & !(eu | us)\na: {b: 3}";
+    let properties = "a[0]=1\n#---\nspring.profiles=dev, eu\na=2\n!---\n\
+                      spring.config.activate.on-profile=prod & !(eu | us)\nA=3";
+    for (format, text) in [(Yaml, yaml), (Properties, properties)] {
+        assert_refused(format, text, 3, "--profile (default, dev, eu, prod, us)");
+        let read =
+            |names: &str| format.read(text.as_bytes(), None, &names.split(',').map(String::from).collect::<Vec<_>>());
+        for (names, value) in [("default", "1"), ("dev", "2"), ("prod,dev", "3"), ("prod,eu", "2"), ("prod,us", "1")] {
+            assert_eq!(read(names).unwrap().into_values().collect::<Vec<_>>(), [value], "{names}");
+        }
+        assert!(read("pord").unwrap_err().cause.contains("no document names `pord`"));
+    }
+    assert_eq!(pairs(Properties, "#---\na=1\n#---\nA=2\n#---"), ["/A=2", "/a=1"]);
+}
+
+#[test]
 fn env_files_are_read_without_expansion() {
     let env = "# note\nexport A = 1 # note\nB=a#b\nC=\"x\\n\\\"\\d # y\"\nD='$HOME\\n\n2'\nE=\nF=#fff\nexport=$(id)";
     let expected = ["/A=1", "/B=a#b", "/C=x\n\"\\d # y", "/D=$HOME\\n\n2", "/E=", "/F=#fff", "/export=$(id)"];
@@ -98,7 +127,7 @@ fn env_files_are_read_without_expansion() {
 fn properties_follow_java() {
     let text = b"! note\\\na.b = 1\nc:2\nd 3\ne\\ f=x\\\n   y\ng=\\u00e4\\ud83d\\ude00\xe4\nh\ni=\\\\\n";
     assert_eq!(pairs(Properties, text), ["/a.b=1", "/c=2", "/d=3", "/e f=xy", "/g=ä😀ä", "/h=", "/i=\\"]);
-    let split = Properties.read(b"a=1\na.b=2", Some(".")).unwrap();
+    let split = Properties.read(b"a=1\na.b=2", Some("."), &[]).unwrap();
     assert_eq!(split.into_keys().collect::<Vec<_>>(), ["/a", "/a/b"]);
 }
 
@@ -148,6 +177,7 @@ fn the_parsers_read_only_a_limited_part_ahead() {
     assert!(cut_value.unwrap_err().cause.contains("more than 50"));
     assert!(yaml::read_within(&"- a, b\n".repeat(100), 50).is_ok(), "the limit is for each event");
     assert!(toml::read_within(&format!("a = '{list}'"), 50).is_ok(), "a string is one token");
+    assert_refused(Toml, "[[a]]\n".repeat(300_000), 250_001, "opening brackets");
 }
 
 #[test]

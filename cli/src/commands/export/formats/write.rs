@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{Values, names};
+use super::{Values, names, split_entry};
 
 /// The segments of a key below this level share one name, with `/` between them. Many parsers refuse deep nesting.
 const LEVELS_MAX: usize = 32;
@@ -62,6 +62,7 @@ fn needs_escape(character: char) -> bool {
 #[derive(Default)]
 struct Tree<'a> {
     value: Option<&'a [u8]>,
+    attributes: Option<&'a [u8]>,
     children: BTreeMap<Cow<'a, str>, Self>,
 }
 
@@ -73,7 +74,8 @@ enum Item<'a> {
 impl<'a> Tree<'a> {
     fn of(values: &'a Values) -> Self {
         let mut root = Self::default();
-        for (key, value) in values {
+        for (entry, content) in values {
+            let (key, is_attributes) = split_entry(entry);
             let mut segments = key.split(|byte| *byte == b'/').skip(1).map(names::to_field);
             let mut tree = &mut root;
             for name in segments.by_ref().take(LEVELS_MAX - 1) {
@@ -83,7 +85,11 @@ impl<'a> Tree<'a> {
             if !deeper.is_empty() {
                 tree = tree.children.entry(deeper.join("/").into()).or_default();
             }
-            tree.value = Some(value);
+            if is_attributes {
+                tree.attributes = Some(content);
+            } else {
+                tree.value = Some(content);
+            }
         }
         root
     }
@@ -94,8 +100,10 @@ impl<'a> Tree<'a> {
             Ok(text) => (names::VALUE, Item::Text(text.into())),
             Err(_) => (names::BASE64, Item::Text(STANDARD.encode(value).into())),
         });
-        own.into_iter().chain(self.children.iter().map(|(name, child)| {
-            let text = child.value.filter(|_| child.children.is_empty()).and_then(|value| str::from_utf8(value).ok());
+        let attributes = self.attributes.map(|text| (names::ATTRIBUTES, Item::Text(String::from_utf8_lossy(text))));
+        own.into_iter().chain(attributes).chain(self.children.iter().map(|(name, child)| {
+            let is_only_value = child.children.is_empty() && child.attributes.is_none();
+            let text = child.value.filter(|_| is_only_value).and_then(|value| str::from_utf8(value).ok());
             (name.as_ref(), text.map_or(Item::Mapping(child), |text| Item::Text(text.into())))
         }))
     }

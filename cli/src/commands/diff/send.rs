@@ -1,0 +1,94 @@
+//! Sends changes to the cluster, for one revision. All tools that copy or restore keys write them here.
+//!
+//! Invariants:
+//! - Each write requires the revision that the tool has read, and fails if the key has got an owner since.
+//! - A cluster below state version 7 gets a transaction, but only if no attribute is lost that way.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate::{Client, Compare, Error, KeyEdit, Op, Reason, Revision, Txn};
+
+use super::changes::Change;
+use super::wanted::WantedAttributes;
+use crate::failure::Failure;
+use crate::output::printable;
+
+/// A member waits half a second for state version 7 before it refuses. A command with many pages pays that only once.
+static CLUSTER_IS_TOO_OLD: AtomicBool = AtomicBool::new(false);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Write,
+    /// Changes nothing, but fails as the write would.
+    Check,
+    /// The same for one of several pages. It may delete a parent whose children an earlier page would have deleted.
+    CheckPage,
+}
+
+pub async fn send(changes: &[Change], purpose: Purpose, client: &Client) -> Result<Revision, Error> {
+    let has_attributes = changes.iter().any(Change::changes_attributes);
+    if has_attributes || !CLUSTER_IS_TOO_OLD.load(Ordering::Relaxed) {
+        let apply = client.apply(changes.iter().map(|change| edit(change, purpose)));
+        let apply = if purpose == Purpose::Write { apply } else { apply.dry_run() };
+        match apply.await {
+            Err(error) if is_too_old(&error) && !has_attributes => CLUSTER_IS_TOO_OLD.store(true, Ordering::Relaxed),
+            answer => return Ok(answer?.revision),
+        }
+    }
+    let txn = match changes.first().filter(|_| purpose != Purpose::Write) {
+        // These conditions contradict each other, so the transaction changes nothing.
+        Some(first) => Txn::when(vec![Compare::exists(&first.key), Compare::absent(&first.key)]),
+        None => Txn::new(),
+    };
+    let txn = changes.iter().map(|change| operation(change, client)).fold(txn, Txn::then);
+    Ok(client.txn(txn).await?.header.revision)
+}
+
+/// Whether the cluster has refused a call because it cannot write attributes yet.
+pub fn is_too_old(error: &Error) -> bool {
+    matches!(error.reason(), Some(Reason::Unimplemented | Reason::StateVersion))
+}
+
+/// The refusal to write a key whose attributes the user may not read.
+pub fn hidden_attributes(key: &[u8]) -> Failure {
+    Failure::Denied(format!(
+        "{} would lose its ACL, which has the hash of a password; only the role root can export, restore or copy it \
+         this way",
+        printable(key)
+    ))
+}
+
+fn edit(change: &Change, purpose: Purpose) -> KeyEdit {
+    let mut edit = KeyEdit::delete(&change.key);
+    if let Some(wanted) = &change.after {
+        edit = KeyEdit::put(&change.key, &wanted.value);
+        // A change of an ACL makes no revision, so equal attributes are not sent: they could undo a concurrent one.
+        if let WantedAttributes::Known(attributes) = &wanted.attributes
+            && (change.before.is_none() || change.changes_attributes())
+        {
+            edit = edit.attributes(attributes);
+        }
+        if let Some(lease) = wanted.lease {
+            edit = edit.lease(lease);
+        }
+    }
+    // The tool has seen this owner, and has decided to change the key.
+    if change.in_use().is_some() || purpose == Purpose::CheckPage {
+        edit = edit.force();
+    }
+    match &change.before {
+        Some(before) => edit.expect_revision(before.kv.mod_revision),
+        None => edit.expect_absent(),
+    }
+}
+
+fn operation(Change { key, before, after }: &Change, client: &Client) -> Op {
+    let revision = before.as_ref().map(|before| before.kv.mod_revision);
+    let Some(wanted) = after else { return client.delete(key).expect_revision(revision.unwrap_or_default()).into() };
+    let put = client.put(key, &wanted.value);
+    match (revision, wanted.lease) {
+        (Some(revision), _) => put.keep_lease().expect_revision(revision).into(),
+        (None, Some(lease)) => put.lease(lease).expect_absent().into(),
+        (None, None) => put.expect_absent().into(),
+    }
+}
