@@ -12,6 +12,7 @@ mod commands;
 mod connection;
 mod drawing;
 mod failure;
+mod help;
 mod input;
 mod output;
 mod output_file;
@@ -36,7 +37,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 fn main() -> ExitCode {
     commands::completions::answer_shell();
     // Help and version go to stdout with code 0, errors to stderr with code 2.
-    let mut command = input::with_home_in_files(Cli::command());
+    let mut command = help::with_groups(input::with_home_in_files(Cli::command()));
     let matches = command.get_matches_mut();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
     cli.global.has_timeout_flag = matches.value_source("timeout") == Some(ValueSource::CommandLine);

@@ -17,6 +17,7 @@ use quorate_base::net::addresses::{Addresses, UnknownAddress};
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{MemberRuntime, Task, Tasks};
 use quorate_base::tls::MemberTls;
+use quorate_base::tls::folder::PortKind;
 use quorate_base::tls::pem::Unusable;
 use quorate_consensus::cluster::bootstrap::{Bootstrap, BootstrapError};
 use quorate_consensus::cluster::disk_space::DiskSpace;
@@ -86,14 +87,14 @@ impl Server {
 
     /// `None`: the member has set its restored data aside, and must be opened again.
     async fn open_once(config: Config) -> Result<Option<Self>, StartError> {
-        let mut tls = MemberTls::open(&config)?;
+        let tls = MemberTls::open(&config)?;
         let sasl_users = sasl_users(&config)?;
         let tasks = Tasks::default();
         let meters = Meters::open(&config, Arc::clone(&tasks.metrics))?;
         let data_dir = open_data_dir(&config)?;
         let ports = Ports::bind(&config, sasl_users)?;
         let peer_address = ports.peers.local_addr()?;
-        tls.check_ports(ports.doors.clients.local_addr()?, peer_address);
+        tls.check_port(PortKind::Peers, peer_address, &tls.peers);
 
         let runtime = tasks.start_runtime()?;
         let hub = Arc::new(Hub::new(config.watch_window_bytes));

@@ -11,6 +11,8 @@ PATH="/usr/bin:$PATH"
 unset ETCDCTL_API
 export ETCDCTL_ENDPOINTS="https://${ENDPOINTS//,/,https://}"
 export ETCDCTL_CACERT="$CERTIFICATES/ca.crt"
+# A login must fit into the time to connect, which is 2 s by default.
+export ETCDCTL_DIAL_TIMEOUT=1m ETCDCTL_COMMAND_TIMEOUT=1m
 source "$(dirname "${BASH_SOURCE[0]}")/expect.sh"
 
 root() { etcdctl --user root:pw "$@"; }

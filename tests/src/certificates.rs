@@ -77,6 +77,26 @@ impl Authority {
         self.sign(&wanted)
     }
 
+    /// A list that revokes the certificate with this serial number, as PEM.
+    pub fn revocation_list(&self, serial: u64) -> String {
+        let time = rcgen::date_time_ymd(2020, 1, 1);
+        let revoked = rcgen::RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: time,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: time,
+            next_update: rcgen::date_time_ymd(2040, 1, 1),
+            crl_number: serial.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        pem("X509 CRL", list.signed_by(&self.0).expect("sign a list").der())
+    }
+
     /// Writes the folder of a member with these hosts, as `--tls-dir` names it.
     pub fn write_member(&self, dir: &Path, hosts: &[&str]) {
         self.sign(&wanted("member", hosts)).write(dir, &self.certificate());

@@ -70,7 +70,9 @@ fn the_help_names_every_verb_and_exit_code() {
     for code in ["0 ", "1 ", "2 ", "3 ", "4 ", "5 ", "6 ", "130"] {
         assert!(help.lines().any(|line| line.trim_start().starts_with(code)), "{code} is not in {help}");
     }
-    for word in ["QUORATE_ENDPOINTS", "127.0.0.1:2379", "QUORATE_TIMEOUT", "json"] {
+    for word in
+        ["QUORATE_ENDPOINTS", "127.0.0.1:2379", "QUORATE_TIMEOUT", "json", "\nCommands for keys:\n  get ", "/ui/"]
+    {
         assert!(help.contains(word), "{word} is not in {help}");
     }
 }

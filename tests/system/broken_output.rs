@@ -43,11 +43,11 @@ impl Member {
         Self::start_by(command)
     }
 
-    /// The member logs at the debug level, so that it has much to write.
+    /// The member logs at all levels, so that it has much to write.
     fn start_by(mut command: Command) -> Self {
         turn::for_members(1);
         let (address, dir) = (free().to_string(), tempfile::tempdir().unwrap());
-        command.args(["serve", "--log", "debug", "--listen", &address, "--peer-listen", &free().to_string()]);
+        command.args(["serve", "--log", "trace", "--listen", &address, "--peer-listen", &free().to_string()]);
         let child = command.arg("--data-dir").arg(dir.path()).spawn().unwrap();
         Self { child, address, dir }
     }

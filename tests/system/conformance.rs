@@ -95,20 +95,26 @@ async fn clients_log_in_over_tls_with_the_users_of_etcdctl() {
     let authority = Authority::new("CA");
     authority.write_member(&member, &hosts);
     authority.sign_client("carol").write(&carol, &authority.certificate());
-    let cluster = cluster.started().await;
+    let _cluster = cluster.started().await;
 
     let installed = foreign::installed();
     for (interpreter, name) in [
         (PathBuf::from("bash"), "auth.sh"),
         (installed.join("python/bin/python"), "auth.py"),
+        (installed.join("python-http/bin/python"), "auth_gateway.py"),
         (PathBuf::from("node"), "auth.mjs"),
         (installed.join("go/client"), "go"),
     ] {
         foreign::succeeds(&interpreter, name, &members, Some(&carol)).await;
     }
 
-    let log_in =
-        |password: &str| Client::connect(cluster.endpoints(), Some(ConnectOptions::new().with_user("ann", password)));
+    // The crate is built without its own TLS, so it gets a channel that has it.
+    let tls = quorate::Tls::new().ca_pem(authority.certificate());
+    let native = quorate::Client::builder().endpoints(&members).tls(tls).build().unwrap();
+    let log_in = |password: &str| {
+        let channel = etcd_client::Channel::Tonic(native.channel_of(&members[0]).unwrap());
+        Client::from_channel(channel, Some(ConnectOptions::new().with_user("ann", password)))
+    };
     let mut ann = log_in("a2").await.unwrap();
     ann.put("/ann/rust", "1", None).await.unwrap();
     let denied = ann.get("/other", None).await.unwrap_err().to_string();

@@ -116,6 +116,14 @@ async fn a_script_from_windows_runs_and_a_watch_prints_its_whole_revision() {
     run(&cluster, &["put", "/w/c", "3"]);
     let events = run(&cluster, &["watch", "--subtree", "/w", "--from", "1", "--count", "1"]).1;
     assert_eq!(events, "     2  put     /w/a = 1\n     2  put     /w/b = 2\n");
+
+    run(&cluster, &["put", "/w", "for a moment"]);
+    run(&cluster, &["delete", "/w"]);
+    until("a note on the directory", || async {
+        let said = run(&cluster, &["watch", "/w", "--from", "1", "--count", "1"]).2;
+        if said.contains("it is a directory; --subtree") { Ok(()) } else { Err(said) }
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -218,6 +226,7 @@ async fn a_waiting_command_names_silent_members_and_the_lock_holder() {
     .await;
     let told = said.lines().next().unwrap();
     assert!(told.contains(nobody) && told.contains("trying again") && said.lines().count() == 2, "{said}");
+    assert!(told.contains("quorate serve") && !told.contains("refused"), "only the last line has the cause: {said}");
 
     let (mut holder, _) = support::start(&cluster, &["lock", "jobs", "--owner", "somebody"]);
     until("a note on the holder", || async {

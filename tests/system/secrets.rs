@@ -64,7 +64,7 @@ async fn no_value_gets_into_a_log() {
 
     let log = std::fs::read_to_string(cluster.dir().join("n1.log")).unwrap();
     let audit = std::fs::read_to_string(audit).unwrap();
-    assert!(log.contains("TRACE") && log.contains("openraft"), "the log has all levels");
+    assert!(log.contains("DEBUG") && log.contains("openraft"), "the log has all levels");
     let lines: Vec<Value> = audit.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for key in ["/secret/a", "/services/web/a", "/b", "c"] {
         let names_key = |line: &Value| line["keys"].as_array().is_some_and(|keys| keys.contains(&key.into()));

@@ -24,6 +24,8 @@ user. A running cluster is secured in these steps:
   quorate role grant config read-write /config/
   quorate user add alice
   quorate user grant alice config
+  quorate role add dns                         if members answer DNS queries
+  quorate role grant dns read /services/
   quorate auth enable --dry-run                names the callers that would be refused
   quorate auth enable
   quorate --user alice get /config/db

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Only the owner may read a key.
 //! - No file is replaced without `--overwrite`, and none is written if another one would be refused.
+//! - A new certificate takes no CA and no revocation list out of the `ca.crt` beside it.
 //! - A certificate never outlives its CA.
 //! - A certificate is written only if a member accepts it.
 
@@ -17,7 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, Subcommand};
 use quorate_base::tls::certificates::{Facts, SUPPORTED, day, name_for};
 use quorate_base::tls::folder::verify_new;
-use quorate_base::tls::pem::{PemFile, encode};
+use quorate_base::tls::pem::{PemFile, Unusable, encode};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
@@ -26,7 +27,7 @@ use serde_json::json;
 
 use crate::failure::Failure;
 use crate::input;
-use crate::output::Output;
+use crate::output::{Output, note};
 
 pub const EXAMPLES: &str = "\
 The CA signs the certificates of all members and clients. Keep certs/ca.key in a safe place: it can make \
@@ -170,14 +171,39 @@ fn sign(
     verify_new(&certificate, hosts, &authority.certificate)
         .map_err(|reason| Failure::Failed(format!("nothing was written, because the new certificate {reason}")))?;
     let (certificate_name, key_name) = (format!("{kind}.crt"), format!("{kind}.key"));
+    let dir = args.dir.join(name);
+    let trust_file = PemFile::read(dir.join("ca.crt"));
+    let (trusted, only_here) = joined(&trust_file, &authority.blocks)?;
     let files = [
-        ("ca.crt", authority.certificates, CERTIFICATE_MODE),
+        ("ca.crt", trusted, CERTIFICATE_MODE),
         (certificate_name.as_str(), encode("CERTIFICATE", &certificate), CERTIFICATE_MODE),
         (key_name.as_str(), encode("PRIVATE KEY", key.serialized_der()), KEY_MODE),
     ];
-    let dir = args.dir.join(name);
     write(&dir, &files, args.overwrite)?;
+    if only_here > 0 && !output.is_json() {
+        note(&format!(
+            "{} keeps CAs or revocation lists that {} lacks ({only_here}); to drop them, copy that file over it",
+            trust_file.path().display(),
+            args.dir.join("ca.crt").display()
+        ));
+    }
     report(&dir, &files, hosts, ends, output)
+}
+
+/// The new text of a `ca.crt` that gets these blocks, and the number of blocks that only the old file has.
+fn joined(file: &PemFile, added: &[String]) -> Result<(String, usize), Failure> {
+    let kept = if file.is_missing() { Ok(Vec::new()) } else { blocks_of(file) };
+    let kept = kept.map_err(|error| Failure::Failed(format!("nothing was written, because {error}")))?;
+    let only_here = kept.iter().filter(|block| !added.contains(block)).count();
+    let new = added.iter().filter(|block| !kept.contains(block));
+    Ok((kept.iter().chain(new).map(String::as_str).collect(), only_here))
+}
+
+/// The CAs and revocation lists of a file, each in PEM format.
+fn blocks_of(file: &PemFile) -> Result<Vec<String>, Unusable> {
+    let (certificates, lists) = (file.certificates()?, file.revocation_lists()?);
+    let blocks = certificates.iter().map(|certificate| encode("CERTIFICATE", certificate));
+    Ok(blocks.chain(lists.iter().map(|list| encode("X509 CRL", list))).collect())
 }
 
 /// A CA that was made earlier, here or with another program.
@@ -185,8 +211,8 @@ struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// In DER format.
     certificate: Vec<u8>,
-    /// The text of `ca.crt`. It may have revocation lists, and several certificates while a cluster changes to another CA.
-    certificates: String,
+    /// All of `ca.crt`. It may have revocation lists, and several certificates while a cluster changes to another CA.
+    blocks: Vec<String>,
     /// In seconds since 1970.
     ends: u64,
 }
@@ -200,7 +226,7 @@ impl Authority {
                 dir.display()
             )));
         }
-        let unusable = |error: quorate_base::tls::pem::Unusable| Failure::Failed(error.to_string());
+        let unusable = |error: Unusable| Failure::Failed(error.to_string());
         let key = KeyPair::try_from(&key_file.private_key().map_err(unusable)?);
         let key = key.map_err(|_| {
             let reason = format!(
@@ -225,10 +251,8 @@ impl Authority {
             return Err(unusable(file.unusable(reason)));
         }
         let issuer = Issuer::from_ca_cert_der(certificate, key).map_err(failed)?;
-        let lists = file.revocation_lists().map_err(unusable)?;
-        let blocks = certificates.iter().map(|certificate| encode("CERTIFICATE", certificate));
-        let certificates = blocks.chain(lists.iter().map(|list| encode("X509 CRL", list))).collect();
-        Ok(Self { issuer, certificate: certificate.to_vec(), certificates, ends })
+        let blocks = blocks_of(&file).map_err(unusable)?;
+        Ok(Self { issuer, certificate: certificate.to_vec(), blocks, ends })
     }
 }
 

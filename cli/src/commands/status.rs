@@ -4,6 +4,7 @@
 //! - A member that does not answer has a row too, which says so.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
@@ -85,13 +86,23 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// second why nothing happens.
 pub const SOON: Duration = Duration::from_millis(500);
 
-/// Explains why the cluster does not answer: one sentence for each silent endpoint, or for a missing leader.
+/// Explains why the cluster does not answer: one sentence for the silent endpoints, and one for a missing leader.
 pub async fn silent_members(connection: &Connection) -> Vec<String> {
     let connection = connection.within(SOON);
     let Ok(client) = connection.client() else { return Vec::new() };
     let rows = ask_endpoints(&client, &connection).await;
-    let errors = rows.iter().filter_map(|row| row.status.as_ref().err());
-    let mut sentences: Vec<String> = errors.map(|failure| format!("{failure}; trying again")).collect();
+    let silent: Vec<&str> = rows.iter().filter(|row| row.status.is_err()).map(|row| row.endpoint.as_str()).collect();
+    let is_local = |endpoint: &&str| endpoint.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+    // The causes are left to the error with which the command ends.
+    let advice = if silent.len() == rows.len() && silent.iter().all(is_local) {
+        "`quorate serve` starts a member, and --endpoints names others"
+    } else {
+        "`quorate status` shows the cause"
+    };
+    let mut sentences = Vec::new();
+    if !silent.is_empty() {
+        sentences.push(format!("no answer from {}; trying again ({advice})", silent.join(", ")));
+    }
     let mut answers = rows.iter().filter_map(|row| row.status.as_ref().ok()).peekable();
     if answers.peek().is_some() && answers.all(|status| status.leader.is_none()) {
         sentences.push("no member knows a leader yet".to_owned());

@@ -14,6 +14,7 @@ use futures::StreamExt;
 use quorate::{Client, Event, EventKind, Revision, Watch, WatchStream};
 use serde_json::{Value as Json, json};
 
+use super::status::SOON;
 use crate::candidates;
 use crate::failure::Failure;
 use crate::input;
@@ -122,7 +123,21 @@ async fn start(args: &WatchArgs, client: &Client, output: Output) -> Result<Watc
     if let (Some(from), false) = (args.from, output.is_json()) {
         note_if_future(from, client).await?;
     }
+    if !(args.prefix || args.children || args.subtree || output.is_json()) {
+        let key = args.key()?;
+        // The note is not worth a wait for a quorum.
+        if tokio::time::timeout(SOON, is_only_directory(&key, client)).await == Ok(true) {
+            note(&format!("{} has no value, it is a directory; --subtree watches the keys below it", printable(&key)));
+        }
+    }
     Ok(stream)
+}
+
+async fn is_only_directory(key: &[u8], client: &Client) -> bool {
+    let Some(path) = std::str::from_utf8(key).ok().filter(|text| text.starts_with('/')) else { return false };
+    // `stat` may need more rights than the watch, and a refusal is audited. So it comes last.
+    client.get(path).await.is_ok_and(|found| found.kv.is_none())
+        && client.stat(path).await.is_ok_and(|stat| stat.directory.is_some_and(|directory| directory.children > 0))
 }
 
 /// Warns about a revision that is still far away, for example one from before the cluster was emptied.

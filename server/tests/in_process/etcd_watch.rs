@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::v1;
 use quorate_server::config::{Config, Limits};
+use quorate_tests::wait::until;
 use tonic::Code;
 
 use crate::harness::etcd::{EtcdWatchStream, assert_refused, delete, events, kv, lease, put, watch, with_leader};
@@ -341,4 +342,19 @@ async fn watches_of_each_api_deliver_the_writes_of_the_other() {
     let gone = lease(&server).lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false }).await.unwrap();
     assert_eq!(gone.into_inner().ttl, -1);
     server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_requires_a_leader_opens_during_an_election() {
+    let cluster = TestCluster::start().await;
+    let [_, alone, _] = cluster.roles().await;
+    let member = &cluster[alone].member;
+    let mut client = pb::watch_client::WatchClient::new(cluster[alone].channel());
+    cluster.net.partition(&[alone], &cluster.others(alone));
+    cluster[alone].consensus.raft().trigger().elect(false).await.unwrap();
+    until("the election", || async { if member.has_leader() { Err("a leader is known") } else { Ok(()) } }).await;
+    let opened = client.watch(with_leader(futures::stream::pending::<pb::WatchRequest>())).await.map(drop);
+    // On a slow machine, the time for an election may be over by now.
+    assert!(opened.is_ok() || *member.contact_lost().borrow(), "{opened:?}");
+    cluster.stop().await;
 }

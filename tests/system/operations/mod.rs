@@ -11,6 +11,7 @@ mod joining;
 mod json_api;
 mod monitoring;
 mod probes;
+mod secured;
 mod shared_settings;
 mod upgrade;
 

@@ -43,7 +43,7 @@ fn list(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
         let text = line.trim();
         if indent == 0 {
             section = text;
-        } else if section == "Commands:" && indent == 2 {
+        } else if section.starts_with("Commands") && indent == 2 {
             let below = text.split(' ').next().unwrap();
             if below != "help" {
                 verb.push(below.to_owned());

@@ -131,3 +131,25 @@ fn revocation_lists_are_copied_with_the_ca() {
     cert(dir.path(), &["member", "n1"]).unwrap();
     assert_eq!(std::fs::read_to_string(dir.path().join("n1/ca.crt")).unwrap(), text);
 }
+
+#[test]
+fn a_renewal_keeps_the_revocation_lists_and_authorities_of_its_folder() {
+    for kind in ["member", "client"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (central, own) = (dir.path().join("ca.crt"), dir.path().join("a/ca.crt"));
+        let blocks = |path: &PathBuf| blocks_of(&PemFile::read(path.clone())).unwrap();
+        cert(dir.path(), &["ca"]).unwrap();
+        cert(dir.path(), &[kind, "a"]).unwrap();
+        let (old, list) = (blocks(&central).concat(), encode("X509 CRL", b"a list"));
+        std::fs::write(&own, format!("{old}{list}")).unwrap();
+        cert(dir.path(), &["ca", "--overwrite"]).unwrap();
+        let expected = [old, blocks(&central).concat(), list];
+        for _ in 0..2 {
+            cert(dir.path(), &[kind, "a", "--overwrite"]).unwrap();
+            assert_eq!(blocks(&own), expected);
+        }
+        std::fs::write(&own, expected.concat() + "-----BEGIN X509 CRL-----\n").unwrap();
+        let refused = cert(dir.path(), &[kind, "a", "--overwrite"]).unwrap_err().to_string();
+        assert!(refused.contains("a/ca.crt is damaged"), "{refused}");
+    }
+}

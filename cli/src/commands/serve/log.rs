@@ -18,6 +18,7 @@ use quorate_base::telemetry::log_queue::FLUSH_PATIENCE;
 use quorate_server::config::{Config, LogFormat};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::Directive;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
@@ -59,7 +60,12 @@ impl Filter {
 }
 
 pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
-    EnvFilter::try_new(with_all_crates(&format!("{DEFAULT_FILTER},{filter}")))
+    // With `trace`, which the program leaves out, `EnvFilter::try_new` would print advice for developers. It panics if
+    // stderr is full.
+    with_all_crates(filter)
+        .split(',')
+        .filter(|part| !part.is_empty())
+        .try_fold(EnvFilter::new(DEFAULT_FILTER), |all, part| part.parse::<Directive>().map(|it| all.add_directive(it)))
         .map_err(|error| Failure::Usage(format!("the log filter {filter:?} is not valid: {error}")))
 }
 

@@ -10,12 +10,14 @@ const FORMS: &str = "write off, error, warn, info, debug or trace, or levels of 
                      info,quorate_server=debug";
 
 /// The crates that write to the log of a member.
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 17] = [
     "quorate",
     "quorate_base",
     "quorate_consensus",
+    "quorate_door_consul",
     "quorate_door_dns",
     "quorate_door_grpc",
+    "quorate_door_zookeeper",
     "quorate_member",
     "quorate_server",
     "openraft",
@@ -117,6 +119,7 @@ mod tests {
             (" Info , quorate-server::leader = DEBUG, ", "info,quorate_server::leader=debug"),
             ("warn,rustls=off", "warn,rustls=off"),
             ("quorate_server", "quorate_server"),
+            ("quorate_door_zookeeper=debug", "quorate_door_zookeeper=debug"),
             ("quorate=trace", "quorate=trace"),
             ("info,quorate_server[call{id=1,to=2}]=trace", "info,quorate_server[call{id=1,to=2}]=trace"),
         ] {

@@ -80,7 +80,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 }
 
 /// The user that a certificate names: its last common name, as in etcd, or else its first host name or e-mail address.
-/// A common name that cannot be read names no user.
+/// Without these, it is its first URI, such as a SPIFFE id. A common name that cannot be read names no user.
 pub fn user_name(certificate: &[u8]) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let common_name = parsed.subject().iter_common_name().last().map_or(Ok(""), AttributeTypeAndValue::as_str).ok()?;
@@ -88,10 +88,12 @@ pub fn user_name(certificate: &[u8]) -> Option<String> {
         return Some(common_name.to_owned());
     }
     let names = parsed.subject_alternative_name().ok()??;
-    names.value.general_names.iter().find_map(|name| match name {
-        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) => Some((*name).to_owned()),
+    let ranked = names.value.general_names.iter().filter_map(|name| match name {
+        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) => Some((0, *name)),
+        GeneralName::URI(name) => Some((1, *name)),
         _ => None,
-    })
+    });
+    ranked.min_by_key(|(rank, _)| *rank).map(|(_, name)| name.to_owned())
 }
 
 /// Whether a certificate says that it is for servers.
@@ -298,7 +300,10 @@ mod tests {
         let address = || rcgen::SanType::IpAddress("10.0.0.7".parse().unwrap());
         let host = || rcgen::SanType::DnsName("alice.example".try_into().unwrap());
         let mail = || rcgen::SanType::Rfc822Name("alice@example".try_into().unwrap());
+        let uri = || rcgen::SanType::URI("spiffe://example/alice".try_into().unwrap());
         for (common_name, others, user) in [
+            (None, vec![uri()], Some("spiffe://example/alice")),
+            (None, vec![uri(), host()], Some("alice.example")),
             (Some("alice"), vec![host()], Some("alice")),
             (Some(""), vec![address(), mail(), host()], Some("alice@example")),
             (None, vec![host(), mail()], Some("alice.example")),

@@ -51,7 +51,7 @@ pub struct Certificates {
     pub own: Arc<CertifiedKey>,
     /// The CAs in `ca.crt`. Empty if a client port has no such file.
     pub authorities: Trust,
-    /// The lives of this member's certificate, and of the CA that it depends on.
+    /// The lives of this member's certificate, and then of the CA that it depends on.
     pub lifetimes: Vec<Lifetime>,
 }
 
@@ -68,6 +68,11 @@ impl Folder {
     /// The file with the certificate of this member.
     pub fn certificate(&self) -> &PemFile {
         &self.certificate
+    }
+
+    /// The file with the CAs and the revocation lists.
+    pub fn authorities(&self) -> &PemFile {
+        &self.authorities
     }
 
     /// A hash of everything that was read.

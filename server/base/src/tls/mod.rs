@@ -12,6 +12,7 @@
 mod caller;
 pub mod certificates;
 mod dial;
+mod exposure;
 pub mod folder;
 pub mod pem;
 pub mod plain;
@@ -22,7 +23,7 @@ pub mod trust;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -46,9 +47,10 @@ use crate::config::{Config, PortTls};
 use crate::net::goodbye::say_goodbye;
 use certificates::{explained, fault, seconds, tls_error};
 use dial::{connect, dial, late};
+use exposure::ReachablePort;
 use folder::{Certificates, Folder, PortKind};
 use pem::Unusable;
-use plain::{PlainConnections, exposure, is_reachable};
+use plain::PlainConnections;
 use revocation::{NewestRevoked, RevocationCheck};
 use socket::Socket;
 use trust::{AllowedMembers, Verifier, provider};
@@ -75,10 +77,8 @@ pub struct Tls(Option<Arc<SecurePort>>);
 pub struct MemberTls {
     pub clients: Tls,
     pub peers: Tls,
-    /// The warning if other machines can connect without TLS.
-    exposure: Option<String>,
-    /// The client port, if other machines can connect to it without a certificate.
-    open_port: Option<SocketAddr>,
+    /// The ports at which other machines can change data.
+    reachable: Arc<Mutex<Vec<ReachablePort>>>,
 }
 
 struct SecurePort {
@@ -98,8 +98,10 @@ struct Loaded {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     certificates: Certificates,
-    /// The alarm if this member's own certificate is revoked.
-    own_revocation: Option<String>,
+    /// Faults of the files that do not keep them from being used.
+    alarms: Vec<String>,
+    /// The number of revoked certificates, and their hash.
+    revocations: (usize, u64),
     fingerprint: u64,
 }
 
@@ -137,39 +139,31 @@ impl MemberTls {
         }
     }
 
-    /// Finds out whether other machines can connect to these ports of this member, and warns if they need no TLS.
-    pub fn check_ports(&mut self, clients: SocketAddr, peers: SocketAddr) {
-        let ports = [(&self.clients, clients), (&self.peers, peers)].into_iter();
-        let without_tls: Vec<SocketAddr> = ports.filter(|(tls, _)| tls.0.is_none()).map(|(_, at)| at).collect();
-        self.exposure = exposure(&without_tls);
-        if let Some(warning) = &self.exposure {
-            tracing::warn!("{warning}");
-        }
-        let settings = self.clients.0.as_ref().map(|port| &port.settings);
-        let needs_certificate = settings.is_some_and(|port| port.must_authenticate && !port.optional);
-        self.open_port = Some(clients).filter(|address| !needs_certificate && is_reachable(address));
-    }
-
-    /// The warning for a member without access control, if other machines can use it without a certificate.
-    pub fn without_users(&self) -> Option<String> {
-        let address = self.open_port?;
-        Some(format!(
-            "access control is disabled, so all programs that can connect to {address} may read and change everything; \
-             `quorate auth --help` shows how to enable it"
-        ))
-    }
-
     /// Everything that an operator should know. Both ports may have the same problem.
     pub fn alarms(&self) -> BTreeSet<String> {
         let plain = self.ports().filter(|port| port.settings.optional);
         let plain = plain.map(|port| format!("the {} port {}", port.port, port.plain.report()));
-        self.certificate_alarms().into_iter().chain(plain).chain(self.exposure.clone()).collect()
+        self.certificate_alarms().into_iter().chain(plain).chain(self.without_tls()).collect()
     }
 
     /// When the first of this member's certificates expires, in seconds since 1970.
     pub fn first_expiry(&self) -> Option<i64> {
         let first = |port: &Arc<SecurePort>| port.loaded.read().certificates.lifetimes.iter().map(|it| it.ends).min();
         self.ports().filter_map(first).min()
+    }
+
+    /// Whether no client can connect any more, because the certificate of the client port has expired.
+    pub fn has_expired(&self) -> bool {
+        let port = self.clients.0.as_ref().filter(|port| !port.settings.optional);
+        let ends = port.and_then(|port| port.loaded.read().certificates.lifetimes.first().map(|own| own.ends));
+        ends.is_some_and(|ends| ends < seconds(UnixTime::now()))
+    }
+
+    /// A text that is equal at members that refuse the same certificates. `None`: this member has no TLS.
+    pub fn revocations(&self) -> Option<String> {
+        let of_ports = self.ports().map(|port| port.loaded.read().revocations);
+        let (count, hash) = of_ports.reduce(|one, other| (one.0.max(other.0), one.1.wrapping_add(other.1)))?;
+        Some(if count == 0 { "0".to_owned() } else { format!("{count} (hash {hash:016x})") })
     }
 
     fn certificate_alarms(&self) -> BTreeSet<String> {
@@ -266,12 +260,15 @@ impl Loaded {
         // Members of a cluster have the same list. The others would refuse this one.
         chain.first().map_or(Ok(()), |own| members.check(own)).map_err(|reason| file.unusable(reason))?;
         let is_revoked = certificates.authorities.revoked.has_any(chain);
-        let own_revocation = is_revoked.then(|| file.unusable(fault(&CertificateError::Revoked)).to_string());
+        let own_revocation = is_revoked.then(|| file.unusable(fault(&CertificateError::Revoked)));
+        let faults = own_revocation.into_iter().chain(folder.authorities().ignored_data());
+        let alarms = faults.map(|found| found.to_string()).collect();
+        let revocations = certificates.authorities.revoked.summary();
         let members = (port == PortKind::Peers).then(|| members.clone());
         let configured = configure(&certificates, members, settings.must_authenticate);
         let (server, client) = configured.map_err(|error| unusable(&settings.dir, &error))?;
         let fingerprint = folder.fingerprint();
-        Ok(Self { server: Arc::new(server), client: Arc::new(client), certificates, own_revocation, fingerprint })
+        Ok(Self { server: Arc::new(server), client: Arc::new(client), certificates, alarms, revocations, fingerprint })
     }
 }
 
@@ -333,7 +330,7 @@ impl SecurePort {
     fn alarms(&self, now: i64) -> Vec<String> {
         let loaded = self.loaded.read().clone();
         let ends = loaded.certificates.lifetimes.iter().filter_map(|lifetime| lifetime.warning(now));
-        ends.chain(loaded.own_revocation.clone()).chain(self.newest.lock().problem.clone()).collect()
+        ends.chain(loaded.alarms.clone()).chain(self.newest.lock().problem.clone()).collect()
     }
 
     /// Reads the files, and uses them if they have changed. A change counts once two reads in a row agree, because

@@ -1,6 +1,7 @@
 //! Files that the usual commands of `openssl` make, with the mistakes that they invite. Each is accepted, or refused with
 //! the cause.
 
+use std::net::SocketAddr;
 use std::process::Command;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -273,4 +274,20 @@ fn a_sentence_names_what_is_not_supported() {
     openssl.judge("member.crt has a signature that is not supported");
     openssl.write("member.key", &openssl.read("ca.key"));
     openssl.judge("member.key is of an unknown kind, or of one that is not supported, such as P-521");
+}
+
+#[test]
+fn a_revocation_list_in_der_format_counts_and_half_of_one_is_an_alarm() {
+    let ca = OpenSsl::new();
+    let (authority, stolen) = (ca.read("ca.crt").into_bytes(), ca.other_member("/CN=n2"));
+    ca.revoke(&stolen);
+    ca.run("crl -in list -outform der -out list.der");
+    let list = std::fs::read(ca.0.path().join("list.der")).unwrap();
+    let (authority, list) = (&authority[..], &list[..]);
+    for (parts, counts) in [([authority, list], true), ([list, authority], true), ([authority, &list[..99]], false)] {
+        std::fs::write(ca.0.path().join("ca.crt"), parts.concat()).unwrap();
+        let port = ca.open(PortKind::Clients, &[]).unwrap().0.unwrap();
+        assert_eq!(port.loaded.read().certificates.authorities.revoked.has_any(&stolen.chain()), counts);
+        assert_eq!(port.alarms(0).concat().contains("ca.crt has binary data"), !counts);
+    }
 }

@@ -1,5 +1,5 @@
 //! Reads certificates and keys from files in PEM format. Text between the blocks, Windows line ends, byte order marks
-//! and indented blocks are accepted.
+//! and indented blocks are accepted. So are revocation lists in DER format between the blocks.
 //!
 //! Invariants:
 //! - Each error names the file, the cause and the next step. It never contains a part of a key.
@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use x509_parser::parse_x509_crl;
 
 const DAMAGED: &str = "is damaged; copy it again";
 
@@ -80,10 +81,18 @@ impl PemFile {
         found.map_err(|_| self.unusable(DAMAGED))
     }
 
+    /// The alarm if the file has binary data that is ignored, such as half a revocation list.
+    pub fn ignored_data(&self) -> Option<Unusable> {
+        let is_binary = self.lines().ok()?.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+        is_binary
+            .then(|| self.unusable("has binary data that is ignored; append CAs and revocation lists in PEM format"))
+    }
+
     /// The content with each marker at the beginning of a line, because the library skips other blocks without a word.
     /// `cat` leaves byte order marks inside a file, and joins two markers if the first file lacks its last line end.
     fn lines(&self) -> Result<Vec<u8>, Unusable> {
-        let text = String::from_utf8_lossy(self.bytes()?).replace("----------BEGIN", "-----\n-----BEGIN");
+        let text =
+            String::from_utf8_lossy(&with_lists_as_text(self.bytes()?)).replace("----------BEGIN", "-----\n-----BEGIN");
         Ok(text.split(['\r', '\n', '\u{feff}']).map(str::trim).collect::<Vec<_>>().join("\n").into_bytes())
     }
 
@@ -103,6 +112,25 @@ impl PemFile {
             _ => self.unusable(DAMAGED),
         })
     }
+}
+
+/// Turns each revocation list in DER format into a block. Most CAs publish their lists in that format.
+fn with_lists_as_text(mut rest: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(rest.len());
+    while let Some((first, others)) = rest.split_first() {
+        // A sequence of more than 127 bytes begins like this. Text in UTF-8 never has these two bytes.
+        if matches!(rest, [0x30, 0x81..=0x84, ..])
+            && let Ok((after, _)) = parse_x509_crl(rest)
+        {
+            text.push(b'\n');
+            text.extend(encode("X509 CRL", &rest[..rest.len() - after.len()]).bytes());
+            rest = after;
+        } else {
+            text.push(*first);
+            rest = others;
+        }
+    }
+    text
 }
 
 /// Writes one block, such as a `CERTIFICATE` or a `PRIVATE KEY`.

@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{CertificateError, Error};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::pem::{PemFile, Unusable};
 
@@ -44,6 +45,12 @@ impl Revoked {
             revoked.extend(serials.map(|serial| (list.issuer().as_raw().to_vec(), serial)));
         }
         Ok(Self(Arc::new(revoked)))
+    }
+
+    /// The number of revoked certificates, and a hash of them that does not depend on the order of the lists.
+    pub fn summary(&self) -> (usize, u64) {
+        let hashes = self.0.iter().map(|(issuer, serial)| xxh3_64_with_seed(serial, xxh3_64(issuer)));
+        (self.0.len(), hashes.fold(0, u64::wrapping_add))
     }
 
     /// Whether one of the certificates is revoked. One that cannot be read may be, so it counts too.

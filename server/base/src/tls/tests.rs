@@ -147,8 +147,8 @@ async fn an_optional_port_accepts_both_kinds_of_clients() {
 fn a_port_is_open_unless_clients_need_a_certificate() {
     let member = Member::new();
     let is_open = |clients, address: &str| {
-        let mut all = MemberTls { clients, ..MemberTls::default() };
-        all.check_ports(address.parse().unwrap(), "127.0.0.1:2380".parse().unwrap());
+        let all = MemberTls { clients, ..MemberTls::default() };
+        all.check_port(PortKind::Clients, address.parse().unwrap(), &all.clients);
         all.without_users().is_some_and(|warning| warning.contains(address))
     };
     assert!(is_open(Tls::default(), "0.0.0.0:2379"));

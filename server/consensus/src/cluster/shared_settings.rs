@@ -16,6 +16,11 @@ use quorate_proto::peer::SharedSetting;
 
 /// A request waits this long for the first comparison. A member that hangs delays that by 3 s.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The revocation lists are compared like a setting of this name.
+const REVOKED: &str = "revoked-certificates";
+
+/// This setting of a door may differ during a rolling change, so it does not close the door.
+const ZOOKEEPER_REQUEST: &str = "zookeeper-request-bytes-max";
 
 /// A door whose settings must be equal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +66,7 @@ impl OwnSetting {
         ];
         if config.zookeeper_listen.is_some() {
             all.push(setting("zookeeper-root", root(config.zookeeper_root.as_ref()), Some(SharedDoor::ZooKeeper)));
+            all.push(setting(ZOOKEEPER_REQUEST, config.zookeeper_request_bytes_max.to_string(), None));
         }
         if config.consul_listen.is_some() {
             all.push(setting("consul-kv-root", root(config.consul_kv_root.as_ref()), Some(SharedDoor::Consul)));
@@ -91,6 +97,13 @@ impl OwnSetting {
             Some(SharedDoor::ZooKeeper) => ", so the ZooKeeper port of this member stays closed",
             Some(SharedDoor::Consul) => ", so the Consul port of this member stays closed",
             None if matches!(self.standing, Standing::Uncompared | Standing::Wins) => return Standing::Doubted,
+            None if self.name == REVOKED => {
+                return Standing::Loses(format!(
+                    "the revoked certificates differ: {} here, but {value} at {member}; append each revocation list to \
+                     ca.crt of all members",
+                    own.value
+                ));
+            }
             None => "",
         };
         Standing::Loses(format!(
@@ -112,6 +125,13 @@ impl SharedSettings {
 
     pub fn alarms(&self) -> Vec<String> {
         self.own.borrow().iter().filter_map(OwnSetting::alarm).collect()
+    }
+
+    /// The names and values of the settings that belong to this member's doors.
+    pub fn of_doors(&self) -> Vec<(String, String)> {
+        let own = self.own.borrow();
+        let of_doors = own.iter().filter(|it| it.door.is_some() || it.name == ZOOKEEPER_REQUEST);
+        of_doors.map(|it| (it.name.to_owned(), it.value.clone())).collect()
     }
 
     /// Why a door is closed, if a comparison has shown that.
@@ -138,6 +158,18 @@ impl SharedSettings {
     /// Call it before the member answers others, who would otherwise take it for one without doors.
     pub(crate) fn declare(&self, settings: Vec<OwnSetting>) {
         self.own.send_replace(settings);
+    }
+
+    /// Takes the summary of the revocation lists, which change without a reload.
+    pub(crate) fn declare_revoked(&self, value: String) {
+        self.own.send_if_modified(|own| {
+            let is_new = !own.iter().any(|setting| setting.name == REVOKED && setting.value == value);
+            if is_new {
+                own.retain(|setting| setting.name != REVOKED);
+                own.push(OwnSetting { name: REVOKED, value, door: None, standing: Standing::Uncompared });
+            }
+            is_new
+        });
     }
 
     pub(crate) fn told(&self) -> Vec<SharedSetting> {

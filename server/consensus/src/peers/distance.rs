@@ -37,6 +37,9 @@ pub(crate) async fn measure(consensus: Consensus, links: Arc<Links>) -> Result<(
     let mut begun = consensus.shared_settings().has_begun();
     loop {
         let has_begun = *begun.borrow_and_update();
+        if let Some(revoked) = links.tls.revocations() {
+            consensus.shared_settings().declare_revoked(revoked);
+        }
         let members = consensus.status().members;
         let others = members.iter().filter(|member| member.id != consensus.id());
         let answers =

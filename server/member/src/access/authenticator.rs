@@ -185,6 +185,10 @@ impl Authenticator {
         self.read(|view| view.user(name)).ok()?
     }
 
+    pub(crate) fn role(&self, name: &str) -> Option<quorate_state::accounts::Role> {
+        self.read(|view| view.role(name)).ok()?
+    }
+
     fn session_ttl_ms(&self) -> i64 {
         i64::try_from(self.session_ttl.get().unwrap_or(&SESSION_TTL_DEFAULT).as_millis()).unwrap_or(i64::MAX)
     }

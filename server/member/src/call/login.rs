@@ -41,6 +41,7 @@ impl Call {
             Ok((view.auth().enabled, view.revision()))
         });
         let (is_enabled, revision) = read.await?;
-        Ok((if is_enabled { Vec::new() } else { self.member.authenticator.would_refuse() }, revision))
+        let callers = self.member.authenticator.would_refuse().into_iter().chain(self.member.refused_dns());
+        Ok((if is_enabled { Vec::new() } else { callers.collect() }, revision))
     }
 }

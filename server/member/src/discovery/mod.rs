@@ -9,6 +9,7 @@
 //! | `catalog/` | all instances in memory, for reads with an index |
 //! | `resolve.rs`, `watch.rs`, `parents.rs`, `instance_cache.rs` | reads |
 //! | `checks/` | health checks that the cluster makes |
+//! | `node_readers.rs` | the alarm for clients of ZooKeeper that read instances |
 //! | `protection.rs` | protection of a service whose instances expire or fall silent at once |
 //!
 //! Invariants:
@@ -20,6 +21,7 @@ mod check;
 mod checks;
 mod claims;
 mod consul;
+mod dns_role;
 mod document;
 mod error;
 mod faults;
@@ -27,6 +29,7 @@ mod instance;
 mod instance_cache;
 mod maintenance;
 mod names;
+mod node_readers;
 mod origin;
 mod parents;
 mod protection;
@@ -84,6 +87,7 @@ pub(crate) struct Discovery {
     instances: Arc<InstanceCache>,
     catalog: Catalog,
     networks: CheckNetworks,
+    pub(crate) node_readers: node_readers::InstanceReadAsNode,
 }
 
 /// The services, for one call.
@@ -95,8 +99,8 @@ pub struct Services {
 impl Discovery {
     /// Health checks connect to addresses in `networks` only.
     pub fn new(networks: Networks) -> Self {
-        let (protections, parents, instances, catalog) = Default::default();
-        Self { protections, parents, instances, catalog, networks: CheckNetworks::new(networks) }
+        let (protections, parents, instances, catalog, node_readers) = Default::default();
+        Self { protections, parents, instances, catalog, networks: CheckNetworks::new(networks), node_readers }
     }
 }
 

@@ -1,6 +1,7 @@
 //! What operators ask of one member: the state of its disk and its backups, and a reload of its settings.
 
 use std::io::{self, Write as _};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,7 @@ type Reload = Box<dyn Fn() -> Result<Reloaded, String> + Send + Sync>;
 pub struct Operations {
     reload: OnceLock<Reload>,
     pub history: Arc<HistoryGuard>,
+    pub has_dns: AtomicBool,
     /// Why the last scheduled backup has failed.
     pub backup_failure: Mutex<Option<String>>,
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use quorate_base::config::{AutoCompaction, Backups, Limits, Networks};
@@ -104,6 +104,11 @@ impl MemberOwner {
         let runtime = self.0.own_call().services().start()?;
         self.0.tasks.spawn_until_stopped(Task::EndedSessions, &runtime, holds::job::run(Arc::clone(&self.0)));
         Ok(runtime)
+    }
+
+    /// Says that this member answers DNS queries. It then warns if access control refuses them all.
+    pub fn note_dns(&self) {
+        self.0.operations.has_dns.store(true, Ordering::Relaxed);
     }
 
     /// Says how to read the settings again. Only the first call has an effect.

@@ -96,11 +96,13 @@ impl Member {
         warnings.extend(self.tls.alarms());
         warnings.extend(self.consensus.progress_alarms());
         warnings.extend(self.seats.alarm());
+        warnings.extend(self.node_alarms());
         warnings.extend(self.meters.guests.users().find_map(|name| self.guest_alarm(name)));
-        if !self.has_access_control() {
+        if self.has_access_control() {
+            warnings.extend((!self.tls.peers.is_required()).then(|| OPEN_PEER_PORT.to_owned()));
+            warnings.extend(self.dns_alarm());
+        } else {
             warnings.extend(self.tls.without_users());
-        } else if !self.tls.peers.is_required() {
-            warnings.push(OPEN_PEER_PORT.to_owned());
         }
         alarms.extend(warnings.into_iter().map(Alarm::Warning));
         alarms.extend(self.tasks.failed().borrow().clone().map(Alarm::Failed));

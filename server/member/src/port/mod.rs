@@ -19,6 +19,7 @@ use quorate_base::net::socket::pause_after;
 use quorate_base::runtime::latest;
 use quorate_base::runtime::tasks::{Task, Tasks};
 use quorate_base::tls::Tls;
+use quorate_base::tls::folder::PortKind;
 use quorate_base::tls::socket::Socket;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -40,6 +41,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub trait Door: Send + Sync + 'static {
     /// Serves one connection until it ends, or until [`PortHandle::closing`] says so.
     fn serve(&self, accepted: Accepted) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// Whether clients can change data here. The member warns if such a port is open to the network without TLS or users.
+    fn changes_data(&self) -> bool {
+        true
+    }
 
     /// Tells a client that the port is full, if the protocol can. The connection is closed after a second.
     fn refuse(_socket: Socket, _reason: String) -> impl Future<Output = ()> + Send {
@@ -96,6 +102,9 @@ impl Member {
     ) -> io::Result<Port> {
         let port =
             Port { address: listener.local_addr()?, drain: latest::Sender::new(None), connections: TaskTracker::new() };
+        if door.changes_data() {
+            self.tls.check_port(PortKind::Clients, port.address, &rules.tls);
+        }
         listener.set_nonblocking(true)?;
         let on = rules.threads.accept_on.clone();
         let entered = on.enter();

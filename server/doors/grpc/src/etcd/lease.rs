@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::errors::{self, Result};
-use super::{etcd_header, header, or_corrupt, require_leader, stream_over, unary};
+use super::{etcd_header, header, or_corrupt, require_contact, stream_over, unary};
 use crate::answers::errors::unexpected_outcome;
 use crate::requests::limits::{ETCD_REQUEST_MAX, TTL_MS_MAX};
 use crate::requests::streams::keep_alives;
@@ -145,7 +145,7 @@ impl Lease for EtcdLease {
         mut request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let call = call_of(&mut request)?;
-        require_leader(call.member(), request.metadata())?;
+        require_contact(call.member(), request.metadata())?;
         let over = stream_over(call.member(), request.metadata());
         let renew = move |request| {
             keep_alive(call.clone().until(Instant::now() + ETCD_REQUEST_MAX), request).map_err(Status::from)

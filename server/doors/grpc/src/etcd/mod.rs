@@ -108,6 +108,12 @@ fn require_leader(member: &Member, metadata: &MetadataMap) -> Result<(), Status>
     if wants_leader(metadata) && !member.has_leader() { Err(errors::NO_LEADER.into()) } else { Ok(()) }
 }
 
+/// Refuses a new stream only if an open one would end too. The clients of a leader that stops reconnect during the
+/// election of its successor, and Go's client gives up a watch that is refused.
+fn require_contact(member: &Member, metadata: &MetadataMap) -> Result<(), Status> {
+    if wants_leader(metadata) && *member.contact_lost().borrow() { Err(errors::NO_LEADER.into()) } else { Ok(()) }
+}
+
 /// Completes when a stream has to end, with the status for the client. Reasons: this member stops, or the client
 /// requires a leader and contact with it is lost.
 fn stream_over(member: &Arc<Member>, metadata: &MetadataMap) -> BoxFuture<'static, Status> {

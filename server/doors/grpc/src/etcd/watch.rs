@@ -23,7 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::errors::{self, EtcdError};
-use super::{answers, header, require_leader, stream_over};
+use super::{answers, header, require_contact, stream_over};
 use crate::requests::limits::ETCD_WATCHES_MAX;
 use crate::watches::{Frames, OpenedStream, WatchApi, field_of_messages, frame, pack};
 
@@ -54,7 +54,7 @@ impl WatchApi for EtcdWatches {
 
     fn open(call: &Call, metadata: &MetadataMap) -> Result<OpenedStream<Self>, Status> {
         let member = call.member();
-        require_leader(member, metadata)?;
+        require_contact(member, metadata)?;
         Ok(OpenedStream {
             api: Self { member: Arc::clone(member), open: HashMap::new(), next_id: 0 },
             session: call.watches(OnContactLoss::Wait),

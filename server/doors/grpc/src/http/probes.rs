@@ -26,6 +26,7 @@ enum ProbeCheck {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    Certificate,
 }
 
 const LIVE: &[(&str, ProbeCheck)] = &[("serializable_read", ProbeCheck::SerializableRead)];
@@ -34,6 +35,7 @@ const READY: &[(&str, ProbeCheck)] = &[
     ("serializable_read", ProbeCheck::SerializableRead),
     ("linearizable_read", ProbeCheck::LinearizableRead),
     ("non_learner", ProbeCheck::NonLearner),
+    ("certificate", ProbeCheck::Certificate),
 ];
 
 impl ProbeCheck {
@@ -54,6 +56,7 @@ impl ProbeCheck {
                 call.clone().until(Instant::now() + PATIENCE).barrier().await.map_err(|error| error.to_string())
             }
             Self::NonLearner => fails_if(!member.status().is_voter(), "not supported for learner"),
+            Self::Certificate => fails_if(member.tls().has_expired(), "the certificate of the client port has expired"),
         }
     }
 }

@@ -81,6 +81,10 @@ impl GrpcDoor {
 }
 
 impl Door for GrpcDoor {
+    fn changes_data(&self) -> bool {
+        self.services.is_some()
+    }
+
     async fn serve(&self, accepted: Accepted) -> io::Result<()> {
         let (connection, port, has_tls) =
             (accepted.connection.clone(), accepted.port.clone(), accepted.socket.has_tls());
