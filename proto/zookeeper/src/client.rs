@@ -250,6 +250,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             xid::AUTH => self.unanswered.iter().position(|(xid, _)| *xid == received),
             _ => (expected == Some(received)).then_some(0),
         };
+        // Quorate reports wrong logins in the place of the reply to the first request after them.
+        if let (xid::AUTH, None, Some(xid)) = (received, position, expected)
+            && let Ok(reply @ Reply { result: Err(_), .. }) = Reply::decode(frame.clone(), Some(Op::Auth))
+        {
+            self.unanswered.pop_front();
+            return Ok(Incoming::Reply(Reply { xid, ..reply }));
+        }
         let Some((_, op)) = position.and_then(|position| self.unanswered.remove(position)) else {
             return Err(ClientError::OutOfOrder { expected, received });
         };

@@ -149,6 +149,10 @@ int main(int count, char **arguments) {
     client = zookeeper_init(arguments[2], on_session, atoi(arguments[3]), NULL, NULL, 0);
     require(client != NULL, "the client does not start");
     sem_wait(&connected);
+    const char *login = getenv("CONTENDER_LOGIN");
+    if (login != NULL) {
+        require(zoo_add_auth(client, "digest", login, (int)strlen(login), NULL, NULL) == ZOK, "the login was not sent");
+    }
 
     char member[TEXT_MAX], line[TEXT_MAX];
     snprintf(member, sizeof member, "/members/%s", name);

@@ -16,8 +16,8 @@ PATIENCE = 40
 
 
 @contextmanager
-def connected(hosts: str, **options: object) -> Iterator[KazooClient]:
-    client = KazooClient(hosts, timeout=PATIENCE, **options)
+def connected(hosts: str, timeout: int = PATIENCE, **options: object) -> Iterator[KazooClient]:
+    client = KazooClient(hosts, timeout=timeout, **options)
     client.start(timeout=PATIENCE)
     try:
         yield client
@@ -122,15 +122,30 @@ def sasl_acl(hosts: str, user: str, password: str) -> None:
 
 
 def access_control(hosts: str, user: str, password: str) -> None:
-    """Quorate's user may use `/app` and nothing else, after a digest login or a SASL login."""
+    """Quorate's user may use `/app` but not `/other`, after a digest login or a SASL login."""
     for login in ({"auth_data": [("digest", f"{user}:{password}")]}, {"sasl_options": sasl(user, password)}):
-        with connected(hosts, **login) as client:
+        with connected(hosts, PATIENCE, **login) as client:
             with client.Lock("/app/lock"):
                 client.create("/app/kazoo", b"1", ephemeral=True)
             with raises(exceptions.NoAuthError):
                 client.create("/other")
     with connected(hosts) as stranger, raises(exceptions.NoAuthError):
         stranger.get("/app")
+    with connected(hosts, auth_data=[("digest", f"{user}:wrong")]) as wrong, raises(exceptions.AuthFailedError):
+        wrong.get("/app")
+
+
+def tls(hosts: str, ca: str, token: str) -> None:
+    """An event and a reply arrive together. The session is so long that no ping ends a wait for the second one."""
+    logins = [("digest", "old:only-for-acls"), ("digest", f"web:{token}")]
+    with connected(hosts, 600, use_ssl=True, ca=ca, auth_data=logins) as client:
+        events: queue.Queue[WatchedEvent] = queue.Queue()
+        for data in (b"large" * 100_000, b"small"):
+            client.get("/app", watch=events.put)
+            client.set_async("/app", data).get(timeout=PATIENCE)
+            assert events.get(timeout=PATIENCE).type == EventType.CHANGED
+            for read in [client.get_async("/app") for _ in range(5)]:
+                assert read.get(timeout=PATIENCE)[0] == data
 
 
 def one_tree(hosts: str) -> None:
@@ -151,7 +166,7 @@ def one_tree(hosts: str) -> None:
 
 
 CHECKS: dict[str, Callable[..., None]] = {
-    check.__name__: check for check in (basics, sasl_acl, access_control, one_tree)
+    check.__name__: check for check in (basics, sasl_acl, access_control, tls, one_tree)
 }
 
 if __name__ == "__main__":

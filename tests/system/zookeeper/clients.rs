@@ -17,7 +17,7 @@ use quorate_tests::{foreign, turn};
 use serde_json::Value as Json;
 use tokio::process::Command;
 
-use self::program::{ZkCli, python};
+use self::program::{ZkCli, built, java, python};
 use crate::program::Program;
 use crate::support;
 
@@ -140,10 +140,11 @@ async fn clients_log_in_by_certificate_token_password_and_sasl() {
     let key_store = write(dir.path(), "ann.pem", &format!("{}{}", ann.key, ann.certificate));
     let certificate = [trust.clone(), vec![format!("-Dzookeeper.ssl.keyStore.location={key_store}")]].concat();
     for (name, flags, token) in
-        [("certificate", certificate, None), ("token", trust, Some(token)), ("sasl", sasl_flags(&jaas), None)]
+        [("certificate", certificate.clone(), None), ("token", trust, Some(&token)), ("sasl", sasl_flags(&jaas), None)]
     {
         let mut cli = ZkCli::start(&cluster, SESSION_TIMEOUT_MS, &flags).await;
         if let Some(token) = token {
+            cli.expect("addauth digest old:only-for-acls", "").await;
             cli.expect(&format!("addauth digest web:{token}"), "").await;
         }
         cli.expect(&format!("create -e /app/{name} 1"), &format!("Created /app/{name}")).await;
@@ -152,15 +153,38 @@ async fn clients_log_in_by_certificate_token_password_and_sasl() {
         cli.quit().await;
     }
     kazoo(&cluster, "access_control", &["ann", "secret"]).await;
+    let ca = dir.path().join("ca.pem").display().to_string();
+    kazoo(&cluster, "tls", &[&ca, &token]).await;
+    contenders(&cluster, &certificate, &ca, &token).await;
 }
 
-/// Adds the user `ann`, who may use only `/app`. Returns an API token with the same rights.
+/// Curator has a certificate, and the two others have a token. Debian's C client is built without TLS.
+async fn contenders(cluster: &Cluster, java_flags: &[String], ca: &str, token: &str) {
+    for (name, mut command) in
+        [("curator", java("Recipes")), ("go", Command::new(built("go"))), ("c", Command::new(built("c")))]
+    {
+        command
+            .env("JDK_JAVA_OPTIONS", java_flags.join(" "))
+            .env("CONTENDER_CA", ca)
+            .env("CONTENDER_LOGIN", format!("web:{token}"));
+        command.args([name, cluster.zookeeper(0), SESSION_TIMEOUT_MS]);
+        let mut contender = Program::start(name, &mut command, cluster.dir());
+        assert_eq!(contender.line("its start").await, "ready");
+        contender.expect("lock", "locked").await;
+        contender.expect("unlock", "unlocked").await;
+        contender.finish().await;
+    }
+}
+
+/// Adds the user `ann`, who may use only the paths of the programs. Returns an API token with the same rights.
 async fn enable_access_control(cluster: &Cluster) -> String {
     let native = cluster.client().await;
-    native.put("/app", "").await.unwrap();
     let auth = native.auth();
     auth.role_add("app").await.unwrap();
-    auth.grant("app", Grant::keys(Access::ReadWrite, KeySet::subtree("/app"))).await.unwrap();
+    for path in ["/app", "/members", "/lock", "/services"] {
+        native.put(path, "").await.unwrap();
+        auth.grant("app", Grant::keys(Access::ReadWrite, KeySet::subtree(path))).await.unwrap();
+    }
     for (user, role) in [("root", "root"), ("ann", "app")] {
         auth.user_add(user, "secret").await.unwrap();
         auth.grant_role(user, role).await.unwrap();

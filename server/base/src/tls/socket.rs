@@ -1,6 +1,6 @@
 //! A connection with or without TLS.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write as _};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -24,6 +24,7 @@ pub enum Socket {
 pub struct TlsSocket {
     stream: TlsStream<TcpStream>,
     revocation: RevocationCheck,
+    gathers_records: bool,
 }
 
 impl TlsSocket {
@@ -32,11 +33,32 @@ impl TlsSocket {
         self.revocation.check(self.stream.get_ref().1.peer_certificates().unwrap_or_default()).map_err(explained)?;
         Ok(Pin::new(&mut self.stream))
     }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let gathers_records = self.gathers_records;
+        let stream = Pin::into_inner(self.checked()?);
+        if gathers_records && let TlsStream::Server(server) = &mut *stream {
+            // A full buffer takes nothing. The ordinary write below empties it.
+            let taken = server.get_mut().1.writer().write(bytes)?;
+            if taken > 0 {
+                return Poll::Ready(Ok(taken));
+            }
+        }
+        Pin::new(stream).poll_write(cx, bytes)
+    }
 }
 
 impl Socket {
     pub fn tls(stream: impl Into<TlsStream<TcpStream>>, revocation: RevocationCheck) -> Self {
-        Self::Tls(Box::new(TlsSocket { stream: stream.into(), revocation }))
+        Self::Tls(Box::new(TlsSocket { stream: stream.into(), revocation, gathers_records: false }))
+    }
+
+    /// Each write ends a TLS record. From now on, the records of an accepted connection wait for a flush, so that many of
+    /// them leave in one system call.
+    pub fn gather_records(&mut self) {
+        if let Self::Tls(tls) = self {
+            tls.gathers_records = true;
+        }
     }
 
     /// The certificate of the other side. It was checked when the connection was made.
@@ -90,7 +112,7 @@ impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream, _) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(tls) => tls.checked()?.poll_write(cx, bytes),
+            Self::Tls(tls) => tls.poll_write(cx, bytes),
         }
     }
 

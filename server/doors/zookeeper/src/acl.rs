@@ -35,8 +35,11 @@ pub(crate) fn stored(acl: &[Acl], identities: &[Identity]) -> Option<Vec<AccessE
             entries.push(is_valid(scheme, id).then(|| entry(scheme, id))?);
             continue;
         }
-        // An address is no login.
-        let mut logins = identities.iter().filter(|identity| identity.scheme != IP).peekable();
+        // An address is no login, and neither is the mark of the SASL user `super`.
+        let mut logins = identities
+            .iter()
+            .filter(|identity| ![IP, Identity::ANY_SASL].contains(&identity.scheme.as_str()))
+            .peekable();
         logins.peek()?;
         for Identity { scheme, id } in logins {
             room = room.checked_sub(ENTRY_BYTES + scheme.len() + id.len())?;

@@ -25,7 +25,7 @@ use quorate_state::command::Command;
 use quorate_state::flaw::Flaw;
 use quorate_state::nodes::{LeaseClaim, Nodes};
 use quorate_state::outcome::Rejection;
-use quorate_zookeeper_wire::{ConnectRequest, ErrorCode, Op, REQUEST_BYTES_MAX, Reply, Request, Response};
+use quorate_zookeeper_wire::{ConnectRequest, ErrorCode, Op, Reply, Request, Response, xid};
 use tokio::time::{Instant, sleep};
 
 use crate::ZooKeeperDoor;
@@ -51,8 +51,8 @@ const RUN_WRITES_MAX: usize = 512;
 /// A connection that waits for a limit shows in the audit log and the metrics this often.
 const LIMIT_RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Completes when the port closes.
-pub(crate) type Closing<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send)>;
+/// Completes with a reason when this member no longer serves the connection.
+pub(crate) type Closing<'a> = Pin<&'a mut (dyn Future<Output = &'static str> + Send)>;
 
 pub(crate) struct SessionConnection<'s, 'd, S> {
     door: &'d ZooKeeperDoor,
@@ -69,6 +69,8 @@ pub(crate) struct SessionConnection<'s, 'd, S> {
     waiting_since: Instant,
     login_until: Instant,
     has_asked: bool,
+    /// The last login had the fixed xid, as those of most clients have.
+    has_auth_xid: bool,
     /// When a wait for a limit was last recorded.
     limited_at: Option<Instant>,
 }
@@ -110,6 +112,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
             waiting_since: Instant::now(),
             login_until: Instant::now() + LOGIN_TIMEOUT,
             has_asked: false,
+            has_auth_xid: false,
             limited_at: None,
         };
         connection.take_session().await?;
@@ -135,8 +138,14 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         if let Some(held) = self.held.take() {
             return held.map(Some);
         }
-        let bytes_max = if self.session.is_taken() { REQUEST_BYTES_MAX } else { STRANGER_BYTES_MAX };
-        let Some(frame) = self.socket.next(bytes_max)? else { return Ok(None) };
+        let bytes_max = if self.session.is_taken() { self.door.request_bytes_max } else { STRANGER_BYTES_MAX };
+        let next = self.socket.next(bytes_max);
+        // A stranger must not be able to fill the log.
+        if let (Err(error), true) = (&next, self.session.is_taken()) {
+            let from = self.logins.address().map(tracing::field::display);
+            tracing::warn!(from, %error, "closing a connection whose request exceeds zookeeper-request-bytes-max");
+        }
+        let Some(frame) = next? else { return Ok(None) };
         let bytes = frame.len();
         let (xid, request) = match Request::decode(frame) {
             Ok((xid, request)) => (xid, Some(request)),
@@ -153,7 +162,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         let login_until = (!self.session.is_taken()).then_some(self.login_until);
         tokio::select! {
             biased;
-            () = closing => Err(Hangup::Because("this member is shutting down")),
+            reason = closing => Err(Hangup::Because(reason)),
             () = due::at(login_until) => Err(Hangup::Because("the client has not logged in")),
             filled = self.socket.fill() => filled,
             () = self.watches.ready() => Ok(()),
@@ -162,7 +171,14 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
 
     async fn handle(&mut self, asked: PendingRequest<'d>) -> Result<(), Hangup> {
         if let Some(request @ (Request::Auth { .. } | Request::Sasl { .. })) = &asked.request {
+            self.has_auth_xid = asked.ticket.xid == xid::AUTH;
             return self.log_in(asked.ticket.xid, request).await;
+        }
+        if asked.op != Some(Op::Ping) && self.logins.have_all_failed() {
+            // Only under the fixed xid do clients take the refusal as final.
+            let xid = if self.has_auth_xid { xid::AUTH } else { asked.ticket.xid };
+            Reply { xid, zxid: 0, result: Err(ErrorCode::AuthFailed) }.encode(self.socket.frame());
+            return Err(Hangup::Because("no login was valid"));
         }
         if asked.op != Some(Op::Ping) && !std::mem::replace(&mut self.has_asked, true) {
             self.logins.first_request().await;
@@ -242,9 +258,9 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
         }
         // Boxed, so that the future of each request does not grow.
         match Box::pin(self.session.take(self.logins.call(), &mut self.watches)).await {
-            // The session belongs to a user, whose login follows the handshake.
+            // The session belongs to a user whose login is still to come.
             Err(Hangup::Request(RequestError::Rejected(Rejection::Access(_))))
-                if self.logins.is_guest() && !self.session.is_taken() =>
+                if (self.logins.is_guest() || !self.session.is_new()) && !self.session.is_taken() =>
             {
                 Ok(())
             }
@@ -344,7 +360,7 @@ impl<'s, 'd, S: Stream> SessionConnection<'s, 'd, S> {
     }
 
     async fn send_events(&mut self, last: Position) -> Result<(), Hangup> {
-        while let Some(event) = self.watches.next_up_to(last).await? {
+        while let Some(event) = self.watches.next_up_to(last, &self.reader.identities).await? {
             event.encode(self.socket.frame());
             if self.socket.is_full() {
                 self.flush().await?;

@@ -41,7 +41,7 @@ use quorate_member::{
     SharedDoor,
 };
 use quorate_proto::Path;
-use quorate_zookeeper_wire::{ConnectAnswer, ConnectRequest, Op, Opening};
+use quorate_zookeeper_wire::{ConnectAnswer, ConnectRequest, Op, Opening, REQUEST_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tonic::Code;
@@ -60,18 +60,28 @@ use words::WordFacts;
 const CONNECTIONS_MAX: usize = 10_000;
 /// A client has this long to send its handshake or its word.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
+/// A member that has reported the loss of its leader closes idle connections after this time. A slow election closes none.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
-#[derive(Default)]
 pub struct ZooKeeperSettings {
     /// The key that clients see as `/`. `None` is `/` itself.
     pub root: Option<Path>,
     pub sasl_users: SaslUsers,
     /// The word `conf` shows it.
     pub port: u16,
+    /// A larger request closes its connection, as past ZooKeeper's `jute.maxbuffer`.
+    pub request_bytes_max: usize,
+}
+
+impl Default for ZooKeeperSettings {
+    fn default() -> Self {
+        Self { root: None, sasl_users: SaslUsers::default(), port: 0, request_bytes_max: REQUEST_BYTES_MAX }
+    }
 }
 
 pub struct ZooKeeperDoor {
     root: Arc<Root>,
+    request_bytes_max: usize,
     login_rules: Arc<LoginRules>,
     facts: WordFacts,
     connect: KnownMethod,
@@ -94,12 +104,14 @@ impl ZooKeeperDoor {
         member.port(listener, rules, Self::new(member, settings))
     }
 
-    pub fn new(member: &Arc<Member>, ZooKeeperSettings { root, sasl_users, port }: ZooKeeperSettings) -> Self {
+    pub fn new(member: &Arc<Member>, settings: ZooKeeperSettings) -> Self {
+        let ZooKeeperSettings { root, sasl_users, port, request_bytes_max } = settings;
         member.collect_node_events();
         let method = |name: &str| Method { kind: Some(MethodKind::Unary), ..Method::new(format!("/zookeeper/{name}")) };
         let of_op = |op: &Op| member.register(Method { renews: *op == Op::Ping, ..method(op.name()) });
         Self {
             root: Arc::new(Root::new(root)),
+            request_bytes_max,
             login_rules: Arc::new(LoginRules::new(member, sasl_users)),
             facts: WordFacts::new(member, port, session::TIMEOUTS),
             connect: member.register(Method { login: Login::Ignored, ..method("connect") }),
@@ -108,11 +120,20 @@ impl ZooKeeperDoor {
         }
     }
 
-    /// Serves one connection until it ends, or until its port closes.
+    /// Serves one connection without TLS until it ends, or until its port closes.
     pub async fn serve_stream(
         &self,
         connection: Connection,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+        port: Option<PortHandle>,
+    ) {
+        self.serve_socket(connection, FrameSocket::new(stream, false, &self.facts), port).await;
+    }
+
+    async fn serve_socket<'d>(
+        &'d self,
+        connection: Connection,
+        mut socket: FrameSocket<'d, impl Stream>,
         port: Option<PortHandle>,
     ) {
         let closing = pin!(async {
@@ -120,8 +141,9 @@ impl ZooKeeperDoor {
                 Some(port) => _ = port.closing().await,
                 None => std::future::pending().await,
             }
+            "this member is shutting down"
         });
-        let (mut socket, from) = (FrameSocket::new(stream, &self.facts), connection.address());
+        let from = connection.address();
         let Err(reason) = self.converse(connection, &mut socket, port.as_ref(), closing).await;
         tracing::debug!(?from, %reason, "closing a connection of ZooKeeper's protocol");
         socket.close().await;
@@ -136,7 +158,7 @@ impl ZooKeeperDoor {
     ) -> Result<Infallible, Hangup> {
         let opening = tokio::select! {
             biased;
-            () = closing.as_mut() => Err(Hangup::Because("this member is shutting down")),
+            reason = closing.as_mut() => Err(Hangup::Because(reason)),
             opening = timeout(OPENING_TIMEOUT, socket.opening()) => {
                 opening.unwrap_or(Err(Hangup::Because("the client has sent no handshake")))
             }
@@ -167,8 +189,9 @@ impl ZooKeeperDoor {
         let closing = pin!(async move {
             tokio::select! {
                 biased;
-                () = closing => {}
-                () = member.shared_settings().closed(SharedDoor::ZooKeeper) => {}
+                reason = closing => reason,
+                () = member.shared_settings().closed(SharedDoor::ZooKeeper) => "the members differ in zookeeper-root",
+                () = until_leaderless(&member) => "this member has no leader",
             }
         });
         let logins = Logins::begin(connection, Arc::clone(&self.login_rules)).await;
@@ -181,13 +204,26 @@ impl ZooKeeperDoor {
     }
 
     fn reader(&self, logins: &Logins) -> Arc<NodeReader> {
-        Arc::new(NodeReader { root: Arc::clone(&self.root), identities: logins.identities().to_vec() })
+        Arc::new(NodeReader { root: Arc::clone(&self.root), identities: logins.identities() })
+    }
+}
+
+/// Completes when the member has had no leader for a while. Its clients would miss events until their next ping.
+async fn until_leaderless(member: &Member) {
+    let mut contact_lost = member.contact_lost();
+    while contact_lost.wait_for(|lost| *lost).await.is_ok() {
+        let regained = async { contact_lost.wait_for(|lost| !*lost).await.is_ok() };
+        if !timeout(LEADERLESS_MAX, regained).await.unwrap_or(false) {
+            return;
+        }
     }
 }
 
 impl Door for ZooKeeperDoor {
-    async fn serve(&self, Accepted { connection, socket, port }: Accepted) -> io::Result<()> {
-        self.serve_stream(connection, socket, Some(port)).await;
+    async fn serve(&self, Accepted { connection, mut socket, port }: Accepted) -> io::Result<()> {
+        let has_tls = socket.has_tls();
+        socket.gather_records();
+        self.serve_socket(connection, FrameSocket::new(socket, has_tls, &self.facts), Some(port)).await;
         Ok(())
     }
 }

@@ -8,12 +8,16 @@
 //! | SASL | `sasl` | the same, for the name and password in `zookeeper-sasl-file` |
 //!
 //! Invariants:
-//! - The first login with valid credentials decides the principal. Later ones only add identities.
+//! - The order of `digest` logins does not matter, because clients repeat them in any order after a reconnect. Each adds its
+//!   identity. The valid one with the highest [`LoginRank`] decides the principal.
+//! - So a wrong password is no error yet. The first request fails if no login was valid.
 //! - A login counts before the certificate, as a token does at the client port.
 //! - While access control is disabled, Quorate's users refuse no login. Valid credentials still decide the principal.
 //! - The principal has no end in time. Each check of a right notices a changed password, a deleted user and an ended token.
 //! - A password is used once and not kept. No log line and no error has an identity.
 
+use std::cmp::Reverse;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -28,18 +32,21 @@ use quorate_member::{Call, Connection, KnownMethod, Login, Member, Method, Refus
 use quorate_state::command::Principal;
 use quorate_state::nodes::Identity;
 use quorate_state::outcome::Rejection;
+use quorate_state::versions;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::time::{Duration, Instant, sleep_until};
 use tonic::Code;
 
 use crate::acl::{DIGEST, IP, SASL, X509};
-use crate::sasl::{Challenge, SaslUsers};
+use crate::sasl::{Challenge, SaslFile, SaslUsers};
 
 /// Each write carries the identities of its connection into the log, so they are few and short.
 const IDENTITIES_MAX: usize = 16;
 const IDENTITY_BYTES_MAX: usize = 2 << 10;
 /// The name of a user may have colons. This many are tried as the end of the name, as in a login over HTTP.
 const COLONS_MAX: usize = 16;
+/// As in ZooKeeper, this user of SASL matches each `sasl` entry of an ACL.
+const SASL_SUPER: &str = "super";
 
 /// What the logins of all connections share.
 pub(crate) struct LoginRules {
@@ -48,7 +55,7 @@ pub(crate) struct LoginRules {
     opening: KnownMethod,
     auth: KnownMethod,
     sasl: KnownMethod,
-    sasl_users: SaslUsers,
+    sasl_file: SaslFile,
 }
 
 /// There is no `Debug`, because a `digest` identity has the hash of a password.
@@ -56,10 +63,23 @@ pub(crate) struct Logins {
     connection: Connection,
     rules: Arc<LoginRules>,
     call: Call,
-    /// The principal comes from a password or a token, and stays.
-    has_logged_in: bool,
+    /// The login that has given the principal.
+    rank: Option<LoginRank>,
+    /// A `digest` login had credentials that Quorate does not know.
+    has_wrong_login: bool,
     identities: Vec<Identity>,
     challenge: Option<Challenge>,
+}
+
+/// Of two valid logins, the greater one decides the principal.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum LoginRank {
+    /// The first name in byte order wins.
+    User(Reverse<String>),
+    /// The token that lasts longest wins, so a client can add its next token to a live connection.
+    Token { ends_ms: i64, id: u64 },
+    /// Clients always begin with this login.
+    Sasl,
 }
 
 /// The connection closes in both cases.
@@ -83,7 +103,8 @@ impl LoginRules {
             member.register(Method { kind: Some(MethodKind::Unary), login: Login::Ignored, ..Method::new(path) })
         };
         let (auth, sasl) = (login("/zookeeper/auth"), login("/zookeeper/sasl"));
-        Self { session: session(Login::Needed), opening: session(Login::Optional), auth, sasl, sasl_users }
+        let sasl_file = SaslFile::new(sasl_users);
+        Self { session: session(Login::Needed), opening: session(Login::Optional), auth, sasl, sasl_file }
     }
 }
 
@@ -97,7 +118,7 @@ impl Logins {
         let subject = connection.certificate().and_then(distinguished_name);
         let subject = subject.filter(|subject| subject.len() <= IDENTITY_BYTES_MAX / 2).map(|id| identity(X509, id));
         let identities = address.into_iter().chain(subject).collect();
-        Ok(Self { connection, rules, call, has_logged_in: false, identities, challenge: None })
+        Ok(Self { connection, rules, call, rank: None, has_wrong_login: false, identities, challenge: None })
     }
 
     /// The call of the session, from which its requests are made. A login may replace it.
@@ -112,11 +133,23 @@ impl Logins {
 
     /// Whether the client is in a network of guests, and may still log in as another user.
     pub(crate) fn is_guest(&self) -> bool {
-        !self.has_logged_in && self.connection.guest(&self.rules.session.method().path).is_some()
+        self.rank.is_none() && self.connection.guest(&self.rules.session.method().path).is_some()
     }
 
-    pub(crate) fn identities(&self) -> &[Identity] {
-        &self.identities
+    /// Whether the client has sent only wrong logins, and has no certificate of a user.
+    pub(crate) fn have_all_failed(&self) -> bool {
+        self.has_wrong_login && (self.is_needed() || self.is_guest())
+    }
+
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.connection.address()
+    }
+
+    /// The identities that ACLs are compared with.
+    pub(crate) fn identities(&self) -> Vec<Identity> {
+        let is_super = self.identities.iter().any(|identity| identity.scheme == SASL && identity.id == SASL_SUPER)
+            && self.connection.member().state_version() >= versions::ANY_SASL;
+        self.identities.iter().cloned().chain(is_super.then(|| identity(Identity::ANY_SASL, String::new()))).collect()
     }
 
     /// The scheme and the user of each identity.
@@ -140,7 +173,10 @@ impl Logins {
         let call = call_in_turn(&self.connection, &self.rules.auth, None).await;
         let call = call.map_err(|_| LoginFailed::Unavailable)?;
         let done = match scheme {
-            DIGEST => self.digest(&call, bytes).await,
+            DIGEST => match digest_identity(bytes).and_then(|identity| self.add(identity)) {
+                Ok(()) => return self.digest(&call, bytes).await,
+                Err(failure) => Err(failure),
+            },
             // The connection has had these identities since its start.
             IP => Ok(()),
             X509 if self.connection.certificate().is_some() => Ok(()),
@@ -155,7 +191,7 @@ impl Logins {
         let call = call_in_turn(&self.connection, &self.rules.sasl, None).await;
         let call = call.map_err(|_| LoginFailed::Unavailable)?;
         let done = match self.challenge.take() {
-            _ if self.rules.sasl_users.is_empty() => {
+            _ if self.rules.sasl_file.is_missing() => {
                 Err(LoginFailure::refused("SASL needs the setting zookeeper-sasl-file"))
             }
             Some(challenge) => self.sasl_response(&call, challenge, token).await,
@@ -166,24 +202,29 @@ impl Logins {
         end(&call, done.map(Some))
     }
 
-    async fn digest(&mut self, call: &Call, bytes: &[u8]) -> Result<(), LoginFailure> {
-        if bytes.len() > IDENTITY_BYTES_MAX {
-            return Err(LoginFailure::refused("the name and the password have more than 2 KiB"));
-        }
+    async fn digest(&mut self, call: &Call, bytes: &[u8]) -> Result<(), LoginFailed> {
         let text = String::from_utf8_lossy(bytes);
         let (user, rest) = text.split_once(':').unwrap_or((&text, ""));
-        let hash = BASE64.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes));
-        let identity = identity(DIGEST, format!("{user}:{hash}"));
         let mut splits = text.match_indices(':').take(COLONS_MAX).map(|(at, _)| (&text[..at], &text[at + 1..]));
         let (name, password) = splits.find(|(name, _)| self.connection.knows_user(name)).unwrap_or((user, rest));
-        self.log_in(call, identity, name, password).await
+        match end(call, self.log_in(call, name, password).await) {
+            Err(LoginFailed::Refused) => {
+                self.has_wrong_login = true;
+                Ok(())
+            }
+            done => done,
+        }
     }
 
     async fn sasl_response(&mut self, call: &Call, challenge: Challenge, token: &[u8]) -> Result<Bytes, LoginFailure> {
-        let rules = Arc::clone(&self.rules);
-        match challenge.check(token, &rules.sasl_users) {
+        let users = self.rules.sasl_file.users(call.member().tasks()).await;
+        match challenge.check(token, &users) {
             Ok(proof) => {
-                self.log_in(call, identity(SASL, proof.name.to_owned()), proof.name, proof.password).await?;
+                if self.rank.is_none() {
+                    self.log_in(call, proof.name, proof.password).await?;
+                    self.rank = self.rank.is_some().then_some(LoginRank::Sasl);
+                }
+                self.add(identity(SASL, proof.name.to_owned()))?;
                 Ok(proof.answer)
             }
             Err(name) => {
@@ -194,40 +235,56 @@ impl Logins {
         }
     }
 
-    /// Adds an identity. The name and the password of the first login also decide the principal.
-    async fn log_in(
-        &mut self,
-        call: &Call,
-        identity: Identity,
-        name: &str,
-        password: &str,
-    ) -> Result<(), LoginFailure> {
+    fn add(&mut self, identity: Identity) -> Result<(), LoginFailure> {
         let is_new = !self.identities.contains(&identity);
         let bytes: usize = self.identities.iter().chain([&identity]).map(|identity| identity.id.len()).sum();
         if is_new && (self.identities.len() >= IDENTITIES_MAX || bytes > IDENTITY_BYTES_MAX) {
             return Err(LoginFailure::refused("a connection may have 16 identities, with 2 KiB in all"));
         }
-        if !self.has_logged_in
-            && let Some(token) = token_for(call, name, password).await?
-        {
-            let session =
-                call_in_turn(&self.connection, &self.rules.session, Some(&token)).await.map_err(|refused| {
-                    // The call of the login records the refusal, so this one must not.
-                    refused.meter.failed(Code::Cancelled, "");
-                    LoginFailure::from(refused.error)
-                })?;
-            // While access control is disabled, a wrong token is no error, and names no principal.
-            if *session.who() != Principal::Nobody {
-                (self.call, self.has_logged_in) = (session, true);
-            }
-        }
         self.identities.extend(is_new.then_some(identity));
+        Ok(())
+    }
+
+    /// Takes the principal of a name and a password, unless an earlier login outranks it.
+    async fn log_in(&mut self, call: &Call, name: &str, password: &str) -> Result<(), LoginFailure> {
+        let as_user = Some(LoginRank::User(Reverse(name.to_owned())));
+        if !is_api_token(password) && self.rank >= as_user {
+            return Ok(());
+        }
+        let Some(token) = token_for(call, name, password).await? else { return Ok(()) };
+        let session = call_in_turn(&self.connection, &self.rules.session, Some(&token)).await.map_err(|refused| {
+            // The call of the login records the refusal, so this one must not.
+            refused.meter.failed(Code::Cancelled, "");
+            LoginFailure::from(refused.error)
+        })?;
+        let rank = match session.who() {
+            // While access control is disabled, a wrong token is no error, and names no principal.
+            Principal::Nobody => None,
+            Principal::ApiToken(id) => {
+                let ends_ms = session.token_end().map_or(i64::MAX, |(ends_ms, _)| ends_ms);
+                Some(LoginRank::Token { ends_ms, id: id.get() })
+            }
+            _ => as_user,
+        };
+        if rank > self.rank {
+            (self.call, self.rank) = (session, rank);
+        }
         Ok(())
     }
 
     fn has_principal(&self) -> bool {
         *self.call.who() != Principal::Nobody
     }
+}
+
+/// The identity of `name:password`.
+fn digest_identity(bytes: &[u8]) -> Result<Identity, LoginFailure> {
+    if bytes.len() > IDENTITY_BYTES_MAX {
+        return Err(LoginFailure::refused("the name and the password have more than 2 KiB"));
+    }
+    let user = String::from_utf8_lossy(bytes.split(|byte| *byte == b':').next().unwrap_or_default());
+    let hash = BASE64.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes));
+    Ok(identity(DIGEST, format!("{user}:{hash}")))
 }
 
 /// The token that stands for a name and a password. `None`: they are wrong, but access control is disabled.

@@ -33,7 +33,7 @@ pub(crate) struct NodeReader {
 /// What a request wants to know of one node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Query {
-    /// The `Stat` without the length of the data, whatever the ACL says. Watches need only the caller's roles.
+    /// The `Stat` without the length of the data, whatever the ACL says. To set a watch needs only roles.
     Watch,
     Exists,
     /// `exists` without a watch. Clients ask so for each parent of a node that they want to create.
@@ -70,6 +70,7 @@ impl NodeReader {
             Some(if *query == Query::Presence { Needs::NodeOrWay(key.clone()) } else { Needs::Node(key.to_bytes()) })
         });
         let (needs, reader, sender) = (needs.collect(), Arc::clone(self), call.sender());
+        let member = Arc::clone(call.member());
         let weight = if is_light { Weight::Light } else { Weight::Heavy };
         let read = call.read_nodes(needs, weight, move |view, who, verdicts| {
             let (passes_acls, bytes_left) = (view.passes_access_lists(who)?, Cell::new(REPLY_BYTES_MAX));
@@ -88,6 +89,11 @@ impl NodeReader {
                 }
             });
             let found = found.collect::<Result<Vec<_>, ReadError>>()?;
+            for pair in queries.iter().zip(&found) {
+                if let ((Some(target), _), Ok(Ok(Response::Data { data: Some(data), .. }))) = pair {
+                    member.note_node_read(&target.key, data);
+                }
+            }
             Ok((found, REPLY_BYTES_MAX - lookup.bytes_left.get()))
         });
         let ((found, bytes), at) = read.await?;

@@ -10,6 +10,7 @@
 //! - A nonce is random and serves one response, so a recorded response is of no use.
 //! - The check takes the same steps for an unknown name as for a wrong password, and compares in constant time.
 
+mod file;
 mod users;
 
 use std::borrow::Cow;
@@ -21,6 +22,8 @@ use md5::{Digest as _, Md5};
 use quorate_base::runtime::chance;
 use ring::hmac;
 
+pub(crate) use file::SaslFile;
+use users::PASSWORDS_MAX;
 pub use users::{SaslFileError, SaslUsers};
 
 const REALM: &str = "zk-sasl-md5";
@@ -72,15 +75,13 @@ impl Challenge {
         let response =
             Response::parse(token).filter(|response| response.answers(&self.nonce)).ok_or_else(String::new)?;
         let name = text(value(response.username.as_ref()));
-        let user = users.get(&name);
-        let password = user.map_or(self.nonce.as_str(), |(_, password)| password);
-        // The RFC hashes text as Latin-1 where it can. Java does so, and Python's pure-sasl always hashes UTF-8.
-        let encodings = [[latin1(&name), latin1(password)], [name.as_bytes().into(), password.as_bytes().into()]];
-        let keys = encodings.map(|[name, password]| response.session_key(&name, &password));
-        let given = value(response.hash.as_ref());
-        let key = keys.into_iter().find(|key| is_equal(response.signed(key, "AUTHENTICATE").as_bytes(), given));
-        let (Some((name, password)), Some(key)) = (user, key) else { return Err(name) };
-        Ok(Proof { name, password, answer: format!("rspauth={}", response.signed(&key, "")).into() })
+        let (known, passwords) = users.get(&name).unwrap_or_default();
+        let proven = (0..PASSWORDS_MAX).find_map(|nth| {
+            let password = passwords.get(nth).map(String::as_str);
+            password.zip(response.proven_key(&name, password.unwrap_or(&self.nonce)))
+        });
+        let Some((password, key)) = proven else { return Err(name) };
+        Ok(Proof { name: known, password, answer: format!("rspauth={}", response.signed(&key, "")).into() })
     }
 }
 
@@ -127,6 +128,14 @@ impl Response {
             && self.realm.as_ref().is_none_or(|realm| realm == REALM.as_bytes())
             && self.qop.as_ref().is_none_or(|qop| qop == b"auth")
             && self.cnonce.is_some()
+    }
+
+    /// The session key, if the response was made with this password.
+    fn proven_key(&self, name: &str, password: &str) -> Option<String> {
+        // The RFC hashes text as Latin-1 where it can. Java does so, and Python's pure-sasl always hashes UTF-8.
+        let encodings = [[latin1(name), latin1(password)], [name.as_bytes().into(), password.as_bytes().into()]];
+        let keys = encodings.map(|[name, password]| self.session_key(&name, &password));
+        keys.into_iter().find(|key| is_equal(self.signed(key, "AUTHENTICATE").as_bytes(), value(self.hash.as_ref())))
     }
 
     /// `HEX(H(A1))` in the RFC.

@@ -4,6 +4,7 @@
 //! - The input grows only with bytes that have arrived. It is filled only while it has no whole frame, or while the output
 //!   is blocked.
 //! - A client that does not read its replies blocks only its own connection.
+//! - With TLS, each frame ends a record. kazoo waits for its socket after a frame, even if it has decrypted more bytes.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use quorate_base::net::goodbye::GOODBYE_TIMEOUT;
 use quorate_zookeeper_wire::{Opening, split_frame, split_opening};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -39,6 +40,8 @@ pub(crate) struct FrameSocket<'d, S> {
     input: BytesMut,
     output: BytesMut,
     read_bytes: usize,
+    /// With TLS: the bytes at the start of `output` that belong to a frame whose writing has begun.
+    frame_rest: Option<usize>,
     /// A large buffer is given back once it is empty.
     has_large_input: bool,
     has_large_output: bool,
@@ -50,11 +53,22 @@ pub(crate) struct FrameSocket<'d, S> {
 }
 
 impl<'d, S: Stream> FrameSocket<'d, S> {
-    pub fn new(stream: S, facts: &'d WordFacts) -> Self {
+    pub fn new(stream: S, has_tls: bool, facts: &'d WordFacts) -> Self {
         facts.connections.fetch_add(1, Relaxed);
         let (input, output, has_large_input, has_large_output, has_ended) = Default::default();
-        let (read_bytes, is_sent) = (READ_BYTES_MIN, true);
-        Self { stream, input, output, read_bytes, has_large_input, has_large_output, has_ended, is_sent, facts }
+        let (read_bytes, frame_rest, is_sent) = (READ_BYTES_MIN, has_tls.then_some(0), true);
+        Self {
+            stream,
+            input,
+            output,
+            read_bytes,
+            frame_rest,
+            has_large_input,
+            has_large_output,
+            has_ended,
+            is_sent,
+            facts,
+        }
     }
 
     pub async fn opening(&mut self) -> Result<Opening, Hangup> {
@@ -121,7 +135,7 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.has_large_output |= self.output.len() > READ_BYTES_MIN;
-        ready!(pin!(self.stream.write_all_buf(&mut self.output)).poll(cx))?;
+        ready!(self.poll_write(cx))?;
         if std::mem::take(&mut self.has_large_output) {
             self.output = BytesMut::new();
         }
@@ -130,10 +144,31 @@ impl<'d, S: Stream> FrameSocket<'d, S> {
         Poll::Ready(Ok(()))
     }
 
+    /// Hands all of the output to the stream.
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(rest) = &mut self.frame_rest else {
+            return pin!(self.stream.write_all_buf(&mut self.output)).poll(cx);
+        };
+        while !self.output.is_empty() {
+            if *rest == 0 {
+                // The answer to a four-letter word has no length. Its text reads as one that is beyond its end.
+                let length = self.output.first_chunk::<4>().map_or(0, |length| u32::from_be_bytes(*length) as usize);
+                *rest = length.saturating_add(4).min(self.output.len());
+            }
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output[..*rest]))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.output.advance(written);
+            *rest -= written;
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Sends the last frames. A socket that closed with unread bytes would be reset, and the client might miss them.
     pub async fn close(&mut self) {
         let closed = async {
-            self.stream.write_all_buf(&mut self.output).await?;
+            poll_fn(|cx| self.poll_write(cx)).await?;
             self.stream.shutdown().await?;
             tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await
         };

@@ -7,6 +7,8 @@
 //! Invariants:
 //! - The member's index has a path while a watch on it is announced or set.
 //! - A change gives one event, however many watches match it.
+//! - An event needs READ in the ACL that its node had at the change. A withheld event still ends a one-shot watch, as in
+//!   ZooKeeper.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use quorate_base::error::LimitReached;
 use quorate_member::{Call, NodeChange, NodeNotice, NodeWatches, Position};
-use quorate_state::nodes::Claim;
+use quorate_state::nodes::{Claim, Identity, permission};
 use quorate_zookeeper_wire::{Event, EventType, WatchKind};
 
 use crate::ZooKeeperDoor;
@@ -108,12 +110,15 @@ impl<'d> SessionWatches<'d> {
     }
 
     /// The next event among the queued changes up to `last`.
-    pub async fn next_up_to(&mut self, last: Position) -> Result<Option<Event>, Hangup> {
+    pub async fn next_up_to(&mut self, last: Position, identities: &[Identity]) -> Result<Option<Event>, Hangup> {
         while let Some(notice) = self.index.next_up_to(last).map_err(Hangup::Watches)? {
             match notice {
                 NodeNotice::AccountsChanged => self.index.check_rights().await?,
-                NodeNotice::Event { at, path: key, change } => {
-                    if let Some((kind, path)) = self.fire(&key, change) {
+                NodeNotice::Event { at, path: key, change, access } => {
+                    if let Some((kind, path)) = self.fire(&key, change)
+ // Boxed, so that the future of each request does not grow.
+ && (access.allows(permission::READ, identities) || Box::pin(self.index.passes_access_lists()).await?)
+                    {
                         return Ok(Some(Event { zxid: at.revision.get(), kind, path: path.to_owned() }));
                     }
                 }

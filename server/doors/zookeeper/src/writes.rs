@@ -7,7 +7,7 @@
 use quorate_base::error::RequestError;
 use quorate_member::{Call, Written, unexpected};
 use quorate_proto::Key;
-use quorate_state::nodes::{self, AccessList, Identity, NodeKind, STEPS_MAX, Step, StepDone, StepFailure};
+use quorate_state::nodes::{self, AccessList, Identity, LONG_STEPS_MAX, NodeKind, Step, StepDone, StepFailure};
 use quorate_state::outcome::{Done, Rejection};
 use quorate_zookeeper_wire::{
     ANY_VERSION, Acl, Create, CreateOp, ErrorCode, ItemResult, Mode, Request, Response, WriteItem,
@@ -49,7 +49,7 @@ pub(crate) fn is_write(request: &Request) -> bool {
     };
     match request {
         Request::Create(_) | Request::Delete { .. } | Request::SetData { .. } | Request::SetAcl { .. } => true,
-        Request::Multi(items) => items.len() <= STEPS_MAX && !items.iter().any(has_unknown_mode),
+        Request::Multi(items) => items.len() <= LONG_STEPS_MAX && !items.iter().any(has_unknown_mode),
         _ => false,
     }
 }

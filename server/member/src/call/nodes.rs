@@ -20,6 +20,9 @@ use crate::{Call, Freshness, Member, Needs, Position, StoreView, Weight};
 
 /// The check of up to this many paths runs on the client runtime.
 const LIGHT_PATHS_MAX: usize = 256;
+/// The alarm for the API token of a session begins this many days before its end. A new one often needs a rollout.
+const TOKEN_ALARM_DAYS: i64 = 14;
+const DAY_MS: i64 = 86_400_000;
 
 /// The paths that one connection watches, and the notices that wait for it. The door decides which notices its client
 /// gets.
@@ -29,9 +32,26 @@ pub struct NodeWatches {
     counted: OpenWatches,
     /// When the credentials of the call end by themselves.
     until: Option<Instant>,
+    /// The answer of [`Self::passes_access_lists`], until the accounts or the credentials change.
+    passes_access_lists: Option<bool>,
 }
 
 impl Member {
+    /// The problems of ZooKeeper's clients. They cannot read a new token by themselves, and take a refusal as final.
+    pub(crate) fn node_alarms(&self) -> Vec<String> {
+        let token = self.hub.nodes().first_token_end().and_then(|(ends_ms, id)| {
+            let days = ends_ms.saturating_sub(self.tasks.wall_ms()) / DAY_MS + 1;
+            let left = if days > 1 { format!("{days} days") } else { "a day".to_owned() };
+            (days <= TOKEN_ALARM_DAYS).then(|| {
+                format!(
+                    "a client of the ZooKeeper port uses the API token {id}, which expires within {left}; give it a \
+                     new one from quorate token create"
+                )
+            })
+        });
+        token.into_iter().chain(self.discovery.node_readers.alarm()).collect()
+    }
+
     /// Waits until this member has applied the entry at this index, at most for ten seconds.
     pub async fn until_applied(&self, log_index: u64) -> Result<(), RequestError> {
         Ok(self.consensus.wait_index(log_index, due::default()).await.map_err(|error| self.explain(error))?)
@@ -65,6 +85,7 @@ impl Call {
             watcher: Arc::clone(self.member.hub.nodes()).watcher(),
             counted: OpenWatches::new(self.meter.clone()),
             until: self.end_of_credentials(),
+            passes_access_lists: None,
         }
     }
 }
@@ -98,7 +119,20 @@ impl NodeWatches {
             self.counted = OpenWatches::new(call.meter.clone());
         }
         self.until = call.end_of_credentials();
-        self.call = call.clone();
+        self.watcher.set_token_end(call.token_end());
+        (self.call, self.passes_access_lists) = (call.clone(), None);
+    }
+
+    /// Whether the roles of the session pass the access lists of all nodes.
+    pub async fn passes_access_lists(&mut self) -> Result<bool, RequestError> {
+        if let Some(passes) = self.passes_access_lists {
+            return Ok(passes);
+        }
+        let who = self.call.who().clone();
+        let read = self.call.read_checked(Needs::Login, Weight::Light, move |view| Ok(view.passes_access_lists(&who)?));
+        let passes = read.await?;
+        self.passes_access_lists = Some(passes);
+        Ok(passes)
     }
 
     /// Waits until this member has applied the entry at this index, and has queued its events.
@@ -125,7 +159,8 @@ impl NodeWatches {
 
     /// Checks the credentials of the session, and its rights on all entries. Call it after
     /// [`NodeNotice::AccountsChanged`].
-    pub async fn check_rights(&self) -> Result<(), RequestError> {
+    pub async fn check_rights(&mut self) -> Result<(), RequestError> {
+        self.passes_access_lists = None;
         if !self.call.member.hub.accounts().borrow().enabled {
             return Ok(());
         }

@@ -45,6 +45,11 @@ impl MeteredSocket {
         self.socket.tcp().local_addr()
     }
 
+    /// See [`Socket::gather_records`].
+    pub fn gather_records(&mut self) {
+        self.socket.gather_records();
+    }
+
     pub fn has_tls(&self) -> bool {
         matches!(self.socket, Socket::Tls(_))
     }

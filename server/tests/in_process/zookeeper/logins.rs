@@ -34,7 +34,10 @@ async fn acl_of(session: &mut Session, path: &str) -> Vec<Acl> {
 
 async fn is_refused_for_good(port: &Port, login: Request) -> bool {
     let mut session = Session::new(port).await;
-    let answer = session.ask(login).await;
+    let mut answer = session.ask(login).await;
+    if answer.is_ok() {
+        answer = session.ask(sync()).await;
+    }
     if answer.is_err() {
         session.closes().await;
     }
@@ -124,7 +127,7 @@ async fn a_login_is_a_user_or_a_token_and_leaves_no_secret_in_the_audit_log() {
     let mut program = Session::of(&port, &format!("any:{token}")).await;
     program.ok(create_with("/app", &[Acl::new(permission::ALL, "auth", "")])).await;
 
-    // A request needs the role and the ACL. A second login adds its identity, but not its roles.
+    // A request needs the role and the ACL. Each login adds its identity, but only one gives its roles.
     let mut user = Session::of(&port, "team:a:secret").await;
     assert_eq!(user.ask(get("/app")).await, Err(ErrorCode::NoAuth));
     user.ok(digest(&format!("any:{token}"))).await;
@@ -244,11 +247,69 @@ async fn a_user_resumes_its_session_from_a_network_of_guests() {
     add_user(&server, "alice").await;
     change(&server, AccountChange::UserAdd { name: "old".to_owned(), password: None }).await;
     secure(&server).await;
+    assert!(is_refused_for_good(&port, digest("alice:wrong")).await, "a wrong login makes no guest");
     let mut first = Session::of(&port, "alice:secret").await;
     first.ok(ephemeral("/app")).await;
     assert!(first.resumed(&port).await.unwrap().is_refused(Request::Ping).await, "a guest does not get it");
     let mut second = first.resumed(&port).await.unwrap();
     second.ok(digest("alice:secret")).await;
     second.ok(set("/app", "still mine")).await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_order_of_logins_does_not_matter() {
+    let server = TestServer::single().await;
+    let port = open(&server);
+    Session::of(&port, "super:test").await.ok(create_with("/app", &[Acl::new(permission::ALL, "auth", "")])).await;
+    add_role(&server, "app", &[below("/app", Access::ReadWrite)]).await;
+    add_role(&server, "none", &[]).await;
+    secure(&server).await;
+    let (id, ending) = add_token(&server, "none", Some(server.tasks.wall_ms() + 86_000_000)).await;
+    let (ending, lasting) = (format!("a:{ending}"), format!("b:{}", add_token(&server, "app", None).await.1));
+
+    // The next token takes over a live connection.
+    let mut session = Session::of(&port, &ending).await;
+    assert!(has_alarm(&server, &format!("the API token {id}, which expires within a day")));
+    session.ok(digest(&lasting)).await;
+    assert!(!has_alarm(&server, "API token"));
+    session.ok(digest("super:test")).await;
+    session.ok(ephemeral("/app/held")).await;
+
+    let mut logins = ["super:test", "root:root", &ending, &lasting];
+    for _ in 0..logins.len() {
+        session = session.resumed(&port).await.unwrap();
+        for login in logins {
+            session.ok(digest(login)).await;
+        }
+        session.ok(set("/app", "by the role and the ACL")).await;
+        assert_eq!(session.ask(create("/other")).await, Err(ErrorCode::NoAuth));
+        logins.rotate_left(1);
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn passwords_of_sasl_change_without_a_restart_and_super_matches_each_sasl_entry() {
+    let (server, file) = (TestServer::single().await, tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "ann=old").unwrap();
+    let port = open_with(&server, None, SaslUsers::read(file.path()).unwrap());
+    for (text, valid) in [("ann=old\nann=new", &["old", "new"][..]), ("ann=new\nsuper=x", &["new"]), ("cut", &["new"])]
+    {
+        std::fs::write(&file, text).unwrap();
+        for password in ["old", "new"] {
+            let is_valid = sasl(&mut Session::new(&port).await, "ann", password).await.is_ok();
+            assert_eq!(is_valid, valid.contains(&password), "{password} in {text}");
+        }
+    }
+    let mut admin = Session::new(&port).await;
+    sasl(&mut admin, "super", "x").await.unwrap();
+    for (path, scheme, id) in [("/sasl", "sasl", "ann"), ("/digest", "digest", SUPER), ("/own", "auth", "")] {
+        admin.ok(create_with(path, &[Acl::new(permission::ALL, scheme, id)])).await;
+        for request in [get(path), set(path, "new")] {
+            assert_eq!(admin.ask(request).await.is_ok(), scheme != "digest", "{path}");
+        }
+    }
+    assert_eq!(acl_of(&mut admin, "/own").await, [Acl::new(permission::ALL, "sasl", "super")]);
     server.stop().await;
 }

@@ -49,7 +49,8 @@ pub fn open(server: &TestServer) -> Port {
 
 fn open_with(server: &TestServer, root: Option<Path>, sasl_users: SaslUsers) -> Port {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let settings = ZooKeeperSettings { root, sasl_users, port: listener.local_addr().unwrap().port() };
+    let port = listener.local_addr().unwrap().port();
+    let settings = ZooKeeperSettings { root, sasl_users, port, ..ZooKeeperSettings::default() };
     let serve_on = vec![server.tasks.own_runtime(Task::ClientRuntime, "q-read").unwrap()];
     ZooKeeperDoor::open(&server.member, listener, settings, PortThreads { accept_on: Handle::current(), serve_on })
         .unwrap()
@@ -195,6 +196,10 @@ async fn add_token(server: &TestServer, role: &str, expires_ms: Option<i64>) -> 
     let (id, token, text) = api_tokens::create(role.to_owned(), expires_ms, String::new());
     change(server, AccountChange::TokenAdd { id, token }).await;
     (id, text)
+}
+
+fn has_alarm(server: &TestServer, words: &str) -> bool {
+    server.member.status().alarms.iter().any(|alarm| alarm.to_string().contains(words))
 }
 
 /// Sends bytes on a new connection, and returns all that the door sends before it closes.

@@ -119,3 +119,17 @@ async fn the_leader_deletes_emptied_containers_and_old_nodes_with_a_ttl() {
     assert_eq!(session.events().await.last(), Some(&event(EventType::Deleted, "/y-emptied")));
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_reads_instances_of_other_doors_raises_an_alarm() {
+    let server = TestServer::single().await;
+    let port = open(&server);
+    let mut session = Session::new(&port).await;
+    let of_curator = r#"{"name":"pay","id":"a","address":"127.0.0.1","port":80,"serviceType":"DYNAMIC"}"#;
+    for (document, alarms) in [(of_curator, false), (r#"{"address":"127.0.0.1","port":80,"health":"passing"}"#, true)] {
+        put(&server, "/services/pay/a", document).await;
+        session.ok(get("/services/pay/a")).await;
+        assert_eq!(has_alarm(&server, "Set zookeeper-root"), alarms);
+    }
+    server.stop().await;
+}

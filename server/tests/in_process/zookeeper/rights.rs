@@ -2,9 +2,10 @@
 
 use quorate_proto::v1;
 use quorate_state::accounts::ROOT;
+use quorate_state::command::Delete;
 use quorate_state::store::Store as _;
 use quorate_state::view::View;
-use quorate_zookeeper_wire::{Acl, AddWatchMode, ItemResult, ReadItem, Watches, WriteItem};
+use quorate_zookeeper_wire::{Acl, AddWatchMode, ItemResult, ReadItem, Watches, WriteItem, permission};
 use tonic::Code;
 
 use super::*;
@@ -252,7 +253,8 @@ async fn a_stranger_gets_nothing_and_puts_nothing_into_the_log() {
     for request in operations().into_iter().map(|(request, ..)| request).chain(others) {
         assert_eq!(stranger.ask(request.clone()).await, Err(ErrorCode::NoAuth), "{request:?}");
     }
-    assert_eq!(stranger.ask(digest("root:wrong")).await, Err(ErrorCode::AuthFailed));
+    stranger.ok(digest("root:wrong")).await;
+    assert_eq!(stranger.ask(get(NODE)).await, Err(ErrorCode::AuthFailed));
     stranger.closes().await;
 
     // The password of a session is not enough to take it over or to end it.
@@ -318,5 +320,34 @@ async fn no_event_follows_the_end_of_its_right() {
     }
     assert_eq!(elsewhere.events().await, [(EventType::Deleted, "/secret".to_owned())]);
     assert_eq!(elsewhere.ask(get("/app")).await, Err(ErrorCode::NoAuth));
+    secured.server.stop().await;
+}
+
+/// The differential test has the writes of this door. Here, the other doors write, and the role `root` watches too.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_needs_read_in_the_acl_that_its_node_had() {
+    use EventType::{ChildrenChanged, Created, DataChanged, Deleted};
+    let mut secured = Secured::start().await;
+    let rights = [below("/app", Access::ReadWrite)];
+    let mut owner = Session::of(&secured.port, &secured.login_with("owner", &rights).await).await;
+    let mut other = Session::of(&secured.port, &secured.login_with("other", &rights).await).await;
+    for session in [&mut owner, &mut other, &mut secured.root] {
+        for mode in [AddWatchMode::Persistent, AddWatchMode::Recursive] {
+            session.ok(Request::AddWatch { path: NEW.into(), mode: mode.number() }).await;
+        }
+    }
+    let (acl, child) = (vec![Acl::new(permission::ALL, "auth", "")], "/app/new/open");
+    owner.ok(Request::Create(Create { acl, ..node(NEW, Mode::Persistent) })).await;
+    put(&secured.server, NEW, "changed").await;
+    put(&secured.server, child, "").await;
+    run(&secured.server, Command::Delete(Delete::new(Span::Subtree(Path::new(NEW).unwrap())))).await;
+
+    let of_child = |kind| [(kind, child), (ChildrenChanged, NEW)];
+    let all = [&[(Created, NEW), (DataChanged, NEW)][..], &of_child(Created), &of_child(Deleted), &[(Deleted, NEW)]];
+    let mut all: Vec<_> = all.concat().into_iter().map(|(kind, path)| (kind, path.to_owned())).collect();
+    assert_eq!(owner.events().await, all);
+    assert_eq!(secured.root.events().await, all);
+    all.retain(|(_, path)| path == child);
+    assert_eq!(other.events().await, all);
     secured.server.stop().await;
 }

@@ -26,6 +26,7 @@ fn config(dir: &std::path::Path) -> Config {
         peer_listen: free(),
         disk_reserve_bytes: 1 << 20,
         zookeeper_listen: Some(free()),
+        zookeeper_request_bytes_max: 2 << 20,
         zookeeper_sasl_file: Some(dir.join("users")),
         ..Config::default()
     }
@@ -37,6 +38,14 @@ async fn connect(
     trusted: &Authority,
     certificate: Option<(&str, &Authority)>,
 ) -> Result<Session<TlsStream<TcpStream>>, ClientError> {
+    Session::over(tls(address, trusted, certificate).await?, &ConnectRequest::new_session(TIMEOUT_MS)).await
+}
+
+async fn tls(
+    address: SocketAddr,
+    trusted: &Authority,
+    certificate: Option<(&str, &Authority)>,
+) -> std::io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(trusted.certificate().as_bytes()).unwrap()).unwrap();
     let builder = ClientConfig::builder().with_root_certificates(roots);
@@ -47,8 +56,28 @@ async fn connect(
         }
         None => builder.with_no_client_auth(),
     };
-    let stream = TlsConnector::from(Arc::new(config)).connect(address.ip().into(), TcpStream::connect(address).await?);
-    Session::over(stream.await?, &ConnectRequest::new_session(TIMEOUT_MS)).await
+    TlsConnector::from(Arc::new(config)).connect(address.ip().into(), TcpStream::connect(address).await?).await
+}
+
+/// kazoo does not look for a second frame in a record.
+async fn assert_one_record_for_each_frame(mut stream: TlsStream<TcpStream>) {
+    const PINGS: usize = 100;
+    let mut session = Session::over(&mut stream, &ConnectRequest::new_session(TIMEOUT_MS)).await.unwrap();
+    for _ in 0..PINGS {
+        session.0.send(&Request::Ping);
+    }
+    session.0.flush().await.unwrap();
+    drop(session);
+    let (mut tcp, mut received) = (stream.into_inner().0, 0);
+    // A reply has 20 bytes, and TLS 1.3 adds 17 to each record.
+    while received < 20 * PINGS {
+        let mut header = [0; 5];
+        timeout(PATIENCE, tcp.read_exact(&mut header)).await.unwrap().unwrap();
+        let mut record = vec![0; u16::from_be_bytes([header[3], header[4]]).into()];
+        let bytes = tcp.read_exact(&mut record).await.unwrap() - 17;
+        assert!(received % 20 + bytes <= 20, "a record has {bytes} bytes");
+        received += bytes;
+    }
 }
 
 /// Enables access control, and returns a token of the role `root`. The user `alice` may use `/zk/app`.
@@ -85,6 +114,10 @@ async fn a_member_serves_with_the_tls_of_its_client_port() {
     let mut bob = until("the state version of the door", || connect(address, &authority, None)).await;
     sasl(&mut bob, "bob", "secret").await.unwrap();
     bob.ok(create("/app")).await;
+    let large = Bytes::from(vec![7; 1_300_000]);
+    bob.ok(set("/app", large.clone())).await;
+    assert!(bob.data("/app").await.0 == Some(large), "zookeeper-request-bytes-max allows it");
+    assert_one_record_for_each_frame(tls(address, &authority, None).await.unwrap()).await;
     assert!(Session::connect(address, &ConnectRequest::new_session(TIMEOUT_MS)).await.is_err(), "TLS is required");
     assert!(connect(address, &authority, Some(("alice", &Authority::new("other")))).await.is_err());
 
@@ -95,6 +128,7 @@ async fn a_member_serves_with_the_tls_of_its_client_port() {
     alice.ok(Request::Create(Create { acl, ..node("/app/a", Mode::Persistent) })).await;
     let Response::Acl { acl, .. } = alice.ok(Request::GetAcl { path: "/app/a".into() }).await else { panic!("no ACL") };
     assert_eq!(acl, [Acl::new(permission::ALL, "x509", "CN=alice")]);
+    alice.ok(digest("old:only for ACLs")).await;
     assert_eq!(alice.ask(create("/other")).await, Err(ErrorCode::NoAuth));
 
     // A login counts before the certificate, and a certificate without a user is no login.

@@ -79,6 +79,7 @@ async fn a_member_without_a_quorum_falls_silent_and_never_says_expired() {
     let mut moving = Session::new(cut_off).await;
     moving.ok(ephemeral("/moving")).await;
     moving.ok(watch("/moving")).await;
+    let mut idle = Session::new(cut_off).await;
 
     cluster.net.partition(&[alone], &others);
     cluster.leader_among(&others).await;
@@ -105,6 +106,8 @@ async fn a_member_without_a_quorum_falls_silent_and_never_says_expired() {
     let watches = Watches { zxid: moving.0.last_zxid(), data: vec!["/moving".into()], ..Watches::default() };
     moved.ok(Request::SetWatches(watches)).await;
     assert_eq!(moved.events().await, [(EventType::DataChanged, "/moving".to_owned())]);
+    // A client that sends nothing must move too, or it would miss events until its next ping.
+    idle.closes().await;
     cluster.net.heal();
     while let Ok(incoming) = moving.next().await {
         assert!(!matches!(&incoming, Incoming::Reply(reply) if reply.result.is_ok()), "{incoming:?}");

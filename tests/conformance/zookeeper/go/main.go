@@ -3,6 +3,8 @@ package main
 
 import (
 	"bufio"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log"
@@ -34,9 +36,12 @@ func main() {
 	c := contender{name: os.Args[1], servers: strings.Split(os.Args[2], ",")}
 	timeout, err := time.ParseDuration(os.Args[3] + "ms")
 	must(err)
-	c.conn, _, err = zk.Connect(c.servers, timeout)
+	c.conn, _, err = zk.Connect(c.servers, timeout, zk.WithDialer(dial))
 	must(err)
 	defer c.conn.Close()
+	if login := os.Getenv("CONTENDER_LOGIN"); login != "" {
+		must(c.conn.AddAuth("digest", []byte(login)))
+	}
 	_, err = c.conn.Create("/members/"+c.name, nil, zk.FlagEphemeral, open)
 	must(err)
 	c.watchData()
@@ -45,6 +50,19 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		fmt.Println(c.answer(strings.Fields(lines.Text())))
 	}
+}
+
+func dial(network, address string, timeout time.Duration) (net.Conn, error) {
+	file := os.Getenv("CONTENDER_CA")
+	if file == "" {
+		return net.DialTimeout(network, address, timeout)
+	}
+	ca, err := os.ReadFile(file)
+	must(err)
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	// The library's timeout of one second is too short for a handshake on a busy machine.
+	return tls.Dial(network, address, &tls.Config{RootCAs: roots})
 }
 
 func (c *contender) answer(command []string) any {

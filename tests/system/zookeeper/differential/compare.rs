@@ -142,28 +142,13 @@ impl Comparison {
         Ok(())
     }
 
-    /// Drops the events that ZooKeeper may have withheld, and translates the others.
-    fn translate_events(&mut self, expected: &[Seen], got: &mut Vec<Seen>) -> Result<(), String> {
-        for mut seen in std::mem::take(got) {
-            if let Seen::Event(event) = &mut seen {
-                let is_withheld = event.zxid != -1 && self.history.was_unreadable(&event.path);
-                match expected.get(got.len()) {
-                    Some(Seen::Event(partner))
-                        if (partner.kind, &partner.path) == (event.kind, &event.path)
-                            && (!is_withheld
-                                || self.fits(partner.zxid, event.zxid)
-                                || self.history.is_transient(partner.zxid)) =>
-                    {
-                        self.translate_zxid("the zxid of an event", partner.zxid, &mut event.zxid)?;
-                    }
-                    _ if is_withheld => {
-                        self.excused.insert(Exception::EventsIgnoreAcls);
-                        continue;
-                    }
-                    _ => {}
-                }
+    fn translate_events(&mut self, expected: &[Seen], got: &mut [Seen]) -> Result<(), String> {
+        for pair in expected.iter().zip(got) {
+            if let (Seen::Event(partner), Seen::Event(event)) = pair
+                && (partner.kind, &partner.path) == (event.kind, &event.path)
+            {
+                self.translate_zxid("the zxid of an event", partner.zxid, &mut event.zxid)?;
             }
-            got.push(seen);
         }
         Ok(())
     }

@@ -5,16 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use quorate_zookeeper_wire::{
-    Acl, ErrorCode, EventType, ItemResult, Reply, Request, Response, Stat, WriteItem, permission,
-};
+use quorate_zookeeper_wire::{ErrorCode, EventType, ItemResult, Reply, Request, Response, Stat, WriteItem};
 
 use super::step::{BASE, Outcome, Seen, Step};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exception {
-    /// ZooKeeper drops the events of a node that the connection may not read.
-    EventsIgnoreAcls,
     /// A node that one multi creates and deletes changes no key, so it makes no revision.
     CreatedAndDeleted,
     /// ZooKeeper takes these orders from hash tables: names, logins, and the deletions at the end of a session.
@@ -28,7 +24,6 @@ pub enum Exception {
 impl Exception {
     /// Each exception, with the words that begin its entry in the document.
     pub const LISTED: &[(Self, &str)] = &[
-        (Self::EventsIgnoreAcls, "ACLs do not filter events"),
         (Self::CreatedAndDeleted, "A node that one `multi` creates and deletes"),
         (Self::OrderOfLists, "Lists have another order"),
         (Self::RootBecomesKey, "The root gets a `czxid`"),
@@ -77,8 +72,6 @@ pub fn differs_by_bad_path(request: &Request, expected: &Reply, got: &Reply) -> 
 /// The facts that ZooKeeper's replies have shown so far.
 pub struct History {
     base: String,
-    /// The nodes that have ever had an ACL that does not let everybody read.
-    unreadable: BTreeSet<String>,
     /// The zxids of the multis that created and deleted one node, and the parents of these nodes.
     transient_zxids: BTreeSet<i64>,
     transient_parents: BTreeSet<String>,
@@ -86,26 +79,15 @@ pub struct History {
 
 impl History {
     pub fn new(base: &str) -> Self {
-        let (unreadable, transient_zxids, transient_parents) = Default::default();
-        Self { base: base.to_owned(), unreadable, transient_zxids, transient_parents }
+        let (transient_zxids, transient_parents) = Default::default();
+        Self { base: base.to_owned(), transient_zxids, transient_parents }
     }
 
     pub fn learn(&mut self, step: &Step, outcome: &Outcome) {
         for (request, reply) in step.answered(outcome) {
-            match (request, &reply.result) {
-                (Request::SetAcl { path, acl, .. }, Ok(_)) => self.learn_acl(&path.replace(BASE, &self.base), acl),
-                (Request::Create(create), Ok(Response::Path(path) | Response::Created { path, .. })) => {
-                    self.learn_acl(path, &create.acl);
-                }
-                (Request::Multi(items), Ok(Response::Multi(results))) => self.learn_multi(items, results, reply.zxid),
-                _ => {}
+            if let (Request::Multi(items), Ok(Response::Multi(results))) = (request, &reply.result) {
+                self.learn_multi(items, results, reply.zxid);
             }
-        }
-    }
-
-    fn learn_acl(&mut self, path: &str, acl: &[Acl]) {
-        if !acl.iter().any(|entry| entry.scheme == "world" && entry.permissions & permission::READ != 0) {
-            self.unreadable.insert(path.to_owned());
         }
     }
 
@@ -113,8 +95,7 @@ impl History {
         let mut created = BTreeSet::new();
         for pair in items.iter().zip(results) {
             match pair {
-                (WriteItem::Create(create), ItemResult::Path(path) | ItemResult::Created { path, .. }) => {
-                    self.learn_acl(path, &create.acl);
+                (WriteItem::Create(_), ItemResult::Path(path) | ItemResult::Created { path, .. }) => {
                     created.insert(path.clone());
                 }
                 (WriteItem::Delete { path, .. }, ItemResult::Deleted) => {
@@ -127,10 +108,6 @@ impl History {
                 _ => {}
             }
         }
-    }
-
-    pub fn was_unreadable(&self, path: &str) -> bool {
-        self.unreadable.contains(path)
     }
 
     pub fn is_transient(&self, zxid: i64) -> bool {

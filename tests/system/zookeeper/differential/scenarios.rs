@@ -10,7 +10,7 @@ use super::step::{Action, LAST_SEEN, Step};
 type Scenario = (&'static str, fn() -> Vec<Step>);
 
 /// The first two need servers that no other sequence has used.
-pub const SCENARIOS: [Scenario; 7] = [
+pub const SCENARIOS: [Scenario; 10] = [
     ("the reserved nodes", reserved_nodes),
     ("the root", root),
     ("a broker of Kafka", broker),
@@ -18,6 +18,9 @@ pub const SCENARIOS: [Scenario; 7] = [
     ("a long queue", queue),
     ("a watch on a bad path", bad_path),
     ("the largest request", largest_request),
+    ("a multi of many small items", long_multi),
+    ("watchers with different logins", watchers),
+    ("odd paths", odd_paths),
 ];
 
 fn create(path: &str, mode: Mode) -> WriteItem {
@@ -161,4 +164,51 @@ fn largest_request() -> Vec<Step> {
     let set = |bytes| Request::SetData { path: path.clone(), data: Some(Bytes::from(vec![b'x'; bytes])), version: -1 };
     let get = Request::GetData { path: path.clone(), watch: false };
     one_by_one(0, [create(&path, Mode::Ephemeral).into(), set(most), set(most + 1), get])
+}
+
+fn long_multi() -> Vec<Step> {
+    let checks = vec![WriteItem::Check { path: below(""), version: 0 }; 10_001];
+    one_by_one(0, [create(&below(""), Mode::Persistent).into(), Request::Multi(checks)])
+}
+
+/// Session 0 owns the nodes, and session 2 has no login. Session 1 repeats its two logins in the other order after a move.
+fn watchers() -> Vec<Step> {
+    let login = |text: &'static str| Request::Auth { scheme: "digest".to_owned(), credentials: text.into() };
+    let (base, secret, child) = (below(""), below("/secret"), below("/secret/child"));
+    let guarded = |path: &str, mode| {
+        WriteItem::Create(Create { acl: vec![Acl::new(ALL, "auth", "")], ..Create::new(path, None, mode) })
+    };
+    let watches = [
+        Request::AddWatch { path: base.clone(), mode: 1 },
+        Request::AddWatch { path: base.clone(), mode: 0 },
+        Request::AddWatch { path: secret.clone(), mode: 0 },
+        Request::Exists { path: secret.clone(), watch: true },
+    ];
+    let (closed, open) = (guarded(&secret, Mode::Persistent), create(&child, Mode::Persistent));
+    let changes = [closed, set(&secret, "x", -1), open, delete(&child), delete(&secret)];
+    let mut steps = one_by_one(0, [create(&base, Mode::Persistent).into()]);
+    for logins in [["ann:one", "bob:two"], ["bob:two", "ann:one"]] {
+        steps.extend(one_by_one(1, logins.map(login).into_iter().chain(watches.clone())));
+        steps.extend(one_by_one(2, watches.clone()));
+        steps.extend(one_by_one(0, [login("ann:one")].into_iter().chain(changes.clone().map(Request::from))));
+        steps.push(Step::send(2, Request::CheckWatches { path: secret.clone(), kind: 2 }));
+        let reborn = [create(&secret, Mode::Persistent), delete(&secret), guarded(&secret, Mode::Ephemeral)];
+        steps.extend(one_by_one(0, [Request::Multi([&changes[..], &reborn].concat()), Request::CloseSession]));
+        steps.push(Step { session: 1, action: Action::Move });
+    }
+    steps
+}
+
+/// No spelling of a path reaches the node `/a/b`, and no escape is decoded.
+fn odd_paths() -> Vec<Step> {
+    let mut steps = one_by_one(0, ["", "/a", "/a/b"].map(|path| create(&below(path), Mode::Persistent).into()));
+    for odd in
+        ["/a//b", "/a/b/", "/a/b//", "/a/./b", "/a/b/.", "/a/../a/b", "/a%2Fb", "/a/%62", "/a\\b", "/a/b ", "/a/*"]
+    {
+        let path = below(odd);
+        let writes = [delete(&path), set(&path, "x", -1), create(&path, Mode::Persistent)].map(Request::from);
+        let burst = [writes.to_vec(), reads(&path), reads(&below("/a/b"))].concat();
+        steps.push(Step { session: 0, action: Action::Send(burst) });
+    }
+    steps
 }

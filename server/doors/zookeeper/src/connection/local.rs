@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_base::error::RequestError;
 use quorate_member::{Call, Position};
 use quorate_state::flaw::Flaw;
-use quorate_state::nodes::STEPS_MAX;
+use quorate_state::nodes::LONG_STEPS_MAX;
 use quorate_zookeeper_wire::{
     AddWatchMode, ErrorCode, Event, EventType, Identity, ItemResult, ReadItem, Request, Response, WatchKind, Watches,
 };
@@ -65,7 +65,7 @@ impl<'d, S: Stream> SessionConnection<'_, 'd, S> {
                 Ok(Response::Identities(identities.collect()))
             }
             Some(Request::Reconfig { .. }) => Err(ErrorCode::ReconfigDisabled),
-            Some(Request::Multi(items)) if items.len() > STEPS_MAX => Err(ErrorCode::BadArguments),
+            Some(Request::Multi(items)) if items.len() > LONG_STEPS_MAX => Err(ErrorCode::BadArguments),
             Some(Request::Exists { .. }) => Err(ErrorCode::BadArguments),
             Some(Request::Check { .. } | Request::Unknown { .. }) => Err(ErrorCode::Unimplemented),
             _ => Err(ErrorCode::Marshalling),

@@ -20,12 +20,18 @@ use std::path::{Path, PathBuf};
 
 /// Room for ten thousand users.
 const FILE_BYTES_MAX: usize = 1 << 20;
+/// A user has the old password and the new one while its clients change over.
+pub(super) const PASSWORDS_MAX: usize = 2;
 const JAAS_SECTION: &str = "Server";
 const JAAS_PREFIX: &str = "user_";
 
 /// The users that may log in by SASL. The default has none, and then SASL is refused.
 #[derive(Clone, Default)]
-pub struct SaslUsers(BTreeMap<String, String>);
+pub struct SaslUsers {
+    passwords: BTreeMap<String, Vec<String>>,
+    /// The file that they come from.
+    pub(super) path: Option<PathBuf>,
+}
 
 /// Why the file of users cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +64,8 @@ impl SaslUsers {
         let mut bytes = Vec::new();
         let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
         let users = read.map_err(|error| error.to_string()).and_then(|_| Self::parse(&bytes));
-        users.map_err(|reason| SaslFileError { path: path.to_owned(), reason })
+        let users = users.map_err(|reason| SaslFileError { path: path.to_owned(), reason })?;
+        Ok(Self { path: Some(path.to_owned()), ..users })
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
@@ -81,12 +88,12 @@ impl SaslUsers {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.passwords.is_empty()
     }
 
-    /// The name and the password of a user.
-    pub(super) fn get(&self, name: &str) -> Option<(&str, &str)> {
-        self.0.get_key_value(name).map(|(name, password)| (name.as_str(), password.as_str()))
+    /// The name and the passwords of a user.
+    pub(super) fn get(&self, name: &str) -> Option<(&str, &[String])> {
+        self.passwords.get_key_value(name).map(|(name, passwords)| (name.as_str(), passwords.as_slice()))
     }
 
     fn add_line(&mut self, text: &str, line: usize) -> Result<(), String> {
@@ -137,16 +144,20 @@ impl SaslUsers {
         if name.is_empty() || password.is_empty() {
             return Err(format!("line {line} has an empty name or password; write both"));
         }
-        if self.0.insert(name.to_owned(), password.to_owned()).is_some() {
-            return Err(format!("line {line} repeats the name of an earlier user; give each user one password"));
+        let passwords = self.passwords.entry(name.to_owned()).or_default();
+        if passwords.len() >= PASSWORDS_MAX {
+            return Err(format!(
+                "line {line} repeats the name of an earlier user; give each user one or two passwords"
+            ));
         }
+        passwords.push(password.to_owned());
         Ok(())
     }
 }
 
 impl fmt::Debug for SaslUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} users", self.0.len())
+        write!(f, "{} users", self.passwords.len())
     }
 }
 
@@ -224,8 +235,8 @@ mod tests {
     use super::*;
 
     fn users(text: &str) -> Vec<String> {
-        let users = SaslUsers::parse(text.as_bytes()).unwrap().0;
-        users.into_iter().map(|(name, password)| format!("{name}:{password}")).collect()
+        let users = SaslUsers::parse(text.as_bytes()).unwrap().passwords;
+        users.into_iter().map(|(name, passwords)| format!("{name}:{}", passwords.join(","))).collect()
     }
 
     #[test]
@@ -246,7 +257,7 @@ mod tests {
     fn an_error_names_the_line_and_not_the_password() {
         for (text, expected) in [
             ("a=b\nsecret", "line 2 has no '='"),
-            ("a=secret\n\na=secret", "line 3 repeats"),
+            ("a=secret\na=b\na=secret", "line 3 repeats"),
             ("=secret", "line 1 has an empty"),
             ("a=\"secret", "line 1 must end"),
             ("a=\"secret\" b", "line 1 must end"),

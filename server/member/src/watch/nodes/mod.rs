@@ -20,9 +20,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_proto::{LeaseId, Revision};
+use quorate_proto::{ApiTokenId, LeaseId, Revision};
 use quorate_state::apply::Applied;
-use quorate_state::nodes::{NodeEvent, NodeEventKind};
+use quorate_state::nodes::{AccessList, NodeEvent, NodeEventKind};
 use quorate_state::outcome::LeaseChange;
 
 use crate::Position;
@@ -45,6 +45,8 @@ struct Tables {
     recursive: PathEntries,
     /// The holder that each connection is of its lease.
     holders: BTreeMap<(LeaseId, u64), u64>,
+    /// When the API token of a connection expires, in ms since 1970.
+    token_ends: BTreeMap<u64, (i64, ApiTokenId)>,
 }
 
 type PathEntries = BTreeSet<(Bytes, u64)>;
@@ -112,6 +114,11 @@ impl NodeIndex {
         tables.exact.iter().chain(&tables.recursive).map(|(path, _)| path.clone()).collect()
     }
 
+    /// The first API token of a connection to expire, with that time in ms since 1970.
+    pub(crate) fn first_token_end(&self) -> Option<(i64, ApiTokenId)> {
+        self.0.lock().token_ends.values().min_by_key(|(ends_ms, _)| *ends_ms).copied()
+    }
+
     /// The entries of all connections.
     pub(crate) fn len(&self) -> usize {
         let tables = self.0.lock();
@@ -135,18 +142,26 @@ impl Tables {
             NodeEventKind::Deleted => NodeChange::Deleted,
             NodeEventKind::Changed => NodeChange::Changed,
         };
-        self.push(matching, at, &path, change);
+        self.push(matching, at, &path, change, &event.access.node);
         if let Some(parent) = parent_of(&path).filter(|_| change != NodeChange::Changed) {
-            self.push(watchers_of(&self.exact, &parent), at, &parent, NodeChange::ChildrenChanged);
+            let watchers = watchers_of(&self.exact, &parent);
+            self.push(watchers, at, &parent, NodeChange::ChildrenChanged, &event.access.parent);
         }
     }
 
-    fn push(&self, ids: impl IntoIterator<Item = u64>, at: Position, path: &[u8], change: NodeChange) {
+    fn push(
+        &self,
+        ids: impl IntoIterator<Item = u64>,
+        at: Position,
+        path: &[u8],
+        change: NodeChange,
+        access: &AccessList,
+    ) {
         // A copy, because the path of an event may keep its whole log entry in memory.
         let mut copy = None;
         for queue in ids.into_iter().filter_map(|id| self.queues.get(&id)) {
             let path = copy.get_or_insert_with(|| Bytes::copy_from_slice(path)).clone();
-            queue.push(at, NodeNotice::Event { at, path, change });
+            queue.push(at, NodeNotice::Event { at, path, change, access: access.clone() });
         }
     }
 
@@ -202,6 +217,12 @@ impl NodeWatcher {
         tables.holders.insert((lease, self.id), holder);
     }
 
+    pub(crate) fn set_token_end(&self, end: Option<(i64, ApiTokenId)>) {
+        let mut tables = self.index.0.lock();
+        tables.token_ends.remove(&self.id);
+        tables.token_ends.extend(end.map(|end| (self.id, end)));
+    }
+
     pub(crate) fn paths(&self) -> impl Iterator<Item = &Bytes> {
         self.paths.iter().flatten()
     }
@@ -225,6 +246,7 @@ impl Drop for NodeWatcher {
         }
         let mut tables = self.index.0.lock();
         tables.queues.remove(&self.id);
+        tables.token_ends.remove(&self.id);
         if let Some(lease) = self.lease {
             tables.holders.remove(&(lease, self.id));
         }

@@ -9,11 +9,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_state::nodes::AccessList;
 use tokio::sync::Notify;
 
 use crate::Position;
 
-/// The end of one session may delete 100 000 watched nodes. Their 200 000 notices count about 30 MiB.
+/// The end of one session may delete 100 000 watched nodes. Their 200 000 notices count about 35 MiB.
 pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// An empty queue keeps room for this many notices.
 const KEPT_NOTICES: usize = 64;
@@ -25,6 +26,8 @@ pub enum NodeNotice {
         /// The whole key of the node, or `/`.
         path: Bytes,
         change: NodeChange,
+        /// The list that the node had at the change.
+        access: AccessList,
     },
     /// Rights may have ended. Check them before the next event is sent.
     AccountsChanged,
@@ -133,6 +136,10 @@ impl NoticeQueue {
 }
 
 fn bytes_of(notice: &NodeNotice) -> usize {
-    let path_bytes = if let NodeNotice::Event { path, .. } = notice { path.len() } else { 0 };
-    size_of::<(Position, NodeNotice)>() + path_bytes
+    let mut bytes = size_of::<(Position, NodeNotice)>();
+    if let NodeNotice::Event { path, access, .. } = notice {
+        let entries = access.entries().iter().filter(|_| !access.is_open());
+        bytes += path.len() + entries.map(|entry| size_of_val(entry) + entry.id.len()).sum::<usize>();
+    }
+    bytes
 }

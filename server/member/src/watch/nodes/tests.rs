@@ -3,6 +3,7 @@
 use futures::FutureExt as _;
 use quorate_proto::Key;
 use quorate_state::accounts::AuthStatus;
+use quorate_state::nodes::EventAccess;
 use quorate_state::nodes::NodeEventKind::{Changed, Created, Deleted};
 use quorate_state::outcome::Changes;
 
@@ -13,6 +14,7 @@ fn entry(log_index: u64, events: &[(i64, NodeEventKind, &str)]) -> Applied {
         revision: Revision(revision),
         path: Key::new(path.to_owned()).unwrap(),
         kind,
+        access: EventAccess::default(),
     };
     let changes = Changes { log_index, ..Changes::default() };
     Applied { node_events: events.iter().map(event).collect(), changes, ..Applied::default() }
