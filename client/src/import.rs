@@ -1,8 +1,10 @@
 //! What `quorate import` needs beyond the public calls. These items are hidden, and may change in any release.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use quorate_proto::v1;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -25,6 +27,16 @@ impl Client {
     #[doc(hidden)]
     pub async fn list_nodes(&self, request: v1::ListNodesRequest) -> Result<v1::ListNodesResponse> {
         self.run(request, CallOptions::default()).await
+    }
+
+    /// `StatusResponse.door_settings` of all endpoints that answer, because not each member has each port.
+    #[doc(hidden)]
+    pub async fn door_settings(&self) -> Result<BTreeMap<String, String>> {
+        let first = self.run(v1::StatusRequest {}, CallOptions::default()).await?;
+        let endpoints = self.state().endpoints.all();
+        let each = endpoints.map(|endpoint| async move { self.once(&endpoint, v1::StatusRequest {}).await });
+        let others = join_all(each).await.into_iter().flatten();
+        Ok(others.chain([first]).flat_map(|status| status.door_settings).collect())
     }
 }
 

@@ -1,5 +1,7 @@
 //! Runs the commands of `docs/migration.md`, for the tests of the imports.
 
+mod several;
+
 use std::path::Path;
 
 use quorate_tests::cluster::Cluster;

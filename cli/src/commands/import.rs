@@ -1,22 +1,26 @@
 //! `quorate import etcd`: copies keys, leases, users and roles from a running etcd. Both sides are asked through etcd's
 //! API. `quorate import file` is in [`file`], `quorate import zookeeper` in [`zookeeper`], and `quorate import consul` in
-//! [`consul`].
+//! [`consul`]. The three imports from other systems share [`target`] and [`plan`].
 //!
 //! Invariants:
 //! - etcd is only read, and all its keys at one revision.
-//! - A cluster that has keys is changed only with `--overwrite`. So a repetition after the switch needs an explicit flag
-//!   before it destroys newer data.
+//! - Existing keys are changed only as the [`Plan`] allows.
 //! - Rights and sizes are checked before the first write.
 //! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of etcd's.
 
 mod access;
 mod accounts;
+mod batches;
 mod consul;
 mod digest;
 mod file;
 mod keys;
 mod leases;
+mod plan;
+mod prefix;
+mod present;
 mod side;
+mod target;
 mod zookeeper;
 
 use clap::{Args, Subcommand};
@@ -27,25 +31,33 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note};
 use access::{SourceLoginArgs, SourceTlsArgs};
+use keys::EtcdKeys;
 use leases::Leases;
+use plan::Plan;
+use prefix::KeyPrefix;
+use present::PresentKeys;
 use side::{Product, Side};
+use target::{SourceKind, Target, TargetArgs};
 
 pub const EXAMPLES: &str = "\
 Examples:
   quorate import file config.yaml --to /config
   quorate import etcd --from 10.0.0.5:2379
-  quorate import etcd --from 10.0.0.5:2379 --overwrite
+  quorate import etcd --from 10.0.0.5:2379 --overwrite --dry-run
   quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password
   quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181
   quorate import consul --from http://10.0.0.5:8500";
 
 const ETCD_EXAMPLES: &str = "\
-Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of etcd \
+Repeat the import with --overwrite or --merge until you switch: it then writes only the differences. Stop the writers of etcd \
 before the last run. Keys get new revisions. etcd does not reveal passwords, so users arrive without one.
+The path in --to stands before each key and permission, like a namespace of etcd's clients. End it with / if etcd has \
+keys that do not begin with /.
+Exit code 4 if the directory has keys and both flags are missing, or if a key to replace is in use.
 
 Examples:
   quorate import etcd --from 10.0.0.5:2379
-  quorate import etcd --from 10.0.0.5:2379 --overwrite
+  quorate import etcd --from 10.0.0.5:2379 --overwrite --dry-run
   quorate import etcd --from etcd.example:2379 --from-ca ca.crt --from-user root --from-password-file root.password";
 
 #[derive(Debug, Subcommand)]
@@ -69,9 +81,8 @@ pub struct EtcdArgs {
     /// Client address of a member of etcd
     #[arg(long, value_name = "HOST:PORT")]
     from: String,
-    /// Make the keys of this cluster equal to etcd's, even if it has some: replace them, and delete the others
-    #[arg(long)]
-    overwrite: bool,
+    #[command(flatten)]
+    target: TargetArgs,
     #[command(flatten)]
     tls: SourceTlsArgs,
     #[command(flatten)]
@@ -88,68 +99,80 @@ pub async fn run(verb: ImportCommand, connection: &Connection, output: Output) -
 }
 
 async fn from_etcd(args: EtcdArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
-    let (etcd, ours) = (source(&args, connection).await?, target(connection).await?);
-    check(&etcd, &ours, args.overwrite).await?;
-    let theirs_now = etcd.summary().await?;
-    let leases = Leases::new(&etcd, &ours);
-    let copy = async {
-        leases.copy_all().await?;
-        keys::copy(&etcd, &ours, theirs_now, &leases).await
+    let (etcd, client) = (source(&args, connection).await?, connection.client()?);
+    let ours = our_side(&client, connection).await?;
+    check(&etcd, &ours).await?;
+    let target = Target::find(&args.target, SourceKind::Etcd, &client).await?;
+    let (theirs, leases, dry_run) = (etcd.summary().await?, Leases::new(&etcd, &ours), args.target.dry_run);
+    leases.read_all().await?;
+    let mut all = EtcdKeys::read(&etcd, &ours, theirs, KeyPrefix::new(args.target.to.as_deref()), &leases).await?;
+    let midway = |failure| args.target.failed_midway(failure);
+    let (written, plan) = tokio::select! {
+        copied = copy(&target, &mut all, &leases, &client) => copied?,
+        failure = leases.keep_alive(), if !dry_run => return Err(midway(failure)),
     };
-    let copied = tokio::select! {
-        copied = copy => copied.map_err(failed_midway)?,
-        failure = leases.keep_alive() => return Err(failed_midway(failure)),
-    };
-    let accounts = accounts::copy(&etcd, &ours).await.map_err(failed_midway)?;
-    let (revision, keys, digest) =
-        (theirs_now.revision, copied.content.keys, format!("{:016x}", copied.content.digest()));
-    output.either(
-        || {
-            format!(
-                "{keys} keys of etcd's revision {revision} are here, with the same digest {digest}\n\
-                 written: {}, deleted: {}, left out because their lease has ended: {}\nleases: {}, users: {}, roles: {}",
-                copied.written, copied.deleted, copied.expired, leases.count(), accounts.users, accounts.roles
-            )
+    let accounts = accounts::copy(&etcd, &ours, &args.target).await.map_err(midway)?;
+    let (revision, keys, digest) = (theirs.revision, all.content.keys, format!("{:016x}", all.content.digest()));
+    let (deleted, expired, leases) = (plan.deleted(), all.expired, leases.count());
+    let lines = [
+        if dry_run {
+            format!("dry run: {keys} keys of etcd's revision {revision}, with the digest {digest}; nothing was changed")
+        } else {
+            format!("{keys} keys of etcd's revision {revision} are here, with the same digest {digest}")
         },
-        || {
-            json!({
-                "etcd_revision": revision, "keys": keys, "digest": digest, "written": copied.written,
-                "deleted": copied.deleted, "expired": copied.expired, "leases": leases.count(), "users": accounts.users,
-                "roles": accounts.roles, "users_without_password": accounts.new_users,
-            })
-        },
-    )?;
-    advise(&accounts, ours.summary().await?.revision < revision);
+        format!("written: {written}, deleted: {deleted}, left out because their lease has ended: {expired}"),
+        format!("leases: {leases}, users: {}, roles: {}", accounts.users, accounts.roles),
+    ];
+    let document = json!({
+        "etcd_revision": revision, "keys": keys, "digest": digest, "written": written, "deleted": deleted,
+        "expired": expired, "leases": leases, "users": accounts.users, "roles": accounts.roles,
+        "users_without_password": accounts.new_users, "accounts_changed": accounts.changed,
+    });
+    plan.report(lines.join("\n"), document, output)?;
+    if !accounts.changed.is_empty() {
+        note(&format!("these exist on both sides, and get etcd's rights: {}", accounts.changed.join(", ")));
+    }
+    if !dry_run {
+        advise(&accounts, ours.summary().await?.revision < revision);
+    }
     Ok(())
 }
 
-/// Checks everything that can be checked before the first write.
-async fn check(etcd: &Side, ours: &Side, overwrite: bool) -> Result<(), Failure> {
-    let (theirs_now, ours_now) = (etcd.summary().await?, ours.summary().await?);
-    if theirs_now.cluster_id == ours_now.cluster_id {
+async fn check(etcd: &Side, ours: &Side) -> Result<(), Failure> {
+    if etcd.summary().await?.cluster_id == ours.summary().await?.cluster_id {
         return Err(Failure::Usage(
             "--from names this cluster itself; name etcd there, and Quorate in --endpoints".to_owned(),
         ));
     }
-    if ours_now.keys > 0 && !overwrite {
-        return Err(Failure::Precondition(format!(
-            "this cluster has {} keys; --overwrite replaces them by those of etcd, and deletes the others",
-            ours_now.keys
-        )));
-    }
     accounts::check_rights(etcd).await?;
-    accounts::check_rights(ours).await?;
-    keys::check_sizes(etcd, ours, theirs_now).await
+    accounts::check_rights(ours).await
 }
 
-/// A failure after the first write. It must not have an exit code that says that nothing was changed.
-fn failed_midway(failure: Failure) -> Failure {
-    let advice = "The import is not complete. Remove the cause, and repeat it with --overwrite";
-    match failure {
-        Failure::Denied(text) => Failure::Denied(format!("{text}. {advice}")),
-        Failure::OutcomeUnknown(text) => Failure::OutcomeUnknown(format!("{text}. {advice}")),
-        other => Failure::Failed(format!("{other}. {advice}")),
+/// Returns the number of written keys, and the plan.
+async fn copy<'a>(
+    target: &Target<'a>,
+    keys: &mut EtcdKeys<'_>,
+    leases: &Leases<'_>,
+    client: &Client,
+) -> Result<(usize, Plan<'a>), Failure> {
+    let args = target.args;
+    if args.may_replace() && !args.dry_run {
+        leases.renew_all().await?;
     }
+    let mut present = PresentKeys::read(target, client).await?;
+    // A key with one of etcd's leases is a copy by an earlier import. Its program still runs against etcd.
+    for key in present.keys.iter_mut().filter(|key| key.lease.is_some_and(|lease| leases.has(lease.get()))) {
+        key.owner = None;
+    }
+    let mut plan = Plan::new(target, present, |key| keys.has(key))?;
+    let written = keys.compare(&mut plan).await?;
+    if !args.dry_run {
+        let midway = |failure| args.failed_midway(failure);
+        leases.grant_all().await.map_err(midway)?;
+        plan.delete_others(client).await.map_err(midway)?;
+        keys.copy(plan.revision).await.map_err(midway)?;
+    }
+    Ok((written, plan))
 }
 
 fn advise(accounts: &accounts::Copied, is_revision_lower: bool) {
@@ -181,8 +204,7 @@ async fn source(args: &EtcdArgs, connection: &Connection) -> Result<Side, Failur
 }
 
 /// The first endpoint that answers.
-async fn target(connection: &Connection) -> Result<Side, Failure> {
-    let client = connection.client()?;
+async fn our_side(client: &Client, connection: &Connection) -> Result<Side, Failure> {
     let mut answers = client.status_of_all().await;
     answers.sort_by_key(|(_, status)| status.is_err());
     let (address, status) =

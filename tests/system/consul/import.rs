@@ -52,7 +52,7 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
         (r#"{"key": "a"}"#, 2, "is not the output of `consul kv export`"),
         (r#"[{"value": "MQ=="}]"#, 2, "missing field `key`"),
         (r#"[{"key": "a", "value": "plain text"}]"#, 2, "`a`: its value is not base64"),
-        (r#"[{"key": "a"}, {"key": "services/x"}]"#, 2, "--root /consul"),
+        (r#"[{"key": "a"}, {"key": "services/x"}]"#, 2, "--to /consul"),
         (&long, 2, "shorten it to 4083"),
         (&large, 1, "value-bytes-max"),
     ] {
@@ -69,6 +69,7 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
     let mut entries =
         vec![json!({"key": "dir/", "flags": 0, "value": null}), json!({"key": "ä b", "flags": u64::MAX, "value": ""})];
     entries.extend((0..30).map(|number| json!({"key": format!("many/{number:02}"), "flags": number, "value": "MQ=="})));
+    entries.push(json!({"key": "contender", "flags": quorate_member::holds::LEASED_FLAGS}));
     write(format!("\u{feff}{}\r\n", json!(entries)).as_bytes());
     client.put("/services/web/a", r#"{"address": "10.0.0.1", "port": 80}"#).await.unwrap();
     assert_ends(&import(&cluster, "--file kv.json --dry-run").await, 0, "written: 32,");
@@ -90,15 +91,22 @@ async fn an_export_is_checked_first_and_a_repetition_writes_only_the_differences
         "this cluster itself",
     );
     write(&as_of_powershell(&json!(entries).to_string()));
-    assert_ends(&import(&cluster, "--file kv.json --overwrite").await, 0, "written: 3, deleted: 1,");
+    assert_ends(&import(&cluster, "--file kv.json --merge").await, 4, "/many/07 belongs to the Consul session");
+    assert_ends(&import(&cluster, "--file kv.json --overwrite --include-leased").await, 0, "written: 3, deleted: 1,");
     assert_eq!(keys(&ours).await, imported);
     assert_eq!(ours.ok("GET /v1/kv/many/07", "").await[0]["Session"], Json::Null);
     assert_ends(&import(&cluster, "--file kv.json --overwrite -o json").await, 0, "\"written\": 0");
 
+    assert_other_sources_delete_nothing(&cluster).await;
+}
+
+async fn assert_other_sources_delete_nothing(cluster: &Cluster) {
+    let (ours, client) = (Web::new(cluster.consul(0)), cluster.client().await);
+    let write = |bytes: &[u8]| std::fs::write(cluster.dir().join("kv.json"), bytes).unwrap();
     write(b"[]");
-    assert_ends(&import(&cluster, "--file kv.json --overwrite").await, 2, "the source has no keys");
+    assert_ends(&import(cluster, "--file kv.json --overwrite").await, 2, "the source has no keys");
     write(br#"[{"key": "services/x", "flags": 2, "value": "MQ=="}]"#);
-    assert_ends(&import(&cluster, "--file kv.json --root /consul --overwrite").await, 0, "written: 1, deleted: 0,");
+    assert_ends(&import(cluster, "--file kv.json --root /consul --overwrite").await, 0, "written: 1, deleted: 0,");
     assert_eq!(ours.ok("GET /v1/kv/consul/services/x", "").await[0]["Flags"], 2);
     assert!(client.get("/services/web/a").await.unwrap().kv.is_some());
 }
@@ -176,15 +184,17 @@ async fn the_guide_leads_from_consul_to_quorate() {
     }
     run(register).await;
     assert_has_instances(&ours).await;
-    lock(&ours, "leader", "release").await;
-    lock(&ours, "trial", "delete").await;
+    // The programs of the trial end their sessions when they stop.
+    for key in ["leader", "trial"] {
+        ours.ok(&lock(&ours, key, "release").await, "").await;
+    }
 
     for line in holders.iter().map(String::as_str).chain(["DELETE /v1/kv/app/4/?recurse", "PUT /v1/kv/app/0/1?flags=2"])
     {
         theirs.ok(line, "").await;
     }
     let said = run(last).await;
-    assert_ends(&said, 0, "written: 2, deleted: 61, unlocked: 0,");
+    assert_ends(&said, 0, "written: 1, deleted: 61, unlocked: 0,");
     assert_eq!(keys(&ours).await, keys(&theirs).await);
     assert_has_instances(&ours).await;
     run(export).await;

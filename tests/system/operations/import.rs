@@ -66,13 +66,22 @@ async fn an_import_copies_everything_and_a_repetition_only_the_differences() {
     let password = cluster.dir().join("password");
     std::fs::write(&password, "pw\n").unwrap();
     let login = format!("--from-user root --from-password-file {}", password.display());
-    import(&login).await.assert(4, "this cluster has 2503 keys; --overwrite");
+    import(&login).await.assert(4, "--overwrite replaces them by those of etcd, and would delete 100 keys");
     assert_eq!(figures(import(&format!("{login} --overwrite")).await.ok()), json!([2_404, 3, 100, 2, []]));
     assert!(content(&mut ours).await == expected);
     assert_eq!(web(&cluster, 0).ok("GET /v1/locks/job", "").await["holders"][0]["key"], "job/a");
     for verb in ["role get app", "user get ann"] {
         assert_eq!(etcdctl(here, verb).await.ok(), etcdctl(from, &format!("--user root:pw {verb}")).await.ok());
     }
+
+    import(&format!("{login} --to /e")).await.assert(2, "end the path in --to with /");
+    import(&format!("{login} --to /e/ --dry-run")).await.assert(0, "the role app");
+    assert!(content(&mut ours).await == expected && !etcdctl(here, "role get app").await.ok().contains("/e/"));
+    assert_eq!(figures(import(&format!("{login} --to /e/")).await.ok()), json!([2_404, 2_404, 0, 2, []]));
+    assert_eq!(content(&mut ours).await.len(), 2 * 2_404);
+    assert_eq!(etcdctl(here, "get /e/zz --print-value-only").await.ok().trim(), "1");
+    let role = etcdctl(here, "role get app").await.ok();
+    assert!(role.contains("[/e//k/, /e//k0)") && role.contains("[/k/, /k0)"), "{role}");
     quorate(&cluster, &format!("import etcd --from {here} --overwrite")).await.assert(2, "this cluster itself");
 }
 

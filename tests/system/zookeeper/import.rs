@@ -161,6 +161,7 @@ async fn start_zookeeper(dir: &Path) -> Reference {
     let store = |kind, file| format!("-Dzookeeper.ssl.{kind}Store.location={}", dir.join(file).display());
     Reference::start_with(&[
         SUPERUSER,
+        "-Djute.maxbuffer=2000000",
         "-Dzookeeper.serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory",
         "-Dzookeeper.authProvider.x509=org.apache.zookeeper.server.auth.X509AuthenticationProvider",
         "-Dzookeeper.client.portUnification=true",
@@ -223,6 +224,22 @@ async fn the_guide_leads_from_zookeeper_to_a_restored_cluster() {
         let (ours, theirs) = (ours.append(parent).await, theirs.append(parent).await);
         assert!(ours.0 == theirs.0 && ours.1 > zxid.parse().unwrap(), "{ours:?} {theirs:?}");
     }
+    assert_differences_are_named(&cluster, from, &mut theirs).await;
+}
+
+async fn assert_differences_are_named(cluster: &Cluster, from: &str, theirs: &mut Session) {
+    let acl = vec![Acl::new(permission::ALL, "digest", format!("bob:{}=", "A".repeat(43)))];
+    let sha256 = Request::SetAcl { path: "/app/container".to_owned(), acl, aversion: ANY_VERSION };
+    let (large, reserved) =
+        (set("/large", Some(&"x".repeat(1_300_000))), create("/zookeeper/mine", None, Mode::Persistent));
+    theirs.all([sha256, large, reserved, protect("/app", 0)]).await;
+    let flags = "--from-user super --from-password-file super.password --overwrite";
+    let ended = import(cluster, &format!("--from {from} {flags}")).await;
+    for text in ["found 3 differences", "such as /zookeeper/mine", "such as /large", "such as /app/container"] {
+        assert_ends(&ended, 0, text);
+    }
+    let ended = import(cluster, &format!("--from {from}/app/queue {flags} --dry-run")).await;
+    assert_ends(&ended, 0, "! the ACL of /app is not copied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,7 +255,7 @@ async fn an_import_checks_first_and_a_repetition_writes_only_the_differences() {
     // A socket that does not listen refuses connections.
     let (socket, down) = (TcpSocket::new_v4().unwrap(), free());
     socket.bind(down.into()).unwrap();
-    let anonymous = format!("--from {down},{from}/app --to /zk -o json");
+    let anonymous = format!("--from {down},{from}/app -o json");
     let as_ann = format!("{anonymous} --from-user ann --from-password-file password");
 
     assert_ends(&import(&target, &format!("--from {down}")).await, 5, "check --from");
@@ -261,7 +278,10 @@ async fn an_import_checks_first_and_a_repetition_writes_only_the_differences() {
 
     ours.all([create("/app/queue/", None, Mode::EphemeralSequential), delete("/app/ä b")]).await;
     theirs.all([delete("/app/many/0000000007"), protect("/app/null", 0)]).await;
-    assert_eq!(counts(&import(&target, &again).await), json!([1_107, 3, 2, 1]));
+    // The ephemeral node stays, and a new contender comes after it.
+    assert_eq!(counts(&import(&target, &again).await), json!([1_107, 2, 1, 1]));
+    assert_eq!(ours.append("/app/queue").await.0, "/app/queue/0000000003");
+    assert_eq!(counts(&import(&target, &format!("{again} --include-leased")).await), json!([1_107, 1, 2, 1]));
     assert_eq!(ours.assert_same(&mut theirs, "/app").await, 1_107);
     assert_eq!(ours.append("/app/queue").await.0, "/app/queue/0000000002");
     for key in neighbours {

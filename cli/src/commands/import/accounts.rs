@@ -1,14 +1,16 @@
 //! Copies the roles and users of etcd. etcd does not reveal passwords or their hashes.
 //!
 //! Invariants:
-//! - A role or user of etcd ends with exactly its rights there. Only `root` keeps what it has here, so that the import
-//!   cannot lock its caller out.
+//! - A role or user of etcd gets its rights there. Only `--overwrite` revokes others, and never those of `root`, so that
+//!   the import cannot lock its caller out.
 //! - Passwords that were set here stay, and so do accounts that etcd does not have.
 
 use quorate_proto::etcd::authpb::Permission;
 use quorate_proto::etcd::etcdserverpb as pb;
 
+use super::prefix::KeyPrefix;
 use super::side::Side;
+use super::target::TargetArgs;
 use crate::failure::Failure;
 
 const ROOT: &str = "root";
@@ -20,6 +22,8 @@ pub struct Copied {
     pub new_users: Vec<String>,
     /// Users and roles that etcd does not have.
     pub only_here: Vec<String>,
+    /// Users and roles that exist on both sides, and get other rights here.
+    pub changed: Vec<String>,
 }
 
 /// Only a user with the role root may list the users.
@@ -27,28 +31,36 @@ pub async fn check_rights(side: &Side) -> Result<(), Failure> {
     users(side).await.map(drop)
 }
 
-pub async fn copy(etcd: &Side, ours: &Side) -> Result<Copied, Failure> {
-    let (roles, our_roles) = (roles(etcd).await?, roles(ours).await?);
+pub async fn copy(etcd: &Side, ours: &Side, args: &TargetArgs) -> Result<Copied, Failure> {
+    let (roles, our_roles, mut changed) = (roles(etcd).await?, roles(ours).await?, Vec::new());
     for role in &roles {
-        if !our_roles.contains(role) {
+        let is_new = !our_roles.contains(role);
+        if is_new && args.dry_run {
+            continue;
+        }
+        if is_new {
             ours.ask(pb::AuthRoleAddRequest { name: role.clone() }, async |it| ours.auth().role_add(it).await).await?;
         }
-        if role != ROOT {
-            copy_permissions(etcd, ours, role).await?;
+        if role != ROOT && copy_permissions(etcd, ours, role, args).await? && !is_new {
+            changed.push(format!("the role {role}"));
         }
     }
     let (users, our_users) = (users(etcd).await?, users(ours).await?);
-    let new_users: Vec<String> = missing(&users, &our_users).collect();
-    for name in new_users.iter().cloned() {
-        let options = Some(pb::UserAddOptions { no_password: true });
-        ours.ask(pb::AuthUserAddRequest { name, options, ..Default::default() }, async |it| {
-            ours.auth().user_add(it).await
-        })
-        .await?;
-    }
     for user in &users {
-        copy_roles(etcd, ours, user).await?;
+        let is_new = !our_users.contains(user);
+        if is_new && args.dry_run {
+            continue;
+        }
+        if is_new {
+            let options = Some(pb::UserAddOptions { no_password: true });
+            let add = pb::AuthUserAddRequest { name: user.clone(), options, ..Default::default() };
+            ours.ask(add, async |it| ours.auth().user_add(it).await).await?;
+        }
+        if copy_roles(etcd, ours, user, args).await? && !is_new {
+            changed.push(format!("the user {user}"));
+        }
     }
+    let new_users = missing(&users, &our_users).collect();
     let extra_users = missing(&our_users, &users).filter(|name| name != ROOT).map(|name| format!("the user {name}"));
     let extra_roles = missing(&our_roles, &roles).filter(|name| name != ROOT).map(|name| format!("the role {name}"));
     Ok(Copied {
@@ -56,18 +68,26 @@ pub async fn copy(etcd: &Side, ours: &Side) -> Result<Copied, Failure> {
         roles: roles.len(),
         new_users,
         only_here: extra_users.chain(extra_roles).collect(),
+        changed,
     })
 }
 
-async fn copy_permissions(etcd: &Side, ours: &Side, role: &str) -> Result<(), Failure> {
+/// Returns whether the role changes.
+async fn copy_permissions(etcd: &Side, ours: &Side, role: &str, args: &TargetArgs) -> Result<bool, Failure> {
     let of = async |side: &Side| -> Result<Vec<Permission>, Failure> {
         Ok(side
             .ask(pb::AuthRoleGetRequest { role: role.to_owned() }, async |it| side.auth().role_get(it).await)
             .await?
             .perm)
     };
-    let (wanted, present) = (of(etcd).await?, of(ours).await?);
-    for Permission { key, range_end, .. } in missing(&present, &wanted) {
+    let (prefix, present) = (KeyPrefix::new(args.to.as_deref()), of(ours).await?);
+    let wanted: Vec<_> = of(etcd).await?.into_iter().filter_map(|it| prefix.permission(it)).collect();
+    let extra: Vec<_> = missing(&present, &wanted).filter(|_| args.overwrite).collect();
+    let differs = !extra.is_empty() || missing(&wanted, &present).next().is_some();
+    if args.dry_run {
+        return Ok(differs);
+    }
+    for Permission { key, range_end, .. } in extra {
         let revoke = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
         ours.ask(revoke, async |it| ours.auth().role_revoke_permission(it).await).await?;
     }
@@ -75,10 +95,11 @@ async fn copy_permissions(etcd: &Side, ours: &Side, role: &str) -> Result<(), Fa
         let grant = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(permission) };
         ours.ask(grant, async |it| ours.auth().role_grant_permission(it).await).await?;
     }
-    Ok(())
+    Ok(differs)
 }
 
-async fn copy_roles(etcd: &Side, ours: &Side, user: &str) -> Result<(), Failure> {
+/// Returns whether the user changes.
+async fn copy_roles(etcd: &Side, ours: &Side, user: &str, args: &TargetArgs) -> Result<bool, Failure> {
     let of = async |side: &Side| -> Result<Vec<String>, Failure> {
         Ok(side
             .ask(pb::AuthUserGetRequest { name: user.to_owned() }, async |it| side.auth().user_get(it).await)
@@ -86,7 +107,12 @@ async fn copy_roles(etcd: &Side, ours: &Side, user: &str) -> Result<(), Failure>
             .roles)
     };
     let (wanted, present) = (of(etcd).await?, of(ours).await?);
-    for role in missing(&present, &wanted).filter(|_| user != ROOT) {
+    let extra: Vec<_> = missing(&present, &wanted).filter(|_| args.overwrite && user != ROOT).collect();
+    let differs = !extra.is_empty() || missing(&wanted, &present).next().is_some();
+    if args.dry_run {
+        return Ok(differs);
+    }
+    for role in extra {
         ours.ask(pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role }, async |it| {
             ours.auth().user_revoke_role(it).await
         })
@@ -98,7 +124,7 @@ async fn copy_roles(etcd: &Side, ours: &Side, user: &str) -> Result<(), Failure>
         })
         .await?;
     }
-    Ok(())
+    Ok(differs)
 }
 
 async fn roles(side: &Side) -> Result<Vec<String>, Failure> {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Consul is only read, and all its keys in one consistent answer.
-//! - Existing keys are changed only with `--overwrite`, and only below the root. Nothing below `/services/` is deleted.
+//! - Existing keys are changed only as the [`Plan`] allows. Nothing below `/services/` is deleted.
 //! - The whole source and its sizes are checked before the first write.
 //! - The import succeeds only if the keys, read back from this cluster, have the count and the digest of the source.
 
@@ -14,11 +14,14 @@ mod services;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::Client;
+use quorate::{Client, Key};
 use serde_json::json;
 
 use super::access::SourceTlsArgs;
-use super::failed_midway;
+use super::batches;
+use super::plan::Plan;
+use super::present::PresentKeys;
+use super::target::{SourceKind, Target, TargetArgs};
 use crate::commands::diff::apply::on_thread;
 use crate::commands::diff::subtree::counted;
 use crate::commands::export::formats::{folder, text};
@@ -27,7 +30,6 @@ use crate::failure::Failure;
 use crate::output::{Output, note, printable};
 use crate::{candidates, input};
 use agent::{Agent, AgentUrl};
-use copy::Differences;
 use entries::SourceKeys;
 use services::SourceInstances;
 
@@ -36,16 +38,16 @@ const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
 
 pub const EXAMPLES: &str = "\
 Keeps values and flags. Keys get new indexes. Sessions, locks and tokens are not copied.
-Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the writers of Consul \
+Repeat the import with --overwrite or --merge until you switch: it then writes only the differences. Stop the writers of Consul \
 before the last run.
 Without --from-token and --from-token-file, the token is CONSUL_HTTP_TOKEN, or in the file CONSUL_HTTP_TOKEN_FILE.
 Limit: 1 GiB of JSON. The command needs about three times that size in memory.
-Exit code 2 if the file has a fault, 4 if the root has keys and --overwrite is missing.
+Exit code 2 if the file has a fault, 4 if the directory has keys and both flags are missing, or if a key to replace is in use.
 
 Examples:
   quorate import consul --from http://10.0.0.5:8500
-  quorate import consul --from http://10.0.0.5:8500 --services --overwrite
-  quorate import consul --from consul.example --root /consul        for members with --consul-kv-root /consul
+  quorate import consul --from http://10.0.0.5:8500 --services --overwrite --dry-run
+  quorate import consul --from consul.example --to /consul          for members with --consul-kv-root /consul
   quorate import consul --from https://consul.example:8501 --from-ca ca.crt --from-token-file consul.token
   consul kv export | quorate import consul --file -";
 
@@ -58,18 +60,14 @@ pub struct ConsulArgs {
     /// Output of `consul kv export`, or - for stdin
     #[arg(long, group = "source", value_name = "FILE", conflicts_with_all = ["from_ca", "from_cert"])]
     file: Option<PathBuf>,
-    /// Directory that gets the keys. It must be the consul-kv-root of the members
-    #[arg(long, value_name = "PATH", default_value = "/", value_parser = input::directory, add = candidates::keys())]
-    root: String,
-    /// Make the keys of that directory equal to Consul's: replace them, and delete the others, except below /services/
-    #[arg(long)]
-    overwrite: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// The same as --to
+    #[arg(long, value_name = "PATH", conflicts_with = "to", value_parser = input::directory, add = candidates::keys())]
+    root: Option<String>,
     /// Also copy the instances of services that have no checks, and name the others
     #[arg(long, conflicts_with = "file")]
     services: bool,
-    /// Check the source and count the changes, but write nothing
-    #[arg(long)]
-    dry_run: bool,
     /// ACL token of Consul. Other users of this machine can see it, so prefer --from-token-file
     #[arg(long, value_name = "TOKEN", conflicts_with_all = ["file", "from_token_file"])]
     from_token: Option<String>,
@@ -83,43 +81,42 @@ pub struct ConsulArgs {
     from_server_name: Option<String>,
 }
 
-pub async fn run(args: ConsulArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+pub async fn run(mut args: ConsulArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
+    args.target.to = args.target.to.take().or(args.root.take());
     let client = connection.client()?;
-    let (source, mut instances) = read_source(&args, connection).await?;
-    let (written, deleted) = import(&args, &source, &mut instances, &client, connection.timeout).await?;
-    let content = source.content();
-    let (keys, digest, root) = (source.keys.len(), format!("{:016x}", content.digest()), &args.root);
+    let target = Target::find(&args.target, SourceKind::Consul, &client).await?;
+    let (source, mut instances) = read_source(&args, &target.directory, connection).await?;
+    let wanted_instances = args.services.then_some(&mut instances);
+    let (written, plan) = import(&target, &source, wanted_instances, &client, connection.timeout).await?;
+    let (digest, deleted) = (format!("{:016x}", source.content().digest()), plan.deleted());
     let (copied, left_out) = (instances.documents.len(), &instances.left_out);
-    output.either(
-        || {
-            let (keys, root) = (counted(keys, "key"), printable(root.as_bytes()));
-            let mut lines = vec![if args.dry_run {
-                format!("dry run: {keys} of Consul for {root}, with the digest {digest}; nothing was changed")
-            } else {
-                format!("{keys} of Consul copied to {root}, with the same digest {digest}")
-            }];
-            lines.push(format!(
-                "written: {written}, deleted: {deleted}, unlocked: {}, left out because they end with a session: {}",
-                source.unlocked, source.ephemeral
-            ));
-            lines.extend(args.services.then(|| format!("instances copied: {copied}, left out: {}", left_out.len())));
-            lines.join("\n")
-        },
-        || {
-            json!({
-                "keys": keys, "root": root, "digest": digest, "written": written, "deleted": deleted,
-                "unlocked": source.unlocked, "ephemeral": source.ephemeral, "instances": copied,
-                "instances_left_out": left_out, "dry_run": args.dry_run,
-            })
-        },
-    )?;
+    let (keys, root) = (counted(source.keys.len(), "key"), printable(target.directory.as_bytes()));
+    let mut lines = vec![if args.target.dry_run {
+        format!("dry run: {keys} of Consul for {root}, with the digest {digest}; nothing was changed")
+    } else {
+        format!("{keys} of Consul copied to {root}, with the same digest {digest}")
+    }];
+    lines.push(format!(
+        "written: {written}, deleted: {deleted}, unlocked: {}, left out because they end with a session: {}",
+        source.unlocked, source.ephemeral
+    ));
+    lines.extend(args.services.then(|| format!("instances copied: {copied}, left out: {}", left_out.len())));
+    let document = json!({
+        "keys": source.keys.len(), "root": target.directory, "digest": digest, "written": written, "deleted": deleted,
+        "unlocked": source.unlocked, "ephemeral": source.ephemeral, "instances": copied, "instances_left_out": left_out,
+    });
+    plan.report(lines.join("\n"), document, output)?;
     instances.advise();
     Ok(())
 }
 
-async fn read_source(args: &ConsulArgs, connection: &Connection) -> Result<(SourceKeys, SourceInstances), Failure> {
+async fn read_source(
+    args: &ConsulArgs,
+    root: &str,
+    connection: &Connection,
+) -> Result<(SourceKeys, SourceInstances), Failure> {
     let Some(url) = &args.from else {
-        let (file, root) = (args.file.clone().unwrap_or_default(), args.root.clone());
+        let (file, root) = (args.file.clone().unwrap_or_default(), root.to_owned());
         return Ok((on_thread(move || SourceKeys::of_file(&file, &root)).await?, SourceInstances::default()));
     };
     let tls = match &args.from_server_name {
@@ -127,7 +124,7 @@ async fn read_source(args: &ConsulArgs, connection: &Connection) -> Result<(Sour
         None => args.tls.settings(),
     };
     let agent = Agent::new(url, tls, token(args)?.as_deref(), connection.timeout)?;
-    let keys = SourceKeys::of_agent(&agent, &args.root).await?;
+    let keys = SourceKeys::of_agent(&agent, root).await?;
     Ok((keys, if args.services { SourceInstances::of_agent(&agent).await? } else { SourceInstances::default() }))
 }
 
@@ -152,45 +149,48 @@ fn token_in(file: &Path) -> Result<String, Failure> {
     token.ok_or_else(|| Failure::Usage(format!("{} has no token; write the token of Consul into it", file.display())))
 }
 
-/// Returns the numbers of written and of deleted keys.
-async fn import(
-    args: &ConsulArgs,
+/// Returns the number of written keys, and the plan.
+async fn import<'a>(
+    target: &Target<'a>,
     source: &SourceKeys,
-    instances: &mut SourceInstances,
+    instances: Option<&mut SourceInstances>,
     client: &Client,
     patience: Duration,
-) -> Result<(usize, usize), Failure> {
+) -> Result<(usize, Plan<'a>), Failure> {
+    let (args, root) = (target.args, &target.directory);
     copy::wait_for_state_version(client, patience).await?;
-    let here = copy::read_keys(client, &args.root).await?;
+    let present = PresentKeys::read(target, client).await?;
+    let here = copy::read_keys(client, root).await?;
     source.refuse_own_sessions(&here)?;
-    if let Some(key) = here.keys().next() {
-        let (count, root) = (counted(here.len(), "key"), printable(args.root.as_bytes()));
-        if !args.overwrite {
-            return Err(Failure::Precondition(format!(
-                "this cluster has {count} at {root}, such as {key}; --overwrite replaces them by Consul's, and deletes \
-                 the others. --root names another directory"
-            )));
-        }
-        if source.keys.is_empty() {
-            return Err(Failure::Usage(format!(
-                "the source has no keys, so --overwrite would delete {count} at {root}. Check the source and its \
-                 token; `quorate delete --recursive` empties a directory"
-            )));
-        }
-    }
+    let mut plan =
+        Plan::new(target, present, |key| Key::new(key.to_vec()).is_ok_and(|key| source.keys.contains_key(&key)))?;
     if source.keys.is_empty() {
+        if plan.deleted() > 0 {
+            return Err(Failure::Usage(format!(
+                "the source has no keys, so --overwrite would delete {} at {}. Check the source and its token; \
+                 `quorate delete --recursive` empties a directory",
+                counted(plan.deleted(), "key"),
+                printable(root.as_bytes())
+            )));
+        }
         note("the source has no keys; with ACLs, Consul shows only the keys that the token may read");
     }
-    let mut differences = Differences::between(&here, &source.keys);
-    let counts = differences.counts();
+    let mut writes = copy::differences(&here, source, args.include_leased);
     drop(here);
-    if args.services {
-        differences.add_instances(instances.changed(client, args.overwrite).await?);
+    plan.refuse_keys_in_use(|key| writes.binary_search_by(|(it, _)| it.as_bytes().cmp(key)).is_ok())?;
+    for (key, _) in &writes {
+        plan.note_write(key.as_bytes());
     }
-    differences.check_size(client).await?;
+    let count = writes.len();
+    if let Some(instances) = instances {
+        writes.extend(instances.changed(client, args.may_replace(), &mut plan).await?);
+    }
+    batches::check_size(&writes, client).await?;
     if !args.dry_run {
-        differences.write(client).await.map_err(failed_midway)?;
-        copy::check(client, &args.root, &source.content()).await.map_err(failed_midway)?;
+        let midway = |failure| args.failed_midway(failure);
+        plan.delete_others(client).await.map_err(midway)?;
+        batches::write(&writes, plan.revision, client).await.map_err(midway)?;
+        copy::check(client, root, source).await.map_err(midway)?;
     }
-    Ok(counts)
+    Ok((count, plan))
 }

@@ -1,19 +1,24 @@
-//! Makes the keys of this cluster equal to those of etcd. It reads both in order, and writes only the differences.
+//! Copies the keys of etcd. A first pass notes a digest of each, and a second one writes those that differ here.
 //!
 //! Invariants:
 //! - Keys with a lease are created one by one, in etcd's order. That order says who holds a lock or leads an election.
+//! - A key that a client has written since the plan stays as it is, because it may be in use by now.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate::Key;
+use quorate::{Key, Revision};
 use quorate_proto::etcd::etcdserverpb as pb;
 use quorate_proto::etcd::etcdserverpb::request_op::Request;
 use quorate_proto::etcd::mvccpb::KeyValue;
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::batches::written_meanwhile;
 use super::digest::Content;
 use super::leases::Leases;
-use super::side::{ALL, Side, Summary};
+use super::plan::Plan;
+use super::prefix::KeyPrefix;
+use super::side::{Side, Summary};
 use crate::failure::Failure;
 use crate::output::printable;
 use crate::progress::Progress;
@@ -26,30 +31,150 @@ const TXN_BYTES_MAX: usize = 1 << 20;
 /// An error shows this much of a key.
 const KEY_SHOWN_BYTES_MAX: usize = 200;
 
-#[derive(Default)]
-pub struct Copied {
+/// The keys that etcd had at one revision, under the names that they get here.
+pub struct EtcdKeys<'s> {
+    etcd: &'s Side,
+    ours: &'s Side,
+    prefix: KeyPrefix<'s>,
+    revision: i64,
+    keys: BTreeMap<Bytes, EtcdKey>,
     pub content: Content,
-    pub written: u64,
-    pub deleted: u64,
-    /// Keys whose lease has ended in etcd during the import.
+    /// The number of keys whose lease has ended in etcd since that revision.
     pub expired: u64,
 }
 
-/// Reads all keys of etcd, and fails if this cluster would refuse one for its size. It changes nothing.
-pub async fn check_sizes(etcd: &Side, ours: &Side, theirs: Summary) -> Result<(), Failure> {
-    let (mut pages, mut progress) = (Pages::new(etcd, theirs.revision), Progress::new());
-    let (mut largest, mut seen) = (None::<KeyValue>, 0);
-    let bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
-    while let Some(kv) = pages.next().await? {
-        check_key(&kv)?;
-        seen += 1;
-        progress.show(|| format!("measured {seen} of {} keys", theirs.keys));
-        if largest.as_ref().is_none_or(|largest| bytes(largest) < bytes(&kv)) {
-            largest = Some(kv);
+struct EtcdKey {
+    value_digest: u64,
+    lease: i64,
+    create_revision: i64,
+    /// The revision that has created an equal key here. `None`: the key must be written.
+    created_here: Option<i64>,
+}
+
+impl<'s> EtcdKeys<'s> {
+    /// Reads all keys of etcd, and fails if this cluster would refuse one for its size. It changes nothing.
+    pub async fn read(
+        etcd: &'s Side,
+        ours: &'s Side,
+        theirs: Summary,
+        prefix: KeyPrefix<'s>,
+        leases: &Leases<'_>,
+    ) -> Result<Self, Failure> {
+        let (revision, content) = (theirs.revision, Content::default());
+        let mut all = Self { etcd, ours, prefix, revision, keys: BTreeMap::new(), content, expired: 0 };
+        let (mut pages, mut progress) = (Pages::new(etcd, KeyPrefix::NONE, revision), Progress::new());
+        let mut largest = None::<KeyValue>;
+        while let Some(kv) = pages.next().await? {
+            let (lease, create_revision) = (kv.lease, kv.create_revision);
+            if lease != 0 && !leases.has(lease) {
+                all.expired += 1;
+                continue;
+            }
+            let kv = renamed(kv, prefix)?;
+            all.content.add(&kv.key, &kv.value, lease.cast_unsigned());
+            let value_digest = xxh3_64(&kv.value);
+            all.keys.insert(kv.key.clone(), EtcdKey { value_digest, lease, create_revision, created_here: None });
+            progress.show(|| format!("measured {} of {} keys", all.keys.len(), theirs.keys));
+            if largest.as_ref().is_none_or(|largest| size_of_key(largest) < size_of_key(&kv)) {
+                largest = Some(kv);
+            }
         }
+        let sent = all.content.keys + all.expired;
+        if sent != theirs.keys.unsigned_abs() {
+            return Err(Failure::Failed(format!("etcd counts {} keys, but has sent {sent}", theirs.keys)));
+        }
+        if let Some(kv) = largest {
+            check_size(ours, kv).await?;
+        }
+        Ok(all)
     }
-    let Some(kv) = largest else { return Ok(()) };
-    let context = format!("the largest key, {}, has {} bytes with its value", shown(&kv), bytes(&kv));
+
+    pub fn has(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+    }
+
+    fn must_write(&self, key: &[u8]) -> bool {
+        self.keys.get(key).is_some_and(|it| it.created_here.is_none())
+    }
+
+    /// Adds the keys to write to the plan, and returns their number. It changes nothing.
+    pub async fn compare(&mut self, plan: &mut Plan<'_>) -> Result<usize, Failure> {
+        let mut pages = Pages::new(self.ours, self.prefix, 0);
+        while let Some(kv) = pages.next().await? {
+            if let Some(theirs) = self.keys.get_mut(&kv.key)
+                && (theirs.value_digest, theirs.lease) == (xxh3_64(&kv.value), kv.lease)
+            {
+                theirs.created_here = Some(kv.create_revision);
+            }
+        }
+        // Keys with a lease are created again from the first one that is missing or out of order.
+        let mut leased: Vec<_> = self.keys.values_mut().filter(|it| it.lease != 0).collect();
+        leased.sort_by_key(|it| it.create_revision);
+        let mut before = Some(0);
+        for key in leased.into_iter().skip_while(|it| std::mem::replace(&mut before, it.created_here) < it.created_here)
+        {
+            key.created_here = None;
+        }
+        plan.refuse_keys_in_use(|key| self.must_write(key))?;
+        let differing = self.keys.iter().filter(|(_, it)| it.created_here.is_none());
+        differing.clone().for_each(|(key, _)| plan.note_write(key));
+        Ok(differing.count())
+    }
+
+    /// Writes the keys that differ, and checks the result.
+    pub async fn copy(&self, planned_at: Revision) -> Result<(), Failure> {
+        let (mut pages, mut progress) = (Pages::new(self.etcd, KeyPrefix::NONE, self.revision), Progress::new());
+        let (mut writer, mut leased, mut seen) = (Writer::new(self.ours, planned_at), Vec::new(), 0);
+        while let Some(kv) = pages.next().await? {
+            seen += 1;
+            progress.show(|| format!("{seen} of {} keys", self.keys.len()));
+            let Some(key) = self.prefix.key(&kv.key).filter(|key| self.must_write(key)) else { continue };
+            let kv = KeyValue { key, ..kv };
+            if kv.lease == 0 {
+                writer.put(kv).await?;
+            } else {
+                writer.delete(kv.key.clone()).await?;
+                leased.push(kv);
+            }
+        }
+        leased.sort_by_key(|kv| kv.create_revision);
+        for (done, kv) in leased.iter().enumerate() {
+            writer.flush().await?;
+            writer.put(kv.clone()).await?;
+            progress.show(|| format!("{done} of {} keys with a lease", leased.len()));
+        }
+        writer.flush().await?;
+        self.check(&mut progress).await
+    }
+
+    async fn check(&self, progress: &mut Progress) -> Result<(), Failure> {
+        let (mut pages, mut found, wanted) = (Pages::new(self.ours, self.prefix, 0), Content::default(), &self.content);
+        while let Some(kv) = pages.next().await? {
+            if self.has(&kv.key) {
+                found.add(&kv.key, &kv.value, kv.lease.cast_unsigned());
+            }
+            progress.show(|| format!("checked {} of {} keys", found.keys, wanted.keys));
+        }
+        if (found.keys, found.digest()) == (wanted.keys, wanted.digest()) {
+            return Ok(());
+        }
+        Err(Failure::Failed(format!(
+            "the copy differs: etcd has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all \
+             writers of this cluster",
+            wanted.keys,
+            wanted.digest(),
+            found.keys,
+            found.digest()
+        )))
+    }
+}
+
+fn size_of_key(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.value.len()
+}
+
+async fn check_size(ours: &Side, kv: KeyValue) -> Result<(), Failure> {
+    let context = format!("the largest key, {}, has {} bytes with its value", shown(&kv), size_of_key(&kv));
     // A member checks the limits of both branches. No version is negative, so the put never runs.
     let never = pb::Compare {
         key: kv.key.clone(),
@@ -65,9 +190,16 @@ pub async fn check_sizes(etcd: &Side, ours: &Side, theirs: Summary) -> Result<()
     }
 }
 
-fn check_key(kv: &KeyValue) -> Result<(), Failure> {
-    let refused = |error| Failure::Failed(format!("the key {} cannot be imported: {error}", shown(kv)));
-    Key::new(kv.key.clone()).map(drop).map_err(refused)
+fn renamed(kv: KeyValue, prefix: KeyPrefix<'_>) -> Result<KeyValue, Failure> {
+    let Some(key) = prefix.key(&kv.key) else {
+        return Err(Failure::Usage(format!(
+            "the key {} does not begin with /, so it would be outside the directory; end the path in --to with /",
+            shown(&kv)
+        )));
+    };
+    let refused = |error| Failure::Failed(format!("the key {} cannot be imported: {error}", shown(&kv)));
+    Key::new(key.clone()).map_err(refused)?;
+    Ok(KeyValue { key, ..kv })
 }
 
 fn shown(kv: &KeyValue) -> String {
@@ -77,85 +209,7 @@ fn shown(kv: &KeyValue) -> String {
     }
 }
 
-/// Copies the keys that etcd had at the moment of `theirs`, and checks the result.
-pub async fn copy(etcd: &Side, ours: &Side, theirs: Summary, leases: &Leases<'_>) -> Result<Copied, Failure> {
-    let (mut source, mut target) = (Pages::new(etcd, theirs.revision), Pages::new(ours, 0));
-    let (mut copied, mut writer, mut progress) = (Copied::default(), Writer::new(ours), Progress::new());
-    let (mut here, mut with_lease) = (target.next().await?, Vec::new());
-    loop {
-        let there = source.next().await?;
-        if there.as_ref().is_some_and(|kv| kv.lease != 0 && !leases.has(kv.lease)) {
-            copied.expired += 1;
-            continue;
-        }
-        while let Some(extra) = here.take_if(|here| there.as_ref().is_none_or(|there| here.key < there.key)) {
-            writer.delete(extra.key).await?;
-            (copied.deleted, here) = (copied.deleted + 1, target.next().await?);
-        }
-        let Some(kv) = there else { break };
-        check_key(&kv)?;
-        copied.content.add(&kv.key, &kv.value, kv.lease.cast_unsigned());
-        progress.show(|| format!("{} of {} keys", copied.content.keys, theirs.keys));
-        let old = here.take_if(|here| here.key == kv.key);
-        if old.is_some() {
-            here = target.next().await?;
-        }
-        let same = old.filter(|old| (&old.value, old.lease) == (&kv.value, kv.lease));
-        if kv.lease != 0 {
-            with_lease.push((kv, same.map(|same| same.create_revision)));
-        } else if same.is_none() {
-            copied.written += 1;
-            writer.put(kv).await?;
-        }
-    }
-    copied.written += create_in_order(with_lease, &mut writer, &mut progress).await?;
-    check(ours, &copied, theirs, &mut progress).await?;
-    Ok(copied)
-}
-
-/// Takes keys of etcd, each with the revision that has created an equal key here. Creates them again from the first one
-/// that is missing or out of order, and returns their number.
-async fn create_in_order(
-    mut keys: Vec<(KeyValue, Option<i64>)>,
-    writer: &mut Writer<'_>,
-    progress: &mut Progress,
-) -> Result<u64, Failure> {
-    keys.sort_by_key(|(kv, _)| kv.create_revision);
-    let mut before = Some(0);
-    let in_order = keys.iter().take_while(|(_, here)| std::mem::replace(&mut before, *here) < *here).count();
-    let keys = &keys[in_order..];
-    for (kv, _) in keys {
-        writer.delete(kv.key.clone()).await?;
-    }
-    for (done, (kv, _)) in keys.iter().enumerate() {
-        writer.flush().await?;
-        writer.put(kv.clone()).await?;
-        progress.show(|| format!("{done} of {} keys with a lease", keys.len()));
-    }
-    writer.flush().await?;
-    Ok(keys.len() as u64)
-}
-
-async fn check(ours: &Side, copied: &Copied, theirs: Summary, progress: &mut Progress) -> Result<(), Failure> {
-    let (mut pages, mut found, wanted) = (Pages::new(ours, 0), Content::default(), &copied.content);
-    while let Some(kv) = pages.next().await? {
-        found.add(&kv.key, &kv.value, kv.lease.cast_unsigned());
-        progress.show(|| format!("checked {} of {} keys", found.keys, wanted.keys));
-    }
-    if found.keys + copied.expired == theirs.keys.unsigned_abs() && found.digest() == wanted.digest() {
-        return Ok(());
-    }
-    Err(Failure::Failed(format!(
-        "the copy differs: etcd has {} keys with the digest {:016x}, and this cluster {} with {:016x}; stop all writers \
-         of this cluster",
-        theirs.keys.unsigned_abs().saturating_sub(copied.expired),
-        wanted.digest(),
-        found.keys,
-        found.digest()
-    )))
-}
-
-/// All keys of one side at one revision, in order.
+/// The keys of one side with a prefix, at one revision, in order.
 struct Pages<'s> {
     side: &'s Side,
     /// 0 until the first page has come.
@@ -163,18 +217,20 @@ struct Pages<'s> {
     page: VecDeque<KeyValue>,
     /// `None` after the last page.
     from: Option<Bytes>,
+    end: Bytes,
 }
 
 impl<'s> Pages<'s> {
-    fn new(side: &'s Side, revision: i64) -> Self {
-        Self { side, revision, page: VecDeque::new(), from: Some(ALL) }
+    fn new(side: &'s Side, prefix: KeyPrefix<'_>, revision: i64) -> Self {
+        let (start, end) = prefix.range();
+        Self { side, revision, page: VecDeque::new(), from: Some(start), end }
     }
 
     async fn next(&mut self) -> Result<Option<KeyValue>, Failure> {
         if let Some(key) = self.from.take_if(|_| self.page.is_empty()) {
             let range = pb::RangeRequest {
                 key,
-                range_end: ALL,
+                range_end: self.end.clone(),
                 limit: PAGE_KEYS,
                 revision: self.revision,
                 ..Default::default()
@@ -193,39 +249,49 @@ impl<'s> Pages<'s> {
 /// Collects changes for one transaction.
 struct Writer<'s> {
     side: &'s Side,
-    ops: Vec<pb::RequestOp>,
+    planned_at: Revision,
+    txn: pb::TxnRequest,
     bytes: usize,
 }
 
 impl<'s> Writer<'s> {
-    fn new(side: &'s Side) -> Self {
-        Self { side, ops: Vec::new(), bytes: 0 }
+    fn new(side: &'s Side, planned_at: Revision) -> Self {
+        Self { side, planned_at, txn: pb::TxnRequest::default(), bytes: 0 }
     }
 
     async fn put(&mut self, KeyValue { key, value, lease, .. }: KeyValue) -> Result<(), Failure> {
-        let bytes = key.len() + value.len();
-        self.add(bytes, Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })).await
+        let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
+        self.add(key, put.value.len(), Request::RequestPut(put)).await
     }
 
     async fn delete(&mut self, key: Bytes) -> Result<(), Failure> {
-        self.add(key.len(), Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })).await
+        self.add(key.clone(), 0, Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }))
+            .await
     }
 
-    async fn add(&mut self, bytes: usize, request: Request) -> Result<(), Failure> {
-        if self.ops.len() == TXN_OPS_MAX || self.bytes + bytes > TXN_BYTES_MAX {
+    async fn add(&mut self, key: Bytes, value_bytes: usize, request: Request) -> Result<(), Failure> {
+        let bytes = 2 * key.len() + value_bytes;
+        if self.txn.success.len() == TXN_OPS_MAX || self.bytes + bytes > TXN_BYTES_MAX {
             self.flush().await?;
         }
         self.bytes += bytes;
-        self.ops.push(pb::RequestOp { request: Some(request) });
+        self.txn.compare.push(pb::Compare {
+            key,
+            result: pb::compare::CompareResult::Less.into(),
+            target: pb::compare::CompareTarget::Mod.into(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(self.planned_at.get() + 1)),
+            ..Default::default()
+        });
+        self.txn.success.push(pb::RequestOp { request: Some(request) });
         Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), Failure> {
-        if !self.ops.is_empty() {
-            let txn = pb::TxnRequest { success: std::mem::take(&mut self.ops), ..Default::default() };
-            self.side.ask(txn, async |it| self.side.kv().txn(it).await).await?;
-            self.bytes = 0;
+        let txn = std::mem::take(&mut self.txn);
+        self.bytes = 0;
+        if txn.success.is_empty() || self.side.ask(txn, async |it| self.side.kv().txn(it).await).await?.succeeded {
+            return Ok(());
         }
-        Ok(())
+        Err(written_meanwhile())
     }
 }

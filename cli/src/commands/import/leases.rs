@@ -23,8 +23,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Leases<'s> {
     etcd: &'s Side,
     ours: &'s Side,
-    /// By id: a third of the time to live, and the time of the last renewal.
-    copied: RefCell<BTreeMap<i64, (Duration, Instant)>>,
+    /// By id: the time to live in seconds, and the time of the last renewal.
+    copied: RefCell<BTreeMap<i64, (i64, Instant)>>,
 }
 
 impl<'s> Leases<'s> {
@@ -40,32 +40,46 @@ impl<'s> Leases<'s> {
         self.copied.borrow().contains_key(&id)
     }
 
-    pub async fn copy_all(&self) -> Result<(), Failure> {
+    /// Reads the leases of etcd. It changes nothing.
+    pub async fn read_all(&self) -> Result<(), Failure> {
         let leases =
             self.etcd.ask(pb::LeaseLeasesRequest {}, async |it| self.etcd.lease().lease_leases(it).await).await?.leases;
-        let mut copies = stream::iter(&leases).map(|lease| self.copy(lease.id)).buffer_unordered(IN_FLIGHT);
+        let mut reads = stream::iter(&leases).map(|lease| self.read(lease.id)).buffer_unordered(IN_FLIGHT);
         let mut progress = Progress::new();
-        while copies.try_next().await?.is_some() {
+        while reads.try_next().await?.is_some() {
             progress.show(|| format!("{} of {} leases", self.count(), leases.len()));
         }
         Ok(())
     }
 
-    async fn copy(&self, id: i64) -> Result<(), Failure> {
+    async fn read(&self, id: i64) -> Result<(), Failure> {
         let asked = pb::LeaseTimeToLiveRequest { id, keys: false };
         let ttl = self.etcd.ask(asked, async |it| self.etcd.lease().lease_time_to_live(it).await).await?.granted_ttl;
-        // The lease has ended since the listing.
-        if ttl <= 0 {
-            return Ok(());
+        // Otherwise the lease has ended since the listing.
+        if ttl > 0 {
+            self.copied.borrow_mut().insert(id, (ttl, Instant::now()));
         }
-        let renewed = Instant::now();
+        Ok(())
+    }
+
+    /// Renews the copies of an earlier import, so that their keys do not end after the comparison.
+    pub async fn renew_all(&self) -> Result<(), Failure> {
+        let ids: Vec<i64> = self.copied.borrow().keys().copied().collect();
+        stream::iter(ids).map(|id| self.renew(vec![id])).buffer_unordered(IN_FLIGHT).map_ok(drop).try_collect().await
+    }
+
+    pub async fn grant_all(&self) -> Result<(), Failure> {
+        let leases = self.copied.borrow().clone();
+        stream::iter(leases).map(|(id, (ttl, _))| self.grant(id, ttl)).buffer_unordered(IN_FLIGHT).try_collect().await
+    }
+
+    async fn grant(&self, id: i64, ttl: i64) -> Result<(), Failure> {
         // An earlier import may have granted it.
         if !self.renew(vec![id]).await? {
             self.ours
                 .ask(pb::LeaseGrantRequest { ttl, id }, async |it| self.ours.lease().lease_grant(it).await)
                 .await?;
         }
-        self.copied.borrow_mut().insert(id, (Duration::from_secs(ttl.unsigned_abs()) / 3, renewed));
         Ok(())
     }
 
@@ -74,8 +88,8 @@ impl<'s> Leases<'s> {
         loop {
             sleep(LOOK_INTERVAL).await;
             let (now, mut due) = (Instant::now(), Vec::new());
-            for (id, (interval, renewed)) in self.copied.borrow_mut().iter_mut() {
-                if now >= *renewed + *interval {
+            for (id, (ttl, renewed)) in self.copied.borrow_mut().iter_mut() {
+                if now >= *renewed + Duration::from_secs(ttl.unsigned_abs()) / 3 {
                     *renewed = now;
                     due.push(*id);
                 }

@@ -6,25 +6,29 @@
 //!
 //! Invariants:
 //! - ZooKeeper is only read.
-//! - Existing keys are changed only with `--overwrite`, and only at and below the directory that gets the nodes.
+//! - Existing keys are changed only as the [`Plan`] allows, and only at and below the directory that gets the nodes.
 //! - Rights and sizes are checked before the first write.
 //! - The import succeeds only if the nodes, read back from this cluster, are those that ZooKeeper still has.
 
 mod connect_string;
 mod copy;
+mod gaps;
 mod source;
 mod tree;
 mod walk;
 
 use quorate::{Client, LeaseId};
+use quorate_zookeeper_wire::REQUEST_BYTES_MAX;
 use serde_json::json;
 
 use super::access::{SourceLoginArgs, SourceTlsArgs};
-use super::failed_midway;
+use super::plan::Plan;
+use super::present::PresentKeys;
+use super::target::{SourceKind, Target, TargetArgs};
+use crate::commands::diff::subtree::counted;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{Output, note, printable};
-use crate::{candidates, input};
 use connect_string::ConnectString;
 use copy::{CopyCounts, TargetDirectory};
 use source::{Ensemble, Source};
@@ -33,13 +37,14 @@ use tree::Tree;
 pub const EXAMPLES: &str = "\
 Keeps data, ACLs, versions, times and sequence numbers. Leaves out ephemeral nodes and /zookeeper. Containers and TTL \
 nodes become persistent, and all nodes get new zxids.
-Repeat the import with --overwrite until you switch: it then writes only the differences. Stop the clients of ZooKeeper \
+Repeat the import with --overwrite or --merge until you switch: it then writes only the differences. Stop the clients of ZooKeeper \
 before the last run.
-Memory: about 200 bytes and the path for each node. Data is not kept.
-Exit code 4 if the directory has keys and --overwrite is missing, or if ZooKeeper has changed during the import.
+Memory: about 200 bytes and the path for each node, and for each key that the directory has. Data is not kept.
+Exit code 4 if the directory has keys and both flags are missing, if a key to replace is in use, or if ZooKeeper has changed during the import.
 
 Examples:
   quorate import zookeeper --from zk1:2181,zk2:2181,zk3:2181
+  quorate import zookeeper --from zk1 --merge --dry-run
   quorate import zookeeper --from zk1,zk2,zk3/kafka --overwrite      only /kafka, which keeps its path
   quorate import zookeeper --from zk1 --to /zk                       for members with --zookeeper-root /zk
   quorate import zookeeper --from zk1:2281 --from-ca ca.crt --from-user super --from-password-file super.password";
@@ -49,16 +54,20 @@ pub struct ZooKeeperArgs {
     /// Connect string of the ensemble. The default port is 2181. A chroot limits the import to that subtree
     #[arg(long, value_name = "HOST:PORT,…[/CHROOT]", value_parser = ConnectString::parse)]
     from: ConnectString,
-    /// Directory that stands for ZooKeeper's /. It must be the zookeeper-root of the members
-    #[arg(long, value_name = "PATH", default_value = "/", value_parser = input::directory, add = candidates::keys())]
-    to: String,
-    /// Make the keys of that directory, or of the chroot in it, equal to ZooKeeper's: replace them, and delete the others
-    #[arg(long)]
-    overwrite: bool,
+    #[command(flatten)]
+    target: TargetArgs,
     #[command(flatten)]
     tls: SourceTlsArgs,
     #[command(flatten)]
     login: SourceLoginArgs,
+}
+
+struct ImportedNodes<'a> {
+    tree: Tree,
+    plan: Plan<'a>,
+    counts: CopyCounts,
+    /// See [`gaps`].
+    gaps: Vec<String>,
 }
 
 pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -> Result<(), Failure> {
@@ -67,30 +76,38 @@ pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -
     let imported = import(&args, &mut source, &client).await;
     let zxid = source.last_zxid();
     source.close().await;
-    let (tree, CopyCounts { nodes, written, deleted, revision }) = imported?;
-    let (root, ephemeral) = (tree.root_key(), tree.ephemeral);
-    output.either(
-        || {
-            format!(
-                "{nodes} nodes of ZooKeeper's zxid {zxid:#x} are here at {}, and the check found no difference\n\
-                 written: {written}, deleted: {deleted}, left out because they are ephemeral: {ephemeral}",
-                printable(root.as_bytes())
-            )
+    let ImportedNodes { tree, plan, counts: CopyCounts { nodes, written, revision }, gaps } = imported?;
+    let (root, ephemeral, deleted) = (tree.root_key(), tree.ephemeral, plan.deleted());
+    let found = if gaps.is_empty() { "no difference".to_owned() } else { counted(gaps.len(), "difference") };
+    let (all, place) = (format!("{nodes} nodes of ZooKeeper's zxid {zxid:#x}"), printable(root.as_bytes()));
+    let mut lines = vec![
+        if args.target.dry_run {
+            format!("dry run: {all} for {place}; nothing was changed")
+        } else {
+            format!("{all} are here at {place}, and the check found {found}")
         },
-        || {
-            json!({
-                "zxid": zxid, "root": root, "nodes": nodes, "written": written, "deleted": deleted,
-                "ephemeral": ephemeral, "revision_above": (revision < zxid).then_some(zxid),
-            })
-        },
-    )?;
-    advise(&tree, (revision < zxid).then_some(zxid));
+        format!("written: {written}, deleted: {deleted}, left out because they are ephemeral: {ephemeral}"),
+    ];
+    lines.extend(gaps.iter().map(|gap| format!("! {gap}")));
+    let revision_above = (revision < zxid).then_some(zxid);
+    let document = json!({
+        "zxid": zxid, "root": root, "nodes": nodes, "written": written, "deleted": deleted, "ephemeral": ephemeral,
+        "revision_above": revision_above, "differences": gaps,
+    });
+    plan.report(lines.join("\n"), document, output)?;
+    advise(&tree, revision_above);
     Ok(())
 }
 
-async fn import(args: &ZooKeeperArgs, source: &mut Source, client: &Client) -> Result<(Tree, CopyCounts), Failure> {
-    let mut tree = Tree::new(&args.from.chroot, &args.to);
-    let target = source.stay_alive(TargetDirectory::open(client, tree.root_key())).await?;
+async fn import<'a>(
+    args: &'a ZooKeeperArgs,
+    source: &mut Source,
+    client: &Client,
+) -> Result<ImportedNodes<'a>, Failure> {
+    let mut target = source.stay_alive(Target::find(&args.target, SourceKind::ZooKeeper, client)).await?;
+    let mut tree = Tree::new(&args.from.chroot, &target.directory);
+    target.directory = tree.root_key();
+    let directory = source.stay_alive(TargetDirectory::open(client, tree.root_key(), args.target.dry_run)).await?;
     // A session of Quorate's ZooKeeper port is a lease with the same id.
     if let Some(session) = LeaseId::new(source.session_id())
         && client.lease_time_to_live(session).page().await?.remaining.is_some()
@@ -99,20 +116,30 @@ async fn import(args: &ZooKeeperArgs, source: &mut Source, client: &Client) -> R
             "--from names this cluster itself; name ZooKeeper there, and Quorate in --endpoints".to_owned(),
         ));
     }
-    if !args.overwrite {
-        source.stay_alive(target.refuse_existing_keys()).await?;
-    }
     tree.fill(source).await?;
-    target.check_sizes(&tree)?;
-    let copied = target.copy(source, &mut tree).await.map_err(failed_midway)?;
-    match tree.changes(source).await.map_err(failed_midway)? {
-        None => Ok((tree, copied)),
-        Some((count, example)) => Err(Failure::Precondition(format!(
+    let present = source.stay_alive(PresentKeys::read(&target, client)).await?;
+    let mut plan =
+        Plan::new(&target, present, |key| str::from_utf8(key).is_ok_and(|key| tree.find_key(key).is_some()))?;
+    plan.refuse_keys_in_use(|_| true)?;
+    directory.check_sizes(&tree)?;
+    let bytes_max = target.settings.get("zookeeper-request-bytes-max").and_then(|bytes| bytes.parse().ok());
+    let gaps = gaps::find(source, &tree, bytes_max.unwrap_or(REQUEST_BYTES_MAX)).await?;
+    let midway = |failure| args.target.failed_midway(failure);
+    let counts = directory.copy(source, &mut tree, &mut plan).await.map_err(midway)?;
+    if !args.target.dry_run
+        && let Some((count, example)) = tree.changes(source).await.map_err(midway)?
+    {
+        for gap in &gaps {
+            note(gap);
+        }
+        return Err(Failure::Precondition(format!(
             "{} nodes are copied, but {count} have changed in ZooKeeper meanwhile, such as {example}. The copy is good \
-             enough for a trial. Before the switch, stop ZooKeeper's clients, and repeat the import with --overwrite",
-            copied.nodes
-        ))),
+             enough for a trial. Before the switch, stop ZooKeeper's clients, and repeat the import with {}",
+            counts.nodes,
+            args.target.repeat_flag()
+        )));
     }
+    Ok(ImportedNodes { tree, plan, counts, gaps })
 }
 
 fn ensemble(args: &ZooKeeperArgs, connection: &Connection) -> Result<Ensemble, Failure> {

@@ -1,7 +1,6 @@
-//! Makes the keys below the root equal to those of the source. It writes only the differences, and reads all back.
+//! Compares the keys below the root with those of the source, before the import and after it.
 //!
 //! Invariants:
-//! - A key and its flags record change in one transaction, as at the Consul port.
 //! - Keys that the Consul port does not list stay as they are: instances, and keys that are not UTF-8.
 
 use std::collections::BTreeMap;
@@ -9,24 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use quorate::{Client, Compare, Key, KeyValue, Op, Txn};
+use quorate::{Client, Key, KeyValue};
 use quorate_member::holds::FlagsRecord;
 use quorate_state::holds::{FLAGS_PREFIX, flags_key};
 use quorate_state::versions;
 use tokio::time::{Instant, sleep};
 
+use super::super::batches::KeyWrite;
 use super::super::digest::Content;
-use super::entries::FlaggedValue;
-use crate::commands::diff::apply::before_writing;
-use crate::commands::paged::is_too_large;
+use super::entries::SourceKeys;
 use crate::failure::Failure;
 use crate::input::prefix_below;
 use crate::progress::Progress;
 
 pub const INSTANCES: &[u8] = b"/services/";
-/// The size of one transaction. With a record for each key, it stays below the default limits of a member.
-const TXN_KEYS_MAX: usize = 64;
-const TXN_BYTES_MAX: usize = 1 << 20;
 const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 pub type ExistingKeys = BTreeMap<Key, ExistingKey>;
@@ -36,9 +31,6 @@ pub struct ExistingKey {
     pub record: FlagsRecord,
     has_lease: bool,
 }
-
-/// The keys to write, and with `None` those to delete.
-pub struct Differences(Vec<(Key, Option<FlaggedValue>)>);
 
 /// Members ignore flags that were written before this version. A new cluster needs a moment to reach it.
 pub async fn wait_for_state_version(client: &Client, patience: Duration) -> Result<(), Failure> {
@@ -80,10 +72,12 @@ pub async fn read_keys(client: &Client, root: &str) -> Result<ExistingKeys, Fail
     Ok(keys)
 }
 
-/// Fails unless the keys below the root have this content.
-pub async fn check(client: &Client, root: &str, wanted: &Content) -> Result<(), Failure> {
-    let mut found = Content::default();
-    read_keys(client, root).await?.iter().for_each(|(key, it)| found.add(key.as_bytes(), &it.value, it.record.flags));
+/// Fails unless this cluster has the keys of the source.
+pub async fn check(client: &Client, root: &str, source: &SourceKeys) -> Result<(), Failure> {
+    let (mut found, wanted) = (Content::default(), source.content());
+    for (key, it) in read_keys(client, root).await?.iter().filter(|(key, _)| source.keys.contains_key(*key)) {
+        found.add(key.as_bytes(), &it.value, it.record.flags);
+    }
     if (found.keys, found.digest()) == (wanted.keys, wanted.digest()) {
         return Ok(());
     }
@@ -97,73 +91,11 @@ pub async fn check(client: &Client, root: &str, wanted: &Content) -> Result<(), 
     )))
 }
 
-impl Differences {
-    pub fn between(here: &ExistingKeys, source: &BTreeMap<Key, FlaggedValue>) -> Self {
-        let is_same = |key, wanted: &FlaggedValue| {
-            let is_free = |existing: &&ExistingKey| !existing.has_lease && existing.record.holder.is_none();
-            here.get(key).filter(is_free).is_some_and(|it| it.value == wanted.value && it.record.flags == wanted.flags)
-        };
-        let deleted = here.keys().filter(|key| !source.contains_key(key)).map(|key| (key.clone(), None));
-        let written = source.iter().filter(|(key, wanted)| !is_same(*key, wanted));
-        Self(deleted.chain(written.map(|(key, wanted)| (key.clone(), Some(wanted.clone())))).collect())
-    }
-
-    pub fn add_instances(&mut self, documents: Vec<(Key, Bytes)>) {
-        self.0.extend(documents.into_iter().map(|(key, value)| (key, Some(FlaggedValue { value, flags: 0 }))));
-    }
-
-    /// The numbers of keys to write and to delete.
-    pub fn counts(&self) -> (usize, usize) {
-        let written = self.0.iter().filter(|(_, wanted)| wanted.is_some()).count();
-        (written, self.0.len() - written)
-    }
-
-    /// Fails if the cluster would refuse the largest change. The conditions contradict each other, so nothing changes.
-    pub async fn check_size(&self, client: &Client) -> Result<(), Failure> {
-        let Some(largest @ (key, _)) = self.0.iter().max_by_key(|(_, wanted)| value_bytes(wanted.as_ref())) else {
-            return Ok(());
-        };
-        let never = Txn::when(vec![Compare::exists(key), Compare::absent(key)]);
-        match client.txn(with_change(never, largest)).await {
-            Ok(_) => Ok(()),
-            Err(error) if is_too_large(&error) => {
-                Err(Failure::Failed(format!("{key} is too large: {error}. Nothing was changed")))
-            }
-            Err(error) => Err(before_writing(error)),
-        }
-    }
-
-    /// A transaction that the cluster refuses for its size is split.
-    pub async fn write(&self, client: &Client) -> Result<(), Failure> {
-        let (mut rest, mut keys_max, mut progress) = (&self.0[..], TXN_KEYS_MAX, Progress::new());
-        while !rest.is_empty() {
-            let mut bytes = 0;
-            let fitting = rest.iter().take(keys_max).take_while(|(key, wanted)| {
-                bytes += key.as_bytes().len() + value_bytes(wanted.as_ref());
-                bytes <= TXN_BYTES_MAX
-            });
-            let (part, later) = rest.split_at(fitting.count().max(1));
-            match client.txn(part.iter().fold(Txn::new(), with_change)).await {
-                Ok(_) => rest = later,
-                Err(error) if is_too_large(&error) && part.len() > 1 => keys_max = part.len() / 2,
-                Err(error) => return Err(error.into()),
-            }
-            progress.show(|| format!("{} of {} changes written", self.0.len() - rest.len(), self.0.len()));
-        }
-        Ok(())
-    }
-}
-
-fn value_bytes(wanted: Option<&FlaggedValue>) -> usize {
-    wanted.map_or(0, |wanted| wanted.value.len())
-}
-
-/// A new flags record has no holder. So the lock of a program that was tried against the copy ends.
-fn with_change(txn: Txn, (key, wanted): &(Key, Option<FlaggedValue>)) -> Txn {
-    let txn = txn.then(wanted.as_ref().map_or_else(|| Op::delete(key), |wanted| Op::put(key, &wanted.value)));
-    match (flags_key(key), wanted.as_ref().map_or(0, |wanted| wanted.flags)) {
-        (None, _) => txn,
-        (Some(record), 0) => txn.then(Op::delete(record)),
-        (Some(record), flags) => txn.then(Op::put(record, FlagsRecord { flags, ..FlagsRecord::default() }.encode())),
-    }
+/// The keys to write, in order. With `frees_keys`, an equal key that is held is among them, so that it becomes free.
+pub fn differences(here: &ExistingKeys, source: &SourceKeys, frees_keys: bool) -> Vec<KeyWrite> {
+    let may_stay = |it: &&ExistingKey| !frees_keys || (!it.has_lease && it.record.holder.is_none());
+    let differing = source.keys.iter().filter(|(key, wanted)| {
+        here.get(*key).filter(may_stay).is_none_or(|it| it.value != wanted.value || it.record.flags != wanted.flags)
+    });
+    differing.map(|(key, wanted)| (key.clone(), Some(wanted.clone()))).collect()
 }

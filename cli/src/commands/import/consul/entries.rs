@@ -5,12 +5,12 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
 use quorate::Key;
-use quorate_member::holds::SessionId;
+use quorate_member::holds::{LEASED_FLAGS, SessionId};
 use quorate_state::holds::KEY_BYTES_MAX;
 use serde::Deserialize;
 
+use super::super::batches::FlaggedValue;
 use super::super::digest::Content;
 use super::agent::{Agent, JSON_BYTES_MAX, too_large};
 use super::copy::{ExistingKeys, INSTANCES};
@@ -20,12 +20,6 @@ use crate::failure::Failure;
 use crate::input::prefix_below;
 use crate::output::note;
 use crate::render::short_value;
-
-#[derive(Clone, PartialEq, Eq)]
-pub struct FlaggedValue {
-    pub value: Bytes,
-    pub flags: u64,
-}
 
 #[derive(Default)]
 pub struct SourceKeys {
@@ -91,13 +85,19 @@ impl SourceKeys {
         }
         let ids = entries.iter().filter_map(|entry| SessionId::parse(entry.holder()?)).collect();
         entries.retain(|entry| entry.holder().is_none_or(|id| deletes.get(id) != Some(&true)));
-        Ok(Self { ephemeral: count - entries.len(), sessions: ids, ..Self::of_entries(entries, root)? })
+        let (ending, source) = (count - entries.len(), Self::of_entries(entries, root)?);
+        Ok(Self { ephemeral: source.ephemeral + ending, sessions: ids, ..source })
     }
 
     /// Of two entries with one key, the later one counts, as in `consul kv import`.
     fn of_entries(entries: Vec<SourceEntry>, root: &str) -> Result<Self, Failure> {
         let (mut source, below) = (Self::default(), prefix_below(root));
         for entry in entries {
+            // Quorate's own Consul port marks contenders and ephemeral nodes so. A copy would be a lock that never ends.
+            if entry.flags == Some(LEASED_FLAGS) {
+                source.ephemeral += 1;
+                continue;
+            }
             source.unlocked += usize::from(entry.holder().is_some());
             let (key, value) = entry.translated(&below).map_err(|cause| {
                 let name = short_value(entry.key.as_bytes());
@@ -114,7 +114,7 @@ impl SourceKeys {
         content
     }
 
-    /// An import from this cluster's own Consul port would release all locks.
+    /// An import from this cluster's own Consul port with `--include-leased` would release all locks.
     pub fn refuse_own_sessions(&self, here: &ExistingKeys) -> Result<(), Failure> {
         if here.values().filter_map(|key| key.record.holder).any(|holder| self.sessions.contains(&holder.session)) {
             return Err(Failure::Usage(
@@ -136,8 +136,8 @@ impl SourceEntry {
         }
         let (key, flags) = ([below, self.key.as_bytes()].concat(), self.flags.unwrap_or(0));
         if key.starts_with(INSTANCES) {
-            return Err("/services/ has the instances of services. Import with --root /consul, and start the members \
-                        with --consul-kv-root /consul"
+            return Err("/services/ has the instances of services. Start the members with \
+                        --consul-kv-root /consul, and import with --to /consul"
                 .to_owned());
         }
         let (bytes, bytes_max) = (key.len(), if flags == 0 { Key::BYTES_MAX } else { KEY_BYTES_MAX });

@@ -1,7 +1,7 @@
 //! The instances of Consul's catalog that can be copied: those without checks. The catalog hides what a check probes.
 //!
 //! Invariants:
-//! - An instance here is replaced only with `--overwrite`, and never if it has a lease or checks: its program owns it.
+//! - An instance here is replaced only with `--merge` or `--overwrite`, and never if it has a lease or checks.
 //! - An instance whose node is critical is left out. Here it would pass for ever, and get requests.
 //! - Consul's ids are unique on one node, and Quorate's in the cluster. An id that several nodes use gets the node's name.
 
@@ -15,6 +15,8 @@ use quorate_member::discovery::{ConsulOrigin, Document, TaggedAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use super::super::batches::{FlaggedValue, KeyWrite};
+use super::super::plan::Plan;
 use super::agent::Agent;
 use super::copy::INSTANCES;
 use crate::commands::diff::subtree::counted;
@@ -147,7 +149,12 @@ impl SourceInstances {
     }
 
     /// The documents that this cluster lacks. Leaves out those that would replace an instance which must stay.
-    pub async fn changed(&mut self, client: &Client, overwrite: bool) -> Result<Vec<(Key, Bytes)>, Failure> {
+    pub async fn changed(
+        &mut self,
+        client: &Client,
+        may_replace: bool,
+        plan: &mut Plan<'_>,
+    ) -> Result<Vec<KeyWrite>, Failure> {
         let here = client.prefix(Bytes::from_static(INSTANCES)).stream();
         let here: BTreeMap<Bytes, KeyValue> = here.map_ok(|kv| (kv.key.clone(), kv)).try_collect().await?;
         let id_of = |kv: &KeyValue| Some((Document::read(&kv.value).ok()?.consul?.id, kv.key.clone()));
@@ -165,11 +172,13 @@ impl SourceInstances {
                 "another instance has its id"
             } else if differing.is_some_and(is_owned) {
                 "its program has registered it here"
-            } else if differing.is_some() && !overwrite {
-                "another instance is registered here with its id; --overwrite replaces that"
+            } else if differing.is_some() && !may_replace {
+                "another instance is registered here with its id; --merge or --overwrite replaces that"
             } else {
                 if differing.is_some() || !here.contains_key(&key) {
-                    changed.push((instance.key.clone(), instance.value.clone()));
+                    plan.note_any_write(&key, differing.is_some());
+                    changed
+                        .push((instance.key.clone(), Some(FlaggedValue { value: instance.value.clone(), flags: 0 })));
                 }
                 self.documents.push(instance);
                 continue;

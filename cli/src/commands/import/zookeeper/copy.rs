@@ -2,15 +2,16 @@
 //!
 //! Invariants:
 //! - Keys are deleted first, because a node's next sequence number cannot be lower than the number of its children.
+//! - That number does not fall while other children stay. A new contender would otherwise overtake a lock's holder.
 //! - Keys that are no paths, such as `/a//b`, are no nodes, and stay as they are.
 //! - The data in memory is bounded: one page of this cluster, one batch, and the replies that are in flight.
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use quorate::Client;
 use quorate_proto::v1;
 use quorate_zookeeper_wire::{Acl, Request, Response, Stat};
 
+use super::super::plan::Plan;
 use super::source::{Source, unexpected_reply};
 use super::tree::{Fingerprint, Tree, changes_of, check_unmasked, children_created, hash, shown};
 use super::walk::{REQUESTS_MAX, is_ephemeral};
@@ -24,14 +25,11 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const OVERHEAD_BYTES: usize = 64;
 /// The data of the unanswered reads. ZooKeeper holds their replies in its heap.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
-/// The deletes that run at the same time.
-const DELETES_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct CopyCounts {
     pub nodes: usize,
     pub written: usize,
-    pub deleted: usize,
     /// The revision of this cluster at the end.
     pub revision: i64,
 }
@@ -42,30 +40,16 @@ pub struct TargetDirectory<'c> {
     root: String,
     value_bytes_max: usize,
     batch_bytes_max: usize,
+    dry_run: bool,
 }
 
 impl<'c> TargetDirectory<'c> {
     /// Fails if the caller is not root, or if a member is too old.
-    pub async fn open(client: &'c Client, root: String) -> Result<Self, Failure> {
+    pub async fn open(client: &'c Client, root: String, dry_run: bool) -> Result<Self, Failure> {
         let page = client.list_nodes(v1::ListNodesRequest { root: root.clone(), cursor: Bytes::new() }).await?;
         let size = |bytes: i64| usize::try_from(bytes).unwrap_or(0);
         let batch_bytes_max = size(page.request_bytes_max / 2).min(BATCH_BYTES_MAX);
-        Ok(Self { client, root, value_bytes_max: size(page.value_bytes_max), batch_bytes_max })
-    }
-
-    pub async fn refuse_existing_keys(&self) -> Result<(), Failure> {
-        let mut cursor = Some(Bytes::new());
-        while let Some(page) = self.page(&mut cursor).await? {
-            if let Some(node) = page.nodes.last() {
-                return Err(Failure::Precondition(format!(
-                    "this cluster has keys at {}, such as {}; --overwrite replaces them by ZooKeeper's nodes, and \
-                     deletes the others. --to names another directory",
-                    shown(&self.root),
-                    shown(&node.path)
-                )));
-            }
-        }
-        Ok(())
+        Ok(Self { client, root, value_bytes_max: size(page.value_bytes_max), batch_bytes_max, dry_run })
     }
 
     pub fn check_sizes(&self, tree: &Tree) -> Result<(), Failure> {
@@ -81,15 +65,17 @@ impl<'c> TargetDirectory<'c> {
         )))
     }
 
-    pub async fn copy(&self, source: &mut Source, tree: &mut Tree) -> Result<CopyCounts, Failure> {
-        let mut deleted = source.stay_alive(self.delete_others(tree)).await?;
-        let written = self.write_differences(source, tree).await?;
-        let gone = tree.entries.iter().filter(|entry| entry.existing.is_some() && entry.copied.is_none());
-        let gone: Vec<_> = gone.map(|entry| tree.key(&entry.path)).collect();
-        deleted += source.stay_alive(self.delete(&gone)).await?;
+    pub async fn copy(&self, source: &mut Source, tree: &mut Tree, plan: &mut Plan<'_>) -> Result<CopyCounts, Failure> {
+        source.stay_alive(self.note_existing(tree)).await?;
+        source.stay_alive(plan.delete_others(self.client)).await?;
+        let written = self.write_differences(source, tree, plan).await?;
+        let lost = tree.entries.iter().filter(|entry| entry.existing.is_some() && entry.copied.is_none());
+        let lost = lost.map(|entry| Bytes::from(tree.key(&entry.path))).collect();
+        source.stay_alive(plan.delete_lost(lost, self.client)).await?;
         let nodes = tree.entries.iter().filter(|entry| entry.copied.is_some()).count();
-        let revision = source.stay_alive(self.check(tree, nodes)).await?;
-        Ok(CopyCounts { nodes, written, deleted, revision })
+        let revision =
+            if self.dry_run { plan.revision.get() } else { source.stay_alive(self.check(tree, nodes)).await? };
+        Ok(CopyCounts { nodes, written, revision })
     }
 
     /// Reads the page at the cursor, and advances the cursor. The cursor is `None` after the last page.
@@ -100,34 +86,27 @@ impl<'c> TargetDirectory<'c> {
         Ok(Some(page))
     }
 
-    /// Deletes the keys that the tree does not have, and returns their number. Notes the digests of the others.
-    async fn delete_others(&self, tree: &mut Tree) -> Result<usize, Failure> {
-        let (mut cursor, mut progress) = (Some(Bytes::new()), Progress::new());
-        let (mut seen, mut deleted) = (0, 0);
+    async fn note_existing(&self, tree: &mut Tree) -> Result<(), Failure> {
+        let (mut cursor, mut progress, mut seen) = (Some(Bytes::new()), Progress::new(), 0);
         while let Some(page) = self.page(&mut cursor).await? {
             seen += page.nodes.len();
-            let mut others = Vec::new();
             for node in page.nodes {
-                match tree.find_key(&node.path) {
-                    Some(index) => tree.entries[index].existing = Some(digest(&node)),
-                    None => others.push(node.path),
+                if let Some(index) = tree.find_key(&node.path) {
+                    tree.entries[index].existing = Some((digest(&node), node.children_created));
                 }
             }
-            deleted += self.delete(&others).await?;
             progress.show(|| format!("compared {seen} existing keys"));
         }
-        Ok(deleted)
-    }
-
-    async fn delete(&self, keys: &[String]) -> Result<usize, Failure> {
-        for keys in keys.chunks(DELETES_MAX) {
-            try_join_all(keys.iter().map(|key| self.client.delete(key.clone()).into_future())).await?;
-        }
-        Ok(keys.len())
+        Ok(())
     }
 
     /// Reads all nodes from ZooKeeper, and returns the number of those that it had to write.
-    async fn write_differences(&self, source: &mut Source, tree: &mut Tree) -> Result<usize, Failure> {
+    async fn write_differences(
+        &self,
+        source: &mut Source,
+        tree: &mut Tree,
+        plan: &mut Plan<'_>,
+    ) -> Result<usize, Failure> {
         let (order, mut progress) = (tree.creation_order(), Progress::new());
         let (mut unrequested, mut in_flight_bytes) = (order.iter(), 0);
         let (mut batch, mut batch_bytes, mut written) = (Vec::new(), 0, 0);
@@ -142,14 +121,19 @@ impl<'c> TargetDirectory<'c> {
             }
             in_flight_bytes -= tree.entries[index].data_bytes;
             progress.show(|| format!("copied {done} of {} nodes", order.len()));
-            let Some(node) = receive(source, tree, index).await? else { continue };
+            let Some(node) = receive(source, tree, index, plan).await? else { continue };
+            plan.note_write(node.path.as_bytes());
+            written += 1;
+            if self.dry_run {
+                continue;
+            }
             let bytes = size_of_node(&node);
             if !batch.is_empty() && (batch.len() == BATCH_NODES_MAX || batch_bytes + bytes > self.batch_bytes_max) {
                 source.stay_alive(self.client.import_nodes(&self.root, std::mem::take(&mut batch))).await?;
                 batch_bytes = 0;
             }
             batch.push(node);
-            (batch_bytes, written) = (batch_bytes + bytes, written + 1);
+            batch_bytes += bytes;
         }
         if !batch.is_empty() {
             source.stay_alive(self.client.import_nodes(&self.root, batch)).await?;
@@ -157,7 +141,7 @@ impl<'c> TargetDirectory<'c> {
         Ok(written)
     }
 
-    /// Fails unless this cluster has exactly the copied nodes. Returns its revision.
+    /// Fails unless this cluster has the copied nodes. Returns its revision.
     async fn check(&self, tree: &Tree, nodes: usize) -> Result<i64, Failure> {
         let differs = |how| Failure::Failed(format!("the copy differs: {how}; stop all writers of this cluster"));
         let (mut cursor, mut progress) = (Some(Bytes::new()), Progress::new());
@@ -165,11 +149,13 @@ impl<'c> TargetDirectory<'c> {
         while let Some(page) = self.page(&mut cursor).await? {
             for node in &page.nodes {
                 let copied = tree.find_key(&node.path).and_then(|index| tree.entries[index].copied);
-                if copied.is_none_or(|copied| copied.digest != digest(node)) {
+                let Some(copied) = copied else { continue };
+                found += 1;
+                if copied.digest != digest(node) || node.children_created < copied.children_created {
                     return Err(differs(format!("{} is not as it was in ZooKeeper", shown(&node.path))));
                 }
             }
-            (found, revision) = (found + page.nodes.len(), page.header.unwrap_or_default().revision);
+            revision = page.header.unwrap_or_default().revision;
             progress.show(|| format!("read back {found} of {nodes} nodes"));
         }
         if found == nodes { Ok(revision) } else { Err(differs(format!("this cluster has {found} of {nodes} nodes"))) }
@@ -177,7 +163,12 @@ impl<'c> TargetDirectory<'c> {
 }
 
 /// Takes the two replies for an entry, and notes its fingerprint. Returns the node if it must be written.
-async fn receive(source: &mut Source, tree: &mut Tree, index: usize) -> Result<Option<v1::Node>, Failure> {
+async fn receive(
+    source: &mut Source,
+    tree: &mut Tree,
+    index: usize,
+    plan: &Plan<'_>,
+) -> Result<Option<v1::Node>, Failure> {
     let (data, stat, acl) = match (source.next().await?.1, source.next().await?.1) {
         (Some(Response::Data { data, stat }), Some(Response::Acl { acl, .. })) => (data, stat, acl),
         (None, _) | (_, None) => return Ok(None),
@@ -188,10 +179,13 @@ async fn receive(source: &mut Source, tree: &mut Tree, index: usize) -> Result<O
         return Ok(None);
     }
     check_unmasked(&tree.entries[index].path, &acl)?;
-    let node = node_of(tree.key(&tree.entries[index].path), data.as_deref(), &stat, acl);
+    let mut node = node_of(tree.key(&tree.entries[index].path), data.as_deref(), &stat, acl);
     let (entry, digest) = (&mut tree.entries[index], digest(&node));
-    entry.copied = Some(Fingerprint { digest, changes: changes_of(&stat) });
-    Ok((entry.existing != Some(digest)).then_some(node))
+    entry.copied = Some(Fingerprint { digest, children_created: node.children_created, changes: changes_of(&stat) });
+    if let Some(lowest) = plan.number_after_kept_children(node.path.as_bytes()) {
+        node.children_created = node.children_created.max(lowest).max(entry.existing.map_or(0, |(_, here)| here));
+    }
+    Ok((entry.existing != Some((digest, node.children_created))).then_some(node))
 }
 
 fn node_of(path: String, data: Option<&[u8]>, stat: &Stat, acl: Vec<Acl>) -> v1::Node {
@@ -213,8 +207,8 @@ fn node_of(path: String, data: Option<&[u8]>, stat: &Stat, acl: Vec<Acl>) -> v1:
 }
 
 fn digest(node: &v1::Node) -> u64 {
-    let counters = (node.version, node.access_version, node.children_created);
-    hash(&(&node.data, &node.access, counters, node.created_unix_ms, node.modified_unix_ms, node.lease_id))
+    let versions = (node.version, node.access_version);
+    hash(&(&node.data, &node.access, versions, node.created_unix_ms, node.modified_unix_ms, node.lease_id))
 }
 
 fn size_of_node(node: &v1::Node) -> usize {

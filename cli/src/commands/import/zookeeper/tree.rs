@@ -10,6 +10,7 @@ use quorate::Path;
 use quorate_zookeeper_wire::{Acl, Stat, permission};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::gaps::has_other_hash;
 use super::source::{NEEDS_SUPERUSER, Source};
 use super::walk::{Visited, Walk, is_ephemeral};
 use crate::failure::Failure;
@@ -21,7 +22,7 @@ const PATH_SHOWN_CHARS_MAX: usize = 200;
 
 pub struct Tree {
     /// The topmost path in ZooKeeper.
-    chroot: String,
+    pub chroot: String,
     /// The text before each path in its key. It is empty for the directory `/`.
     prefix: String,
     pub entries: Vec<Entry>,
@@ -29,6 +30,8 @@ pub struct Tree {
     pub ephemeral: u64,
     /// The number of ACL entries with each scheme.
     pub schemes: BTreeMap<String, u64>,
+    /// The number of nodes with a digest that is not SHA-1, and one of them.
+    pub other_hashes: Option<(usize, String)>,
 }
 
 pub struct Entry {
@@ -37,8 +40,8 @@ pub struct Entry {
     /// The node's czxid, or that of an ancestor if it is higher.
     order: i64,
     pub data_bytes: usize,
-    /// The digest of the node that this cluster had before the import.
-    pub existing: Option<u64>,
+    /// The digest and the next sequence number of the node that this cluster had before the import.
+    pub existing: Option<(u64, u32)>,
     /// `None` until the node is read, and if it was gone by then.
     pub copied: Option<Fingerprint>,
 }
@@ -46,8 +49,10 @@ pub struct Entry {
 /// A node at the time of its copy.
 #[derive(Clone, Copy)]
 pub struct Fingerprint {
-    /// Covers all that this cluster must have.
+    /// Covers all that this cluster must have, except for the next sequence number.
     pub digest: u64,
+    /// The next sequence number here must be at least this.
+    pub children_created: u32,
     /// See [`changes_of`].
     pub changes: u64,
 }
@@ -94,7 +99,7 @@ impl Tree {
     /// Both arguments are a path or `/`.
     pub fn new(chroot: &str, directory: &str) -> Self {
         let (chroot, prefix) = (chroot.to_owned(), directory.trim_end_matches('/').to_owned());
-        Self { chroot, prefix, entries: Vec::new(), ephemeral: 0, schemes: BTreeMap::new() }
+        Self { chroot, prefix, entries: Vec::new(), ephemeral: 0, schemes: BTreeMap::new(), other_hashes: None }
     }
 
     /// The key of the topmost node.
@@ -156,6 +161,9 @@ impl Tree {
         if key != "/" {
             let refused = |error| Failure::Failed(format!("the node {} cannot be imported: {error}", shown(&path)));
             Path::new(key).map_err(refused)?;
+        }
+        if acl.iter().any(has_other_hash) {
+            self.other_hashes.get_or_insert_with(|| (0, shown(&path))).0 += 1;
         }
         for entry in acl {
             *self.schemes.entry(entry.scheme).or_default() += 1;
