@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A regular file appears under its name only when it is complete. It is written to a temporary file in the same
-//!   directory, synced and renamed, and keeps mode and owner.
+//!   directory, synced and renamed, and keeps mode, owner, group and POSIX ACL.
 //! - Only regular files are replaced. Links stay, and the data goes to the file behind them. Pipes and devices stay too.
 
 use std::fs::{self, File, Metadata};
@@ -10,12 +10,17 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+use rustix::io::Errno;
 use tempfile::NamedTempFile;
 
 use crate::failure::Failure;
 
 /// As many links in a row as Linux follows.
 const LINKS_MAX: u32 = 40;
+/// The extended attribute with the POSIX ACL of a file, and Linux's limit for it.
+const ACL: &str = "system.posix_acl_access";
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 pub struct OutputFile {
     name: PathBuf,
@@ -105,14 +110,30 @@ impl Kind {
     fn finish(self) -> io::Result<()> {
         let Self::Regular { temporary, path, replaced } = self else { return io::stdout().flush() };
         if let Some(replaced) = &replaced {
-            // Only root may change the owner. Otherwise the file belongs to the caller.
-            let _ = chown(temporary.path(), Some(replaced.uid()), Some(replaced.gid()));
+            // Only root may change the owner, but each member of a group may choose that group.
+            let _ = chown(temporary.path(), Some(replaced.uid()), None);
+            let _ = chown(temporary.path(), None, Some(replaced.gid()));
+            copy_acl(&path, temporary.path())?;
             temporary.as_file().set_permissions(replaced.permissions())?;
         }
         temporary.as_file().sync_all()?;
         let persisted = if replaced.is_some() { temporary.persist(&path) } else { temporary.persist_noclobber(&path) };
         persisted.map_err(|error| error.error)?;
         File::open(directory_of(&path))?.sync_all()
+    }
+}
+
+fn copy_acl(from: &Path, to: &Path) -> io::Result<()> {
+    let mut acl = vec![0_u8; ATTRIBUTE_BYTES_MAX];
+    let copied = match getxattr(from, ACL, &mut acl[..]) {
+        Ok(bytes) => setxattr(to, ACL, &acl[..bytes], XattrFlags::empty()),
+        // The new file may have inherited one from its directory.
+        Err(Errno::NODATA) => removexattr(to, ACL),
+        Err(error) => Err(error),
+    };
+    match copied {
+        Err(Errno::NODATA | Errno::NOTSUP | Errno::NOENT) => Ok(()),
+        other => Ok(other?),
     }
 }
 
@@ -166,6 +187,24 @@ mod tests {
         assert_eq!(fs::read_to_string(&file).unwrap(), "two");
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left beside it");
+    }
+
+    #[test]
+    fn a_replaced_file_keeps_its_acl() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        write(&file, false, "one").unwrap();
+        // Version 2, and the entries of the owner, a named user, the group, the mask and all others.
+        let mut acl = vec![2_u8, 0, 0, 0];
+        let user = rustix::process::getuid().as_raw();
+        for (tag, rights, id) in [(1, 6, !0), (2, 4, user), (4, 0, !0), (16, 4, !0), (32, 0, !0)] {
+            acl.extend([[tag, 0, rights, 0], u32::to_le_bytes(id)].concat());
+        }
+        setxattr(&file, ACL, &acl, XattrFlags::empty()).unwrap();
+        write(&file, true, "two").unwrap();
+        let mut kept = vec![0_u8; acl.len()];
+        getxattr(&file, ACL, &mut kept[..]).unwrap();
+        assert_eq!(kept, acl);
     }
 
     #[test]

@@ -187,9 +187,9 @@ impl Renderer<'_> {
             Err(failure) if self.is_first => return Err(failure),
             Err(failure) => return Ok(Err(failure.into())),
             Ok(()) if is_changed => {
-                self.print("written", &format!("written ({})", byte_count(text.len() as u64)), revision)?;
+                self.print("written", &format!("written ({})", byte_count(text.len() as u64)), revision);
             }
-            Ok(()) if self.is_first => self.print("unchanged", "unchanged", revision)?,
+            Ok(()) if self.is_first => self.print("unchanged", "unchanged", revision),
             Ok(()) => {}
         }
         Ok(Ok(()))
@@ -221,7 +221,8 @@ impl Renderer<'_> {
             }));
         }
         self.destination.reloaded()?;
-        self.print("reloaded", "reloaded", None).map(Ok)
+        self.print("reloaded", "reloaded", None);
+        Ok(Ok(()))
     }
 
     /// The output of the command goes to stderr, because stdout has the events.
@@ -231,12 +232,14 @@ impl Renderer<'_> {
         command
     }
 
-    fn print(&self, event: &str, text: &str, revision: Option<i64>) -> Result<(), Failure> {
+    /// The events only report. A closed or full stdout must not keep the file from its reload.
+    fn print(&self, event: &str, text: &str, revision: Option<i64>) {
         let file = self.destination.name().display().to_string();
-        if self.output.is_json() {
-            return self.output.json_line(&json!({"event": event, "file": file, "revision": revision}));
-        }
-        self.output.line(&format!("{file}: {text}"))
+        let _ = if self.output.is_json() {
+            self.output.json_line(&json!({"event": event, "file": file, "revision": revision}))
+        } else {
+            self.output.line(&format!("{file}: {text}"))
+        };
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_tests::cluster::Cluster;
 use rustix::process::Signal;
 
 use super::{Running, finish, has, refuses};
-use crate::support::signal;
+use crate::support::{quorate, signal};
 
 const RESULTS: &[(&str, &str)] = &[
     ("{{ key('/c/a') }}\r\n", "<{{ 1 }}>\r\n"),
@@ -24,6 +24,8 @@ const RESULTS: &[(&str, &str)] = &[
     ("{% for i in service('web', tag='v1') %}{{ i.endpoint }} {{ i.metadata.m }}{% endfor %}", "[::1]:80 x"),
     ("{{ service('web', all=true) | length }} {{ service('web', zone='z') }} {{ services()[0] }}", "2 [] web"),
     ("{{ leader('jobs').value }} {{ leader('other') is none }} {{ env('NOT_SET', 'd') }}", "me true d"),
+    ("{{ 'False\n' | bool }} {{ 'on' | bool }} {{ '10\n' | int + 1 }} {{ ' .5\n' | float }}", "false true 11 0.5"),
+    ("{{ 'x' | int(7) }} {{ 'a b@' | urlencode }}", "7 a%20b%40"),
 ];
 const REFUSALS: &[(&str, i32, &str)] = &[
     ("\n{% if %}", 2, "t.html, line 2: syntax error"),
@@ -33,6 +35,7 @@ const REFUSALS: &[(&str, i32, &str)] = &[
     ("{{ key('/no', defualt=1) }}", 1, "defualt"),
     ("{{ service('web', tag=nothing) }}", 1, "undefined"),
     ("{{ leader('other') }}", 1, "cannot be printed"),
+    ("{{ 'flase' | bool }}", 1, "`bool` reads"),
     ("{{ fail('too few') }}", 1, "too few"),
     ("{% include '/etc/hostname' %}", 1, "cannot include"),
     ("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", 1, "recursion"),
@@ -62,6 +65,10 @@ async fn a_template_gives_its_result_or_its_line_and_the_cause() {
         fs::write(&template, bytes).unwrap();
         assert_eq!(finish(&cluster, &["render", "t.html"]).await, (0, "ä1\r\n".to_owned()));
     }
+    let closed = std::io::pipe().unwrap().1;
+    let mut render = quorate(&cluster, &["render", "t.html", "--to", "file", "--once", "--", "touch", "reloaded"]);
+    assert!(render.current_dir(cluster.dir()).stdout(closed).status().unwrap().success());
+    assert!(cluster.dir().join("reloaded").exists(), "a closed stdout does not prevent the reload");
     fs::write(&file, "old").unwrap();
     for (source, code, cause) in REFUSALS {
         fs::write(&template, source).unwrap();

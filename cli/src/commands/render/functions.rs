@@ -4,7 +4,7 @@
 //! - A template reads only the cluster and the environment. It cannot write, open a file or start a program.
 
 use minijinja::value::{Kwargs, ValueKind};
-use minijinja::{Environment, Error, ErrorKind, State, Value};
+use minijinja::{Environment, Error, ErrorKind, State, Value, filters};
 use serde_json::Value as Json;
 use tokio::sync::{mpsc, oneshot};
 
@@ -59,7 +59,30 @@ pub fn add(environment: &mut Environment<'static>, requests: mpsc::Sender<Reques
     environment.add_filter("fromjson", |text: &str| {
         serde_json::from_str(text).map(from_json).map_err(|cause| error(format!("the text is not JSON: {cause}")))
     });
+    add_conversions(environment);
     environment.set_formatter(print);
+}
+
+/// Each value of a key is text, often with a line end. For Jinja, `false` would be true, and `10\n` no number.
+fn add_conversions(environment: &mut Environment<'static>) {
+    let trimmed = |value: &Value| value.as_str().map_or_else(|| value.clone(), |text| text.trim().into());
+    environment.add_filter(
+        "int",
+        move |state: &State, value: &Value, default: Option<Value>, base: Option<u32>, options: Kwargs| {
+            filters::int(state, &trimmed(value), default, base, options)
+        },
+    );
+    environment.add_filter("float", move |state: &State, value: &Value, default: Option<Value>, options: Kwargs| {
+        filters::float(state, &trimmed(value), default, options)
+    });
+    environment.add_filter("bool", |state: &State, value: &Value| {
+        match value.as_str().map(|text| text.trim().to_lowercase()).as_deref() {
+            Some("true" | "yes" | "on" | "1") => Ok(true),
+            Some("false" | "no" | "off" | "0" | "") => Ok(false),
+            Some(_) => Err(error("`bool` reads true, yes, on, 1, false, no, off and 0; test other text with != ''")),
+            None => filters::bool(state, value),
+        }
+    });
 }
 
 pub fn error(text: impl Into<String>) -> Error {
