@@ -111,7 +111,7 @@ impl FileFormat {
     /// Reads the content of a file. A `separator` in a name separates directories, as `/` does.
     pub fn read(self, bytes: &[u8], separator: Option<&str>, profiles: &[String]) -> Result<Values, Fault> {
         let text = if self == Self::Properties { text::decode_or_latin1(bytes)? } else { text::decode(bytes)? };
-        let text = text::with_line_feeds(text);
+        let text = text::without_fence(text::with_line_feeds(text));
         let documents = match self {
             Self::Json => vec![json::read(&text)?],
             Self::Yaml => yaml::read(&text)?,
@@ -127,7 +127,7 @@ impl FileFormat {
     pub fn check(self, text: &str) -> Result<(), Fault> {
         let text = text::with_line_feeds(text.trim_start_matches('\u{feff}').to_owned());
         match self {
-            Self::Json => json::read(&text).map(drop),
+            Self::Json => json::check(&text),
             Self::Yaml => yaml::check(&text),
             Self::Toml => toml::read(&text).map(drop),
             Self::Env | Self::Properties | Self::Folder => Ok(()),

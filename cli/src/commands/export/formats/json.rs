@@ -3,7 +3,7 @@
 //! `serde_json` reads only the strings, because its values hide repeated names, lines and the spelling of numbers.
 //!
 //! Invariants:
-//! - The reader accepts no text that is not JSON, because `edit` uses it as a check.
+//! - [`check`] accepts no text that is not JSON, because other programs read what `edit` stores.
 
 use std::rc::Rc;
 
@@ -11,8 +11,17 @@ use super::Fault;
 use super::node::{Content, Field, Node, check_limits};
 use crate::render::short_value;
 
+/// Also reads the comments of JavaScript, and a comma before a closing bracket.
 pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
-    let mut reader = Reader { rest: text, line: 1, values: 0 };
+    document(text, false)
+}
+
+pub fn check(text: &str) -> Result<(), Fault> {
+    document(text, true).map(drop)
+}
+
+fn document(text: &str, is_strict: bool) -> Result<Rc<Node>, Fault> {
+    let mut reader = Reader { rest: text, line: 1, values: 0, is_strict };
     let document = reader.value(0)?;
     if reader.peek().is_some() { Err(reader.expected("the end of the document")) } else { Ok(document) }
 }
@@ -27,10 +36,18 @@ pub fn is_literal(word: &str) -> bool {
     matches!(word, "true" | "false") || (is_number && (whole == "0" || !whole.starts_with('0')))
 }
 
+fn after_comment(text: &str) -> Option<&str> {
+    match text.strip_prefix("//") {
+        Some(comment) => Some(comment.split_once('\n').unwrap_or_default().1),
+        None => Some(text.strip_prefix("/*")?.split_once("*/")?.1),
+    }
+}
+
 struct Reader<'a> {
     rest: &'a str,
     line: usize,
     values: usize,
+    is_strict: bool,
 }
 
 impl Reader<'_> {
@@ -65,10 +82,11 @@ impl Reader<'_> {
                 return Err(self.expected(&format!("`,` or `{close}`")));
             }
             let line = self.line;
-            if self.peek() == Some(close) {
+            if self.peek() != Some(close) {
+                items.push(item(self)?);
+            } else if self.is_strict {
                 return Err(Fault::new(line, format!("JSON allows no comma before `{close}`; remove it")));
             }
-            items.push(item(self)?);
         }
         Ok(items)
     }
@@ -117,7 +135,11 @@ impl Reader<'_> {
 
     /// Skips white space, and returns the next character.
     fn peek(&mut self) -> Option<char> {
-        let rest = self.rest.trim_start_matches([' ', '\t', '\n']);
+        let blanks = [' ', '\t', '\n'];
+        let mut rest = self.rest.trim_start_matches(blanks);
+        while let Some(after) = after_comment(rest).filter(|_| !self.is_strict) {
+            rest = after.trim_start_matches(blanks);
+        }
         self.line += self.rest[..self.rest.len() - rest.len()].matches('\n').count();
         self.rest = rest;
         rest.chars().next()

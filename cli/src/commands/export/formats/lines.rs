@@ -16,28 +16,36 @@ type Lines<'a, 'text> = &'a mut dyn Iterator<Item = (usize, &'text str)>;
 /// Reads a name and a value that begin in this line, or says why it cannot.
 type ReadPair = for<'text> fn(&'text str, Lines<'_, 'text>) -> Result<(String, String), String>;
 
-pub fn read_env(text: &str) -> Result<Rc<Node>, Fault> {
-    read(text, &['#'], variable)
+pub fn read_env(text: &str) -> Result<Vec<Rc<Node>>, Fault> {
+    read(text, &['#'], &[], variable)
 }
 
-pub fn read_properties(text: &str) -> Result<Rc<Node>, Fault> {
-    read(text, &['#', '!'], property)
+pub fn read_properties(text: &str) -> Result<Vec<Rc<Node>>, Fault> {
+    // Spring divides a file into documents at these lines.
+    read(text, &['#', '!'], &["#---", "!---"], property)
 }
 
-fn read(text: &str, comments: &[char], pair: ReadPair) -> Result<Rc<Node>, Fault> {
+fn read(text: &str, comments: &[char], dividers: &[&str], pair: ReadPair) -> Result<Vec<Rc<Node>>, Fault> {
     let mut lines = (1..).zip(text.lines());
-    let mut fields = Vec::new();
+    let (mut documents, mut fields, mut values) = (Vec::new(), Vec::new(), 0);
+    let document =
+        |fields: Vec<Field>| Node::new(fields.first().map_or(1, |first| first.line), Content::Mapping(fields));
     while let Some((line, content)) = lines.next() {
+        if dividers.contains(&content.trim_end()) && !fields.is_empty() {
+            documents.push(document(std::mem::take(&mut fields))?);
+        }
         // Files that were joined with `cat` have a byte order mark in the middle.
         let content = content.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         if content.is_empty() || content.starts_with(comments) {
             continue;
         }
-        check_limits(line, 1, fields.len())?;
+        values += 1;
+        check_limits(line, 1, values + documents.len())?;
         let (name, value) = pair(content, &mut lines).map_err(|cause| Fault::new(line, cause))?;
         fields.push(Field { name, line, value: Node::new(line, Content::Text(value))? });
     }
-    Node::new(1, Content::Mapping(fields))
+    documents.push(document(fields)?);
+    Ok(documents)
 }
 
 fn variable<'text>(line: &'text str, lines: Lines<'_, 'text>) -> Result<(String, String), String> {

@@ -86,6 +86,19 @@ fn values_keep_their_spelling_and_lists_become_json() {
 }
 
 #[test]
+fn an_import_reads_json_that_an_edit_must_not_store() {
+    let texts = [
+        ("{\"a\": \"//\",\n}", "no comma"),
+        ("// note\n{/* b */\"a\": \"//\"} // end", "no comments"),
+        ("```json\n{\"a\": \"//\"}\n```\n", "expected a value"),
+    ];
+    for (text, cause) in texts {
+        assert_eq!(pairs(Json, text), ["/a=//"]);
+        assert!(Json.check(text).unwrap_err().cause.contains(cause), "{text}");
+    }
+}
+
+#[test]
 fn yaml_merges_mappings() {
     let yaml = "---\na: &a {x: 1, y: 1}\nb:\n  y: 2\n  <<: [*a, {x: 3, z: 3}]\n---\n";
     assert_eq!(pairs(Yaml, yaml), ["/a/x=1", "/a/y=1", "/b/x=1", "/b/y=2", "/b/z=3"]);
@@ -153,8 +166,6 @@ fn a_fault_names_its_line_and_its_cause() {
     assert_refused(Toml, "a = 1\na = 2", 2, "duplicate key");
     assert_refused(Env, "A=1\nA=2", 2, "line 1 has it too");
     assert_refused(Properties, "a=1\n\na:2", 3, "line 1 has it too");
-    assert_refused(Json, "{\"a\": 1,\n}", 1, "no comma");
-    assert_refused(Json, "{\n// note\n}", 2, "no comments");
     assert_refused(Json, "{\"a\":\n010}", 2, "double quotes");
     assert_refused(Json, "[1]", 1, "quorate put");
     assert_refused(Yaml, "a: 1\n---\nb: 2", 3, "second document");

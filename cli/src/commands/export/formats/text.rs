@@ -39,6 +39,13 @@ pub fn with_line_feeds(text: String) -> String {
     if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text }
 }
 
+/// Removes the fence of a block that was copied from Markdown. The lines keep their numbers.
+pub(super) fn without_fence(text: String) -> String {
+    let fenced = text.strip_prefix("```").and_then(|rest| rest.trim_end().strip_suffix("\n```"));
+    let inner = fenced.and_then(|fenced| fenced.split_once('\n')).map(|(_, inner)| format!("\n{inner}\n"));
+    inner.unwrap_or(text)
+}
+
 /// The line of the byte at `offset`, counted from 1.
 pub(super) fn line_at(text: &[u8], offset: usize) -> usize {
     text[..offset.min(text.len())].split(|byte| *byte == b'\n').count()

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml_parser::lexer::TokenKind::{Dot, LeftCurlyBracket, LeftSquareBracket};
 
 use super::node::{Content, Field, Node, check_limits};
 use super::text::line_at;
@@ -15,14 +16,25 @@ use super::{Fault, VALUES_MAX, json};
 
 /// A line such as `a = 1` has six tokens, because the blanks and the line end count.
 const TOKENS_MAX: usize = 6 * VALUES_MAX;
+/// The signs that may begin a table. The parser needs about a kilobyte for each table.
+const TABLES_MAX: usize = 500_000;
 
 pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
     read_within(text, TOKENS_MAX)
 }
 
 pub(super) fn read_within(text: &str, tokens_max: usize) -> Result<Rc<Node>, Fault> {
-    if let Some(token) = toml_parser::Source::new(text).lex().nth(tokens_max) {
-        let cause = format!("the document has more than {tokens_max} names, values, signs and blanks; split it");
+    let mut tables = 0;
+    for (before, token) in toml_parser::Source::new(text).lex().enumerate() {
+        tables += usize::from(matches!(token.kind(), LeftSquareBracket | LeftCurlyBracket | Dot));
+        let excess = if before >= tokens_max {
+            format!("{tokens_max} names, values, signs and blanks")
+        } else if tables > TABLES_MAX {
+            format!("{TABLES_MAX} opening brackets and dots outside of quotes")
+        } else {
+            continue;
+        };
+        let cause = format!("the document has more than {excess}; split it, or use JSON");
         return Err(Fault::new(line_at(text.as_bytes(), token.span().start()), cause));
     }
     let table = DeTable::parse(text).map_err(|error| {

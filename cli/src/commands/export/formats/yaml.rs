@@ -5,6 +5,7 @@
 //! - Aliases share nodes, and their expanded size has a limit. So a small file cannot take much memory.
 //! - The parser may read to a closing bracket before it gives the next event, so its look-ahead has a limit too.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -13,7 +14,7 @@ use std::str::Chars;
 use saphyr_parser::{BufferedInput, Event, Parser, ScalarStyle, Tag};
 
 use super::node::{Content, Field, Node, check_limits, refuse_repeated};
-use super::{Fault, json, keys};
+use super::{DEPTH_MAX, Fault, json, keys};
 use crate::output::printable;
 
 /// The values and bytes that all aliases of a file may add. Files that people write stay far below this.
@@ -21,24 +22,40 @@ const ALIAS_VALUES_MAX: usize = 100_000;
 const ALIAS_BYTES_MAX: usize = 16 << 20;
 /// The punctuation marks that the parser may read for one event. It needs up to 560 bytes of memory for each.
 const MARKS_AHEAD_MAX: usize = 2_000_000;
+/// The bytes that are parsed again for lines between brackets that lack their indentation.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
 
-/// Reads a file with one document.
-pub fn read(text: &str) -> Result<Rc<Node>, Fault> {
+/// Reads the documents that are not empty.
+pub fn read(text: &str) -> Result<Vec<Rc<Node>>, Fault> {
     read_within(text, MARKS_AHEAD_MAX)
 }
 
-pub(super) fn read_within(text: &str, marks_max: usize) -> Result<Rc<Node>, Fault> {
-    let mut documents = Reader::new(text, false, marks_max).documents()?.into_iter();
-    match (documents.next(), documents.next()) {
-        (_, Some(second)) => Err(Fault::new(second.line, "a second document begins here; import each one by itself")),
-        (Some(document), None) => Ok(document),
-        (None, None) => Node::new(1, Content::Null),
-    }
+pub(super) fn read_within(text: &str, marks_max: usize) -> Result<Vec<Rc<Node>>, Fault> {
+    documents(text, false, marks_max)
 }
 
-/// Checks the syntax. Several documents and the tags of other programs are allowed.
+/// Checks the syntax. The tags of other programs are allowed.
 pub fn check(text: &str) -> Result<(), Fault> {
-    Reader::new(text, true, MARKS_AHEAD_MAX).documents().map(drop)
+    documents(text, true, MARKS_AHEAD_MAX).map(drop)
+}
+
+/// YAML 1.2 wants the lines between brackets indented, and the closing bracket too. Most programs do not, and blanks
+/// mean nothing there. So a line that the parser refuses for this reason gets them.
+fn documents(text: &str, allows_any_tag: bool, marks_max: usize) -> Result<Vec<Rc<Node>>, Fault> {
+    let lacks_blanks = |fault: &Fault| {
+        ["invalid indentation,", "invalid indentation in flow"].iter().any(|cause| fault.cause.starts_with(cause))
+    };
+    let (mut text, mut repeated_bytes) = (Cow::from(text), 0);
+    loop {
+        let read = Reader::new(&text, allows_any_tag, marks_max).documents();
+        repeated_bytes += text.len();
+        let line = match read {
+            Err(fault) if lacks_blanks(&fault) && repeated_bytes <= REPEATED_BYTES_MAX => fault.line,
+            read => return read,
+        };
+        let start = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
+        text.to_mut().insert_str(start, &" ".repeat(DEPTH_MAX));
+    }
 }
 
 /// The text for the parser. It ends early if the parser reads too far ahead.
