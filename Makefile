@@ -9,7 +9,7 @@ BIN = $(CARGO_TARGET_DIR)/debug/quorate
 RELEASE = $(CARGO_TARGET_DIR)/optimised/release/quorate
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential fuzz simulate soak pauses busy verify fix restart release release-tuned package bench clean
+.PHONY: help setup build demo example check test test-slow sdk test-sdk bench-sdk test-console screenshots bench-console flaws foreign differential one-tree fuzz simulate soak pauses busy verify fix restart release release-tuned package bench clean
 .PHONY: ci released audit build-conformance stage-setup stage-build stage-units stage-simulation stage-in-process stage-system stage-faults
 .PHONY: stage-sdk-lint stage-sdk-tests stage-conformance stage-console-lint stage-console-tests
 # Prerequisites run in their order, also with -j.
@@ -31,6 +31,7 @@ help:
 	@echo "make screenshots  renew the pictures of the console in docs/pictures"
 	@echo "make bench-console  compare the first page of a large directory with that of a small one"
 	@echo "make differential SEEDS=1000  compare more random requests with Debian's etcd, ZooKeeper and Consul"
+	@echo "make one-tree SEEDS=1000  run more random sequences of tools on a tree that all doors have filled"
 	@echo "make fuzz SECONDS=60  give damaged bytes to each decoder for this time"
 	@echo "make simulate SEEDS=1000  run more clusters under simulated faults; SEED=7 replays one"
 	@echo "make flaws SEEDS=20  plant one bug after the other, and count the seeds until each is found"
@@ -197,6 +198,9 @@ foreign:
 SEEDS ?= 1000
 differential: build foreign
 	QUORATE_SEEDS=$(SEEDS) $(CARGO) test --locked --workspace --test system -- --include-ignored --nocapture as_etcd_does as_zookeeper_does as_consul_does
+
+one-tree: build
+	QUORATE_SEEDS=$(SEEDS) $(TEST) --test system -- --nocapture one_tree::random
 
 SECONDS ?= 60
 fuzz: setup

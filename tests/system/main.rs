@@ -26,6 +26,7 @@ mod files;
 mod follow;
 mod holding;
 mod keys;
+mod one_tree;
 mod operations;
 mod recipes;
 mod released;

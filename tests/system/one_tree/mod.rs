@@ -1,0 +1,162 @@
+//! Fills one tree through all doors, runs random sequences of tools on it, and checks the promises after each step.
+//!
+//! `QUORATE_SEED=7` repeats one sequence, and `make one-tree SEEDS=1000` runs more of them.
+
+mod checks;
+mod clients;
+mod steps;
+mod tools;
+mod view;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use quorate_tests::cluster::Cluster;
+use quorate_tests::process::{binary, released};
+use quorate_zookeeper_wire::Mode;
+
+use self::clients::Clients;
+use self::steps::{KINDS, Kind, OUTSIDE, Place, Step, TOOLS, Tool};
+use self::tools::Run;
+use crate::sequences::{seeds, shorten};
+use crate::support::command;
+
+const SEEDS: u64 = 6;
+/// A cluster serves this many sequences. Its history makes each snapshot larger.
+const SEEDS_OF_A_CLUSTER: usize = 25;
+
+/// The steps up to the first that broke a promise.
+#[derive(Debug)]
+struct Broken {
+    steps: Vec<Step>,
+    promises: Vec<String>,
+}
+
+fn prepare(program: &Path) -> Cluster {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.places[0].open_zookeeper_port();
+    cluster.places[0].open_consul_port();
+    cluster.places[0].program = program.to_owned();
+    cluster
+}
+
+async fn start(mut cluster: Cluster) -> Cluster {
+    if cluster.places[0].program == binary() {
+        return cluster.started().await;
+    }
+    cluster.run_all().await;
+    cluster.wait_for_consul().await;
+    cluster
+}
+
+/// A cluster that plays etcd, ZooKeeper and Consul for the imports. Most of its names are in the tree too.
+async fn start_source() -> Cluster {
+    let source = start(prepare(&binary())).await;
+    let client = source.client().await;
+    for key in ["/Plain", "/Secret", "/Queue/item-0000000007", "/imported/key"] {
+        client.put(key, "imported").await.unwrap();
+    }
+    source
+}
+
+async fn run(cluster: &Cluster, source: &Cluster, steps: &[Step]) -> Result<(), Broken> {
+    let mut run = Run::begin(cluster, source).await;
+    let mut result = Ok(());
+    for (at, step) in steps.iter().enumerate() {
+        let promises = run.step(step).await;
+        if !promises.is_empty() {
+            result = Err(Broken { steps: steps[..=at].to_vec(), promises });
+            break;
+        }
+    }
+    run.clients.end().await;
+    result
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_tools_respect_what_the_doors_have_stored() {
+    quorate_tests::turn::half();
+    let (source, seeds) = (start_source().await, seeds(SEEDS, SEEDS));
+    for some in seeds.collect::<Vec<_>>().chunks(SEEDS_OF_A_CLUSTER) {
+        let cluster = start(prepare(&binary())).await;
+        for seed in some {
+            let Err(broken) = run(&cluster, &source, &steps::sequence(*seed)).await else { continue };
+            let short =
+                shorten(broken, |broken| &broken.steps, async |steps| run(&cluster, &source, steps).await).await;
+            let steps: Vec<String> = short.steps.iter().map(|step| format!("{step:?}")).collect();
+            panic!("QUORATE_SEED={seed}, shortened:\n{}\n{}", steps.join("\n"), short.promises.join("\n"));
+        }
+        println!("passed: {some:?}");
+    }
+}
+
+/// Short sequences for the faults of release 0.3.0, each with the promise that it broke there.
+fn known_faults() -> Vec<(Vec<Step>, &'static str)> {
+    let step = |tool, place| Step { tool, place, other: 1, back: 0, is_undone: false };
+    let undone = |kind| vec![Step { is_undone: true, ..step(Tool::Remove, Place::Thing(0, kind)) }];
+    let check = step(Tool::Traffic, Place::Thing(0, Kind::ConsulInstance));
+    vec![
+        (undone(Kind::Secret), "secrets"),
+        (undone(Kind::Flagged), "undo"),
+        (undone(Kind::Queue), "queues"),
+        (
+            vec![step(Tool::Remove, Place::Thing(0, Kind::Secret)), step(Tool::RestoreSnapshot, Place::Area(0))],
+            "secrets",
+        ),
+        (vec![step(Tool::Prune, Place::Area(0))], "holders"),
+        (vec![check, step(Tool::Revert, Place::Service)], "health"),
+        (vec![step(Tool::Copy, Place::Area(0))], "blockers"),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_known_faults_are_gone() {
+    let cluster = start(prepare(&binary())).await;
+    for (steps, _) in known_faults() {
+        run(&cluster, &cluster, &steps).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs the programs of released versions"]
+async fn the_checks_find_the_faults_of_a_released_program() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = released(dir.path()).into_iter().find(|path| path.to_string_lossy().contains("1be330b")).unwrap();
+    let cluster = start(prepare(&program)).await;
+    for (steps, promise) in known_faults() {
+        let broken = run(&cluster, &cluster, &steps).await.expect_err(promise);
+        assert!(broken.promises.iter().any(|text| text.starts_with(promise)), "{promise}: {broken:?}");
+    }
+}
+
+#[tokio::test]
+async fn no_command_and_no_kind_of_key_stays_outside() {
+    let cluster = start(prepare(&binary())).await;
+    let pages = cluster.dir().join("pages");
+    assert!(command().arg("manual").arg(&pages).output().unwrap().status.success());
+    let known: Vec<&str> =
+        TOOLS.iter().map(|tool| tool.command()).chain(OUTSIDE.iter().flat_map(|names| names.split(' '))).collect();
+    for page in std::fs::read_dir(pages).unwrap() {
+        let page = page.unwrap().file_name().into_string().unwrap();
+        let Some(name) = page.trim_end_matches(".1").strip_prefix("quorate-") else { continue };
+        let has = |known: &&str| {
+            *known == name || known.strip_suffix('*').is_some_and(|group| name.split('-').next() == Some(group))
+        };
+        assert!(known.iter().any(has), "make `quorate {name}` a Tool, or add it to OUTSIDE");
+    }
+    let used: Vec<Tool> = (0..SEEDS).flat_map(steps::sequence).map(|step| step.tool).collect();
+    assert!(TOOLS.iter().all(|tool| used.contains(tool)), "the usual seeds use each tool");
+
+    let mut clients = Clients::connect(&cluster).await;
+    for kind in KINDS {
+        clients.make(0, *kind).await;
+    }
+    assert_eq!(clients.modes, (0..32).filter(|mode| Mode::from_number(*mode).is_some()).collect(), "add a Kind");
+    let keys = clients.native.prefix("").inspect().await.unwrap().keys;
+    let owners: BTreeSet<i32> = keys.iter().filter_map(|key| Some(key.owner.as_ref()?.kind as i32)).collect();
+    assert_eq!(
+        owners,
+        (1..32).filter(|kind| quorate_proto::v1::key_owner::Kind::try_from(*kind).is_ok()).collect(),
+        "add a Kind"
+    );
+}

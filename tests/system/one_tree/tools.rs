@@ -1,0 +1,222 @@
+//! Runs the steps of one sequence, and the checks after each.
+
+use std::process::{Command, Stdio};
+
+use quorate::{KeyEdit, OwnerKind, Revision};
+use quorate_tests::cluster::Cluster;
+use serde_json::Value as Json;
+use tempfile::TempDir;
+
+use super::checks::{self, Said};
+use super::clients::Clients;
+use super::steps::{KINDS, Place, Step, Tool};
+use super::view::View;
+use crate::support::without_settings;
+
+pub struct Run<'a> {
+    pub clients: Clients,
+    cluster: &'a Cluster,
+    source: &'a Cluster,
+    files: TempDir,
+    /// The tree at the beginning, and after each step.
+    views: Vec<View>,
+    said: Said,
+    /// The keys that the dry run of this step has named.
+    named: Option<Said>,
+    broken: Vec<String>,
+}
+
+/// The keys in a list of a command's output.
+fn keys(list: &Json) -> Said {
+    let key = |item: &Json| item.get("key").unwrap_or(item).as_str().unwrap().to_owned();
+    list.as_array().into_iter().flatten().map(key).collect()
+}
+
+impl<'a> Run<'a> {
+    pub async fn begin(cluster: &'a Cluster, source: &'a Cluster) -> Self {
+        let mut clients = Clients::connect(cluster).await;
+        for kind in KINDS {
+            clients.make(0, *kind).await;
+        }
+        let (views, files) = (vec![View::read(&mut clients).await], tempfile::tempdir().unwrap());
+        assert_eq!(views[0].health.len(), 2, "both instances run");
+        std::fs::write(files.path().join("small.json"), r#"{"Plain": "file", "Flagged": "file"}"#).unwrap();
+        Self { clients, cluster, source, files, views, said: Said::new(), named: None, broken: Vec::new() }
+    }
+
+    /// Returns the broken promises.
+    pub async fn step(&mut self, step: &Step) -> Vec<String> {
+        let before = self.now().clone();
+        self.act(step).await;
+        self.check(step.tool != Tool::Traffic).await;
+        let has_changed = self.now().keys != before.keys;
+        println!("{:?} changed the tree: {has_changed}", step.tool);
+        if step.is_undone && step.tool != Tool::Traffic && has_changed {
+            for top in [format!("/{}", self.clients.name), self.clients.path(Place::Service)] {
+                let (_, output) = self.command(&format!("revert {top} -r --yes --revision {}", before.revision));
+                self.said.extend(keys(&output["acl_replaced"]));
+            }
+            self.check(true).await;
+            self.broken.extend(checks::undo(&before, self.now()));
+        }
+        std::mem::take(&mut self.broken)
+    }
+
+    fn now(&self) -> &View {
+        self.views.last().unwrap()
+    }
+
+    async fn check(&mut self, was_tool: bool) {
+        let after = View::read(&mut self.clients).await;
+        let (before, said) = (self.views.last().unwrap(), std::mem::take(&mut self.said));
+        self.broken.extend(checks::secrets(before, &after, &said));
+        if was_tool {
+            self.broken.extend([checks::holders(before, &after, &said), checks::blockers(before, &after)].concat());
+        }
+        self.broken.extend(self.named.take().iter().flat_map(|named| checks::dry_run(before, &after, named)));
+        self.broken.extend(checks::guards(&mut self.clients, &after).await);
+        self.broken.extend(checks::queues(&mut self.clients, &after).await);
+        self.views.push(after);
+    }
+
+    async fn act(&mut self, step: &Step) {
+        let (path, to) = (self.clients.path(step.place), self.clients.path(step.destination()));
+        // A file has names of its own, which belong into no queue.
+        let directory =
+            if let Place::Thing(area, _) = step.place { self.clients.path(Place::Area(area)) } else { path.clone() };
+        let earlier = self.views[step.back % self.views.len()].clone();
+        let (verb, revision) = (step.tool.command().replace('-', " "), earlier.revision);
+        let flag = |flag| if step.back.is_multiple_of(2) { flag } else { "" };
+        let mode = ["--overwrite", "--merge", "--overwrite", ""][step.other % 4];
+        let import = |from: &str| format!("{verb} --from {from} --to {directory} {mode}");
+        match step.tool {
+            Tool::Traffic => {
+                let Place::Thing(area, kind) = step.place else { unreachable!() };
+                self.clients.make(area, kind).await;
+            }
+            Tool::Copy => drop(self.command(&format!("cp {path} {to} {}", flag("--keep-leases")))),
+            Tool::CopyInPages => drop(self.command(&format!("cp {path} {to} --resume {}", flag("--keep-leases")))),
+            Tool::Move => self.take_away(&format!("mv {path} {to} {}", flag("--keep-leases")), &path),
+            Tool::MoveInPages => self.take_away(&format!("mv {path} {to} --resume {}", flag("--keep-leases")), &path),
+            Tool::Remove => self.take_away(&format!("rm -r {path}"), &path),
+            Tool::RemoveKey => self.take_away(&format!("rm {path}"), &path),
+            Tool::Revert => drop(self.after_dry_run(&format!("revert {path} -r --revision {revision}"), "--yes").await),
+            Tool::Edit => drop(self.command(&format!("edit {path}"))),
+            Tool::Export | Tool::Import => {
+                let file = format!("{}{}", self.views.len(), [".json", ".yaml", ".toml", "/"][step.other % 4]);
+                // An import puts an old export back. After an export, the file goes to another place.
+                let (revision, to) =
+                    if step.tool == Tool::Import { (revision, &path) } else { (self.now().revision, &to) };
+                if self.command(&format!("export {path} --to {file} --revision {revision}")).0 == 0 {
+                    self.after_dry_run(&format!("import file {file} --to {to} {}", flag("--prune")), "--yes").await;
+                }
+            }
+            Tool::Prune => {
+                drop(self.after_dry_run(&format!("import file small.json --to {directory} --prune"), "--yes").await)
+            }
+            Tool::ImportEtcd => drop(self.after_dry_run(&import(&self.source.places[0].client), "").await),
+            Tool::ImportConsul => drop(self.after_dry_run(&import(self.source.consul(0)), "").await),
+            Tool::ImportZookeeper => {
+                // A node that it replaces gets the ACL of the source.
+                let output = self.after_dry_run(&import(self.source.zookeeper(0)), "").await;
+                self.said.extend(keys(&output["changes"]).into_iter().filter(|key| key.ends_with("/Secret")));
+            }
+            Tool::ConsulCopy => self.copy_as_consul(&path, &to).await,
+            Tool::RestoreSnapshot => self.restore_snapshot(&earlier).await,
+            Tool::ConsoleSave | Tool::ConsoleDelete | Tool::ConsoleRestore => {
+                self.console(step.tool, &path, revision).await
+            }
+        }
+    }
+
+    /// Returns the exit code and the output. The only failures are refusals, and an empty file with `--prune`.
+    fn command(&mut self, line: &str) -> (i32, Json) {
+        let member = &self.cluster.places[0];
+        let mut command = without_settings(Command::new(&member.program));
+        command.args(line.split_whitespace()).args(["-o", "json"]).env("QUORATE_ENDPOINTS", &member.client);
+        command.env("VISUAL", "sed -i s/[0-9]/9/").env("XDG_STATE_HOME", self.files.path());
+        let output = command.current_dir(self.files.path()).stdin(Stdio::null()).output().unwrap();
+        let (code, errors) = (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr));
+        if !matches!(code, 0 | 3 | 4) && !["has no keys", "is not text"].iter().any(|refusal| errors.contains(refusal))
+        {
+            self.broken.push(format!("command: `{line}` ends with {code}: {errors}"));
+        }
+        (code, serde_json::from_slice(&output.stdout).unwrap_or_default())
+    }
+
+    /// `rm` and `mv` take the keys with a plain lease that they are given, and must name all other keys in use.
+    fn take_away(&mut self, line: &str, path: &str) {
+        let is_plain = |key: &&String| key.starts_with(path) && !key.starts_with("/services/") && !checks::waits(key);
+        let leased: Said =
+            self.now().keys.keys().filter(is_plain).filter(|key| self.now().has_lease(key)).cloned().collect();
+        let (_, output) = self.command(line);
+        self.said.extend([leased, keys(&output["in_use"]), keys(&output["acl_replaced"])].into_iter().flatten());
+    }
+
+    async fn after_dry_run(&mut self, line: &str, consent: &str) -> Json {
+        let revision = async |clients: &Clients| clients.native.get("/").await.unwrap().header.revision;
+        let before = revision(&self.clients).await;
+        let (dry_code, dry) = self.command(&format!("{line} --dry-run"));
+        if revision(&self.clients).await != before && View::read(&mut self.clients).await.keys != self.now().keys {
+            self.broken.push(format!("dry run: `{line}` has written"));
+        }
+        let (code, output) = self.command(&format!("{line} {consent}"));
+        if code != dry_code || ["left_out", "spared", "acl_replaced"].iter().any(|list| dry[list] != output[list]) {
+            self.broken.push(format!("dry run: `{line}` promised {dry_code} {dry}, and gave {code} {output}"));
+        }
+        self.named = Some(if dry_code == 0 { keys(&dry["changes"]) } else { Said::new() });
+        self.said.extend(keys(&output["acl_replaced"]));
+        output
+    }
+
+    /// The requests of `consul kv export` and `import`. Consul's clients know no ACL, so the values stay out.
+    async fn copy_as_consul(&self, from: &str, to: &str) {
+        let (_, listed) = self.clients.consul.text(&format!("GET /v1/kv{from}/?recurse"), "").await;
+        for entry in serde_json::from_str::<Vec<Json>>(&listed).unwrap_or_default() {
+            let key = format!("{to}{}", &entry["Key"].as_str().unwrap()[from.len() - 1..]);
+            if !self.now().keys.contains_key(&key) {
+                self.clients.consul.ok(&format!("PUT /v1/kv{key}?flags={}", entry["Flags"]), "copy").await;
+            }
+        }
+    }
+
+    async fn restore_snapshot(&mut self, earlier: &View) {
+        let restored = super::prepare(&self.cluster.places[0].program);
+        let flags = restored.places[0].arguments()[..8].join(" ");
+        assert_eq!(self.command("snapshot save snapshot --overwrite").0, 0);
+        assert_eq!(self.command(&format!("snapshot restore snapshot {flags} --revision {}", earlier.revision)).0, 0);
+        let restored = super::start(restored).await;
+        let mut clients = Clients::connect(&restored).await;
+        clients.name.clone_from(&self.clients.name);
+        let view = View::read(&mut clients).await;
+        let queues = checks::queues(&mut clients, &view).await;
+        self.broken
+            .extend([checks::secrets(earlier, &view, &Said::new()), checks::undo(earlier, &view), queues].concat());
+    }
+
+    /// The calls behind the console's buttons. `tests/console` checks its questions in a browser.
+    async fn console(&mut self, button: Tool, path: &str, revision: i64) {
+        let native = self.clients.native.clone();
+        let present = native.get(path).inspect().await.unwrap().keys.pop();
+        let old = native.get(path).at(Revision(revision)).inspect().await.unwrap().keys.pop();
+        match (button, present, old) {
+            (Tool::ConsoleDelete, ..) => {
+                let keys = native.range(path, format!("{path}0")).inspect().await.unwrap().keys;
+                let owned = keys.iter().filter(|key| key.owner.is_some());
+                self.said.extend(owned.map(|key| String::from_utf8_lossy(&key.kv.key).into_owned()));
+                self.clients.http.text(&format!("DELETE /v1/keys{path}?recursive"), "").await;
+            }
+            (Tool::ConsoleRestore, None, Some(old))
+                if old
+                    .owner
+                    .as_ref()
+                    .is_none_or(|owner| matches!(owner.kind, OwnerKind::Lease | OwnerKind::ConsulLock)) =>
+            {
+                let edit = KeyEdit::put(path, old.kv.value).attributes(&old.attributes.unwrap()).expect_absent();
+                native.apply([edit]).await.unwrap();
+            }
+            (_, Some(present), _) => drop(native.put(path, present.kv.value).keep_lease().await.unwrap()),
+            _ => {}
+        }
+    }
+}

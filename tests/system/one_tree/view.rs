@@ -1,0 +1,103 @@
+//! The tree as the doors show it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate::{InspectedKey, LeaseId};
+use quorate_tests::zookeeper::Connection;
+use quorate_zookeeper_wire::{Acl, Incoming, Request, Response};
+use serde_json::Value as Json;
+
+use super::clients::Clients;
+use super::steps::Place;
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct View {
+    pub revision: i64,
+    pub keys: BTreeMap<String, Seen>,
+    /// The states of the checks of each instance.
+    pub health: BTreeMap<String, Vec<Json>>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Seen {
+    pub content: Content,
+    /// The lease or Consul's session, and the revision that gives the key its place in a queue.
+    pub holder: Option<(Option<LeaseId>, Json, i64)>,
+    pub mod_revision: i64,
+}
+
+/// All that an undo must bring back.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Content {
+    pub value: Bytes,
+    /// What a session without a login reads: nothing, null, or data.
+    pub public: Result<Option<Bytes>, ()>,
+    acl: Vec<Acl>,
+    flags: Json,
+    /// The member's description of the attributes, which also has those that no door shows.
+    details: Vec<(String, String)>,
+}
+
+impl View {
+    pub async fn read(clients: &mut Clients) -> Self {
+        let (mut found, mut revision) = (Vec::new(), 0);
+        for top in [format!("/{}", clients.name), clients.path(Place::Service)] {
+            let range = || clients.native.range(top.clone(), format!("{top}0"));
+            let (header, keys) = match range().inspect().await {
+                Ok(answer) => (answer.header, answer.keys),
+                Err(error) if error.reason() == Some(quorate::Reason::Unimplemented) => {
+                    let answer = range().await.unwrap();
+                    (answer.header, answer.kvs.into_iter().map(InspectedKey::from).collect())
+                }
+                Err(error) => panic!("{error}"),
+            };
+            revision = header.revision.get();
+            found.extend(keys);
+        }
+        let paths: Vec<String> = found.iter().map(|key| String::from_utf8(key.kv.key.to_vec()).unwrap()).collect();
+        let data = ask(&mut clients.stranger, &paths, |path| Request::GetData { path, watch: false }).await;
+        let acls = ask(&mut clients.owner, &paths, |path| Request::GetAcl { path }).await;
+        let (status, entries) = clients.consul.text(&format!("GET /v1/kv/{}/?recurse", clients.name), "").await;
+        let entries: Vec<Json> = if status == 404 { Vec::new() } else { serde_json::from_str(&entries).unwrap() };
+        let mut keys = BTreeMap::new();
+        for (((key, path), data), acl) in found.into_iter().zip(paths).zip(data).zip(acls) {
+            let InspectedKey { kv, mut details, .. } = key;
+            // A counter never falls.
+            details.retain(|(name, _)| name != "next sequence number");
+            let entry = entries.iter().find(|entry| entry["Key"] == path[1..]).unwrap_or(&Json::Null);
+            let Some(Response::Acl { acl, .. }) = acl else { panic!("{path} is no node") };
+            let public = if let Some(Response::Data { data, .. }) = data { Ok(data) } else { Err(()) };
+            let is_held = kv.lease.is_some() || entry["Session"].is_string();
+            let holder = is_held.then(|| (kv.lease, entry["Session"].clone(), kv.create_revision.get()));
+            let content = Content { value: kv.value, public, acl, flags: entry["Flags"].clone(), details };
+            keys.insert(path, Seen { content, holder, mod_revision: kv.mod_revision.get() });
+        }
+        let instances = clients.consul.ok(&format!("GET /v1/health/service/{}", clients.name), "").await;
+        let health = instances.as_array().unwrap().iter().map(|instance| {
+            let checks = instance["Checks"].as_array().unwrap().iter().map(|check| check["Status"].clone());
+            (format!("/services/{}/{}", clients.name, instance["Service"]["ID"].as_str().unwrap()), checks.collect())
+        });
+        Self { revision, keys, health: health.collect() }
+    }
+
+    pub fn below(&self, path: &str) -> impl Iterator<Item = (&String, &Seen)> {
+        self.keys.range(format!("{path}/")..format!("{path}0"))
+    }
+
+    pub fn has_lease(&self, path: &str) -> bool {
+        self.keys.get(path).is_some_and(|seen| matches!(seen.holder, Some((Some(_), ..))))
+    }
+}
+
+async fn ask(session: &mut Connection, paths: &[String], request: fn(String) -> Request) -> Vec<Option<Response>> {
+    for path in paths {
+        session.send(&request(path.clone()));
+    }
+    let mut responses = Vec::new();
+    for _ in paths {
+        let Incoming::Reply(reply) = session.next().await.unwrap() else { panic!("an event without a watch") };
+        responses.push(reply.result.ok());
+    }
+    responses
+}
