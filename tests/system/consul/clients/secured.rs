@@ -59,6 +59,7 @@ async fn each_client_works_with_tls_and_a_token() {
     as_root("auth enable").await;
     assert!(command(&token, "kv put other 1").await.unwrap_err().contains("Permission denied"));
     command(&token, "lock -child-exit-code -shell=false shared true").await.unwrap();
+    command(&token, "kv put app none").await.unwrap();
 
     let mut node = Command::new("node");
     node.arg(installed("node/contender.mjs"));
