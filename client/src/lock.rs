@@ -23,7 +23,7 @@ mod list;
 
 pub use describe::{Contender, ForceRelease, LockInfo, LockInfoCall};
 pub use guard::LockGuard;
-pub use list::{ListLocks, ListedLock, LocksPage};
+pub use list::{ListLocks, ListedLock, LockKind, LocksPage};
 
 /// The mode in which a lock is held.
 ///

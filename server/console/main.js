@@ -37,6 +37,7 @@ const NOT_FOUND = {
   },
 };
 
+document.getElementById("starting")?.remove();
 const frame = mountFrame(ROUTES);
 /** The user for whom the view was mounted. `null` before the first view. */
 let viewer = /** @type {string | null} */ (null);

@@ -5,6 +5,8 @@
 use futures::future::try_join_all;
 use quorate_tests::cluster::Cluster;
 use quorate_tests::wait::{PATIENCE, until};
+use quorate_tests::web::Web;
+use quorate_zookeeper_wire::{Client, ConnectRequest, Create, Mode, Request};
 use rustix::process::Signal;
 
 use crate::support::{busy, json, quorate, run, signal, start};
@@ -172,4 +174,50 @@ async fn the_list_shows_all_locks_and_elections() {
     // The peer port lacks the call, as a released member does.
     let (code, _, said) = run(&cluster, &["lock", "--list", "--endpoints", &cluster.places[0].peer]);
     assert!(code == 1 && said.contains("cannot list locks") && said.contains("--who"), "{code} {said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_list_shows_the_locks_of_consul_and_zookeeper_to_those_who_may_read_them() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.places[0].open_zookeeper_port();
+    cluster.places[0].open_consul_port();
+    let cluster = cluster.started().await;
+    let (web, consul) = (Web::new(&cluster.places[0].client), Web::new(cluster.consul(0)));
+    let session = consul.ok("PUT /v1/session/create", r#"{"Name": "nightly"}"#).await;
+    let id = session["ID"].as_str().unwrap();
+    for key in ["both", "deleted", "mine/a"] {
+        assert_eq!(consul.ok(&format!("PUT /v1/kv/{key}?acquire={id}"), "").await, true);
+    }
+    web.ok("DELETE /v1/keys/deleted", "").await;
+    web.ok("PUT /v1/keys/orders/1234567890?ttl=1h", "").await;
+    let stream = tokio::net::TcpStream::connect(cluster.zookeeper(0)).await.unwrap();
+    let mut nodes = Client::connect(stream, &ConnectRequest::new_session(300_000)).await.unwrap();
+    for (path, data, mode) in [
+        ("/both/item-", "stays", Mode::Sequential),
+        ("/both/z-", "first", Mode::EphemeralSequential),
+        ("/both/a-", "second", Mode::EphemeralSequential),
+        ("/top-", "top", Mode::EphemeralSequential),
+    ] {
+        nodes.call(&Request::Create(Create::new(path, Some(data.into()), mode))).await.unwrap().result.unwrap();
+    }
+
+    let (_, table, _) = run(&cluster, &["lock", "--list"]);
+    let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
+    let holders: Vec<_> = rows.iter().map(|row| row[..3].join(" ")).collect();
+    assert_eq!(holders, ["/ zookeeper top", "/both consul nightly", "/both zookeeper first", "/mine/a consul nightly"]);
+    assert!(rows[2].ends_with(&["1", "second"]), "{table}");
+    let page = web.ok("GET /v1/locks?limit=1&after=/", "").await;
+    assert!(page["locks"][1]["kind"] == "node_queue" && page["more"] == true, "{page}");
+    assert!(run(&cluster, &["lock", "/mine/a", "--who"]).2.contains("consul port"));
+
+    web.ok("POST /v1/auth/user-add", r#"{"name": "root", "password": "correct horse"}"#).await;
+    web.ok("POST /v1/auth/grant-role", r#"{"user": "root", "role": "root"}"#).await;
+    web.ok("POST /v1/auth/role-add", r#"{"name": "narrow"}"#).await;
+    assert_eq!(run(&cluster, &["role", "grant", "narrow", "read", "/mine/"]).0, 0);
+    let token = web.ok("POST /v1/auth/token-create", r#"{"role": "narrow"}"#).await;
+    web.ok("POST /v1/auth/enable", "").await;
+    let page = web.with_header("token", token["token"].as_str().unwrap()).ok("GET /v1/locks", "").await;
+    // The session holds other keys too, so its name is hidden.
+    let holder = &page["locks"][0]["holders"][0];
+    assert!(holder["key"] == "/mine/a" && holder["owner"] == "" && holder["metadata"]["session"] == id, "{page}");
 }

@@ -96,7 +96,7 @@ pub async fn run(args: LockArgs, connection: &Connection, output: Output) -> Res
     }
     let (name, client) = (&input::key(&name)?, connection.client()?);
     if args.who {
-        return print_info(&client.lock_info(name).await?, output);
+        return print_info(&contenders(name, &client).await?, output);
     }
     if let Some(token) = args.force_release {
         return force_release(name, &args, token.map(Token), &client, output).await;
@@ -174,6 +174,15 @@ fn print_held(guard: &LockGuard, output: Output) -> Result<(), Failure> {
     output.line(&guard.token().to_string())
 }
 
+async fn contenders(name: &Key, client: &Client) -> quorate::Result<LockInfo> {
+    let info = client.lock_info(name).await?;
+    // The locks of the other APIs are paths.
+    if info.holders.is_empty() && name.as_bytes().starts_with(b"/") {
+        list::note_other_api(name.as_bytes(), client).await;
+    }
+    Ok(info)
+}
+
 fn print_info(info: &LockInfo, output: Output) -> Result<(), Failure> {
     if output.is_json() {
         let all = |contenders: &[Contender]| contenders.iter().map(json_of).collect::<Vec<_>>();
@@ -235,7 +244,7 @@ async fn force_release(
     client: &Client,
     output: Output,
 ) -> Result<(), Failure> {
-    let info = client.lock_info(name).await?;
+    let info = contenders(name, client).await?;
     let holder = match token {
         Some(token) => info.holders.iter().find(|holder| holder.token == Some(token)),
         None if info.holders.len() > 1 => {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::v1;
+use quorate_proto::v1::list_locks_response::Kind;
 
 use super::Contender;
 use crate::call::CallOptions;
@@ -10,7 +11,7 @@ use crate::kv::{fresh, single_request};
 use crate::types::{Header, IntoBytes};
 
 impl Client {
-    /// Lists the locks and elections that have a contender, and that the caller may read. Members of version 0.2 refuse
+    /// Lists the held locks and elections of all APIs that the caller may read. Members of version 0.2 refuse
     /// this call.
     ///
     /// ```no_run
@@ -50,7 +51,7 @@ impl ListLocks {
         self
     }
 
-    /// Returns at most this many locks: up to 1 000, by default 100.
+    /// Returns the locks of at most this many names: up to 1 000, by default 100.
     pub fn limit(mut self, locks: u32) -> Self {
         self.request.limit = locks;
         self
@@ -69,7 +70,7 @@ impl ListLocks {
 pub struct LocksPage {
     /// The answering member. Each lock is at least as new as this revision.
     pub header: Header,
-    /// In byte order of their names.
+    /// In byte order of their names. A name has one entry for each of its kinds.
     pub locks: Vec<ListedLock>,
     /// More locks follow.
     pub more: bool,
@@ -89,11 +90,31 @@ pub struct ListedLock {
     pub waiting: u64,
     /// For an election: the first 1 024 bytes of the leader's value. An election with an empty value looks like a lock.
     pub leader_value: Option<Bytes>,
+    /// How it is stored. Members of version 0.3 list only [`LockKind::Contenders`].
+    pub kind: LockKind,
+}
+
+/// The kinds of a [`ListedLock`]. Only the first has tokens, and works with the other calls for locks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LockKind {
+    /// A lock or an election of Quorate's API, or of etcd's.
+    Contenders,
+    /// A key that a session of Consul's API holds. Its waiters are unknown.
+    HeldKey,
+    /// The ephemeral sequential children of a node, as the recipes of `ZooKeeper` make them. The first one is listed as
+    /// the holder, although a recipe may let several hold.
+    NodeQueue,
 }
 
 impl From<v1::ListLocksResponse> for LocksPage {
     fn from(answer: v1::ListLocksResponse) -> Self {
         let locks = answer.locks.into_iter().map(|lock| ListedLock {
+            kind: match lock.kind() {
+                Kind::Contenders => LockKind::Contenders,
+                Kind::HeldKey => LockKind::HeldKey,
+                Kind::NodeQueue => LockKind::NodeQueue,
+            },
             name: lock.name,
             holders: lock.holders.into_iter().map(Into::into).collect(),
             waiters: lock.waiters.into_iter().map(Into::into).collect(),

@@ -12,14 +12,26 @@ import { below, covers, only, readable } from "../lib/rights.js";
 import { userText } from "../lib/text.js";
 import { notice, toast } from "../lib/widgets.js";
 import { Editor } from "./editor.js";
+import { userOf } from "./inspect.js";
 import { pathOf } from "./paths.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
 /** @typedef {import('../lib/rights.js').KeyRange} KeyRange */
-/** @typedef {{ total: number, revision: number, examples: Uint8Array[] }} Counted */
+/** @typedef {import('./inspect.js').Inspected} Inspected */
+/**
+ * @typedef {object} Counted
+ * @property {number} total
+ * @property {number} revision
+ * @property {Inspected[]} examples
+ * @property {number} used The number of keys that a session, a lock or a registration uses.
+ * @property {Inspected[]} usedExamples
+ * @property {KeyRange[]} steps In order. Each fits into one command.
+ */
 
 /** The native API deletes at most this many keys in one command. */
 const DELETE_KEYS_MAX = 10_000;
+/** A slow member describes this many keys well within the time-out of a request. */
+const STEP_KEYS = 2000;
 const EXAMPLES = 5;
 
 /**
@@ -27,13 +39,14 @@ const EXAMPLES = 5;
  * @param {Uint8Array} key
  * @param {Uint8Array} value
  * @param {KeyValue | null} base `null`: the key must not exist.
+ * @param {string} [attributes] Without them, the key keeps its own.
  */
-export async function compareAndSet(key, value, base) {
-  const condition = base
-    ? { expect: { mod_revision: base.mod_revision }, keep_lease: true }
-    : { expect: { absent: true } };
+export async function compareAndSet(key, value, base, attributes) {
+  const expect = base ? { mod_revision: base.mod_revision } : { absent: true };
+  const edit = { ...field("key", key), ...field("value", value), expect };
   try {
-    await write("kv/put", { ...field("key", key), ...field("value", value), ...condition });
+    if (attributes === undefined) await write("kv/put", { ...edit, keep_lease: base !== null });
+    else await write("kv/apply", { edits: [{ ...edit, attributes, force: Boolean(base?.lease_id) }] });
     return true;
   } catch (error) {
     if (isKind(error, "precondition")) return false;
@@ -79,7 +92,7 @@ export async function deleteKeys(key, withChildren) {
   const ranges = path ? [only(key), below(path)].filter((range) => covers(allowed, range)) : [only(key)];
   let counted = await countKeys(ranges);
   let deleted = 0;
-  const body = h("div", { class: "stack" }, summary(key, counted));
+  const body = h("div", { class: "stack" }, summary(key, counted, withChildren));
   const action = async () => {
     const onProgress = (/** @type {number} */ more) => {
       deleted += more;
@@ -92,7 +105,7 @@ export async function deleteKeys(key, withChildren) {
     render(
       body,
       notice("warn", `The keys have changed since this question.${done} Check the new count.`),
-      summary(key, counted),
+      summary(key, counted, withChildren),
     );
     return false;
   };
@@ -110,19 +123,37 @@ export async function deleteKeys(key, withChildren) {
 /**
  * @param {Uint8Array} key
  * @param {Counted} counted
+ * @param {boolean} withChildren
  */
-function summary(key, { total, examples }) {
+function summary(key, { total, examples, used, usedExamples }, withChildren) {
+  const name = (/** @type {Inspected} */ { kv }) => userText(bytesOf(kv, "key"), { mono: true, max: 120 });
   return [
     h("p", null, "This deletes ", h("strong", null, plural(total, "key")), " at ", userText(key, { mono: true }), "."),
     total > 1 &&
       h(
         "ul",
         { class: "examples" },
-        examples.map((example) => h("li", null, userText(example, { mono: true, max: 120 }))),
+        examples.map((example) => h("li", null, name(example))),
         total > examples.length && h("li", { class: "muted" }, `and ${count(total - examples.length)} more`),
       ),
+    used > 0 && [
+      notice(
+        "warn",
+        h("strong", null, `${plural(used, "key")} ${used === 1 ? "is" : "are"} in use.`),
+        " A deleted lock is free while its holder still works, and a deleted instance gets no traffic.",
+      ),
+      h(
+        "ul",
+        { class: "examples" },
+        usedExamples.map((it) => h("li", null, name(it), " belongs to ", userText(userOf(it)))),
+        used > usedExamples.length && h("li", { class: "muted" }, `and ${count(used - usedExamples.length)} more`),
+      ),
+    ],
+    !withChildren &&
+      examples[0]?.restricted &&
+      notice("warn", "Its ACL goes too. If it has children, each ZooKeeper client can then list and delete them."),
     total > DELETE_KEYS_MAX &&
-      notice("info", `They go in steps of ${count(DELETE_KEYS_MAX)}, so other clients see the steps.`),
+      notice("info", `They go in steps of ${count(STEP_KEYS)}, so other clients see the steps.`),
   ];
 }
 
@@ -132,26 +163,27 @@ function bounds({ start, end }) {
 }
 
 /**
- * Counts all ranges at one revision.
+ * Counts all ranges at one revision, and finds the keys that are in use.
  * @param {KeyRange[]} ranges
  */
 async function countKeys(ranges) {
   /** @type {Counted} */
-  const counted = { total: 0, revision: 0, examples: [] };
-  for (const range of ranges) {
-    const all = await call("kv/range", { ...bounds(range), count_only: true, revision: counted.revision });
-    counted.revision ||= all.header.revision;
-    counted.total += all.count;
-    const { kvs } = await call("kv/range", {
-      ...bounds(range),
-      keys_only: true,
-      limit: EXAMPLES,
-      revision: counted.revision,
-    });
-    counted.examples = [...counted.examples, ...kvs.map((/** @type {KeyValue} */ kv) => bytesOf(kv, "key"))].slice(
-      0,
-      EXAMPLES,
-    );
+  const counted = { total: 0, revision: 0, examples: [], used: 0, usedExamples: [], steps: [] };
+  for (const { start, end } of ranges) {
+    for (let from = start, more = true; more;) {
+      const request = { ...bounds({ start: from, end }), keys_only: true, limit: STEP_KEYS };
+      const page = await call("kv/inspect", { ...request, revision: counted.revision });
+      const used = page.keys.filter(userOf);
+      counted.revision ||= page.header.revision;
+      counted.total += page.keys.length;
+      counted.used += used.length;
+      counted.examples = [...counted.examples, ...page.keys].slice(0, EXAMPLES);
+      counted.usedExamples = [...counted.usedExamples, ...used].slice(0, EXAMPLES);
+      more = page.more;
+      const to = more ? only(bytesOf(page.keys.at(-1).kv, "key")).end : end;
+      counted.steps.push({ start: from, end: to });
+      from = to;
+    }
   }
   return counted;
 }
@@ -162,7 +194,7 @@ async function countKeys(ranges) {
  * @param {Counted} counted
  * @param {(deleted: number) => void} onProgress
  */
-async function deleteUnchanged(ranges, { total, revision }, onProgress) {
+async function deleteUnchanged(ranges, { total, revision, steps }, onProgress) {
   const step = async (/** @type {KeyRange[]} */ parts) => {
     const compares = parts.map(({ start, end }) => ({
       ...field("key", start),
@@ -179,14 +211,7 @@ async function deleteUnchanged(ranges, { total, revision }, onProgress) {
     return succeeded;
   };
   if (total <= DELETE_KEYS_MAX) return step(ranges);
-  for (const { start, end } of ranges) {
-    for (let from = start, more = true; more;) {
-      const page = await call("kv/range", { ...bounds({ start: from, end }), keys_only: true, limit: DELETE_KEYS_MAX });
-      more = page.more;
-      const to = more ? only(bytesOf(page.kvs.at(-1), "key")).end : end;
-      if (!(await step([{ start: from, end: to }]))) return false;
-      from = to;
-    }
-  }
+  // Children go first, so that an interrupted delete leaves none without the ACL of its parent.
+  for (const part of [...steps].reverse()) if (!(await step([part]))) return false;
   return true;
 }

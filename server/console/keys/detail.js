@@ -15,6 +15,7 @@ import { shellWord, userText } from "../lib/text.js";
 import { button, card, emptyState, facts, loading, table, timeAgo, toast } from "../lib/widgets.js";
 import { deleteKeys } from "./changes.js";
 import { HistoryPanel } from "./history.js";
+import { attributeFacts, inspect, userOf } from "./inspect.js";
 import { childOf, keyHref, parentOf, pathOf } from "./paths.js";
 import { ValuePanel } from "./value.js";
 
@@ -28,6 +29,8 @@ export class Detail {
   #children = h("div", { hidden: true });
   /** @type {KeyValue | null} */
   #kv = null;
+  /** @type {import('./inspect.js').Inspected | null} */
+  #inspected = null;
   #valueBytes = 0;
   #isDrawn = false;
   /** @type {Listing | null} */
@@ -54,7 +57,7 @@ export class Detail {
     this.#history = new HistoryPanel(key, () => this.#live.reload());
     this.value.element.hidden = this.#history.element.hidden = true;
     this.element = h("div", { class: "stack" }, this.#head, this.value.element, this.#children, this.#history.element);
-    // The ages move without a new revision.
+    // Ages and ACLs change without a new revision.
     this.#live = page.live((signal) => this.#load(signal), { signal: this.#life.signal, everyMs: 5000 });
   }
 
@@ -94,10 +97,8 @@ export class Detail {
 
   /** @param {AbortSignal} signal */
   async #loadKey(signal) {
-    const { start, end } = only(this.key);
-    const newest = read("kv/range", { ...field("start", start), ...field("end", end), keys_only: true }, { signal });
-    const [{ kvs }] = await Promise.all([newest, this.#history.load(signal)]);
-    if (kvs[0]?.mod_revision === this.#kv?.mod_revision) return;
+    [this.#inspected] = await Promise.all([inspect(this.key, { signal }), this.#history.load(signal)]);
+    if (this.#inspected?.kv.mod_revision === this.#kv?.mod_revision) return;
     this.#kv = (await read("kv/get", field("key", this.key), { signal })).kv ?? null;
     this.#valueBytes = bytesOf(this.#kv ?? {}, "value").length;
   }
@@ -118,7 +119,8 @@ export class Detail {
 
   #draw() {
     const [kv, listing] = [this.#kv, this.#listing];
-    this.value.update(kv);
+    const user = userOf(this.#inspected);
+    this.value.update(kv, user);
     this.value.element.hidden = !kv && !this.value.isEditing;
     this.#children.hidden = !listing;
     this.#history.element.hidden = this.#history.isEmpty;
@@ -150,6 +152,8 @@ export class Detail {
             "Lease",
             h("a", { class: "mono", href: href("leases", { id: kv.lease_id }) }, kv.lease_id),
           ],
+          user !== "" && ["In use by", userText(user)],
+          ...attributeFacts(this.#inspected),
         ]),
       !kv && !listing && !this.value.isEditing && this.#missingView(),
     );

@@ -9,12 +9,12 @@ import { Pager } from "../lib/pager.js";
 import { badge, button, card, notice, table, timeAgo, toast } from "../lib/widgets.js";
 import { compareAndSet } from "./changes.js";
 import { diffView } from "./diff.js";
+import { planRestore, planView } from "./restore.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
 /** @typedef {{ kv: KeyValue, deleted: boolean, value_bytes: number }} Version */
 
 const PAGE_SIZE = 10;
-const LOSES_LEASE = "This version had a lease. The restored key has none, so it stays until you delete it.";
 
 /**
  * The first version of an imported node may have any number.
@@ -87,20 +87,26 @@ export class HistoryPanel {
 
   /** @param {Version} version */
   #action({ kv: { mod_revision: revision }, deleted }) {
-    if (revision === this.#current?.mod_revision) return badge("info", "Current");
-    const compare = () => this.#compare(revision).catch((error) => toast(explain(error)));
+    const newer = this.#page.versions.filter(({ kv }) => kv.mod_revision > revision).at(-1);
+    const replacedAt = newer?.kv.mod_revision ?? this.#pager.after;
+    if (replacedAt === undefined) return !deleted && badge("info", "Current");
+    const compare = () => this.#compare(revision, replacedAt).catch((error) => toast(explain(error)));
     return !deleted && button("Compare", compare, { small: true, label: `Compare revision ${revision}` });
   }
 
-  /** @param {number} revision */
-  async #compare(revision) {
+  /**
+   * @param {number} revision
+   * @param {number} replacedAt
+   */
+  async #compare(revision, replacedAt) {
     const key = field("key", this.#key);
     const { versions } = await read("kv/history", { ...key, before_revision: revision + 1, limit: 1 });
     if (versions[0]?.kv.mod_revision !== revision) throw new Error("this version has just been compacted");
     const value = bytesOf(versions[0].kv, "value");
     let base = this.#current;
+    let plan = await planRestore(this.#key, replacedAt);
     const difference = () => [
-      versions[0].kv.lease_id && !base?.lease_id && notice("warn", LOSES_LEASE),
+      planView(plan),
       diffView(bytesOf(base ?? {}, "value"), value, [base ? "Stored now" : "Deleted now", `Revision ${revision}`]),
     ];
     const body = h(
@@ -110,7 +116,13 @@ export class HistoryPanel {
       difference(),
     );
     const action = async () => {
-      if (await compareAndSet(this.#key, value, base)) return true;
+      // A change of an ACL makes no revision, so the precondition does not notice it.
+      const shown = JSON.stringify(plan);
+      plan = await planRestore(this.#key, replacedAt);
+      if (JSON.stringify(plan) === shown) {
+        if (plan.refusal) throw new Error("nothing was restored; see the reason above");
+        if (await compareAndSet(this.#key, value, base, plan.attributes)) return true;
+      }
       base = (await read("kv/get", key)).kv ?? null;
       render(body, notice("warn", "The key has changed meanwhile. Check the new difference."), difference());
       return false;

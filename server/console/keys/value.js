@@ -14,6 +14,7 @@ import { compareAndSet } from "./changes.js";
 import { diffView } from "./diff.js";
 import { Editor } from "./editor.js";
 import { isJsonDocument, jsonProblem } from "./json.js";
+import { createAgain } from "./restore.js";
 import { bestFormat, paginate, viewer } from "./viewer.js";
 
 /** @typedef {import('./paths.js').KeyValue} KeyValue */
@@ -40,6 +41,7 @@ export class ValuePanel {
   /** @type {{ format: Format, pages: import('./viewer.js').Pages } | null} */
   #shown = null;
   #page = 0;
+  #user = "";
   /** @type {Edit | null} */
   #edit = null;
   #key;
@@ -62,9 +64,13 @@ export class ValuePanel {
     return this.#edit?.editor.isChanged() ?? false;
   }
 
-  /** @param {KeyValue | null} kv */
-  update(kv) {
-    if (kv === this.#kv) return;
+  /**
+   * @param {KeyValue | null} kv
+   * @param {string} user The session, lock or registration that uses the key, if any.
+   */
+  update(kv, user) {
+    if (kv === this.#kv && user === this.#user) return;
+    this.#user = user;
     [this.#kv, this.#value, this.#shown] = [kv, kv ? bytesOf(kv, "value") : new Uint8Array(), null];
     this.#draw();
   }
@@ -147,10 +153,11 @@ export class ValuePanel {
           button("Save", save, { kind: "primary", small: true, disabled: edit.isSaving || hasConflict }),
         ),
       ),
-      (hasConflict || edit.error !== null) &&
+      (hasConflict || edit.error !== null || this.#user !== "") &&
         h(
           "div",
           { class: "card-body stack conflict" },
+          this.#user && notice("warn", "The key belongs to ", userText(this.#user), ", which may depend on its value."),
           edit.error !== null && notice("bad", userText(explain(edit.error), { max: 1200 })),
           hasConflict && this.#conflictView(edit),
         ),
@@ -226,7 +233,7 @@ export class ValuePanel {
       // Text that is typed now would be lost when the editor closes.
       edit.editor.setReadOnly(true);
       this.#draw();
-      const isSaved = await compareAndSet(this.#key, value, base);
+      const isSaved = await (base ? compareAndSet(this.#key, value, base) : createAgain(this.#key, value));
       if (isSaved) toast("Saved.");
       await this.#reload();
       if (isSaved) this.#endEdit();

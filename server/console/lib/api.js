@@ -4,6 +4,7 @@
 // - Each request has a time-out.
 // - Only a write with a write id is repeated. A write without a known outcome fails with `mayHaveHappened`.
 
+import { API } from "./address.js";
 import { hex } from "./bytes.js";
 import { state, update } from "./state.js";
 import { token } from "./storage.js";
@@ -70,10 +71,12 @@ export async function call(path, body = {}, options = {}) {
   const { status, text } = await exchange(path, body, { ...options, bearer });
   const answer = parse(text);
   if (status === 200 && answer) return answer;
-  if (status === 401 && options.bearer === undefined && bearer === token.get()) endSession();
+  // Only the member answers with JSON. The login of a proxy says nothing about the session.
+  const needsLogin = status === 401 && Boolean(answer?.error);
+  if (needsLogin && options.bearer === undefined && bearer === token.get()) endSession();
   // A proxy answers with 502 to 504 when it has lost the member.
-  const kind = answer?.kind ?? (status === 401 ? "unauthenticated" : status >= 502 ? "unreachable" : "other");
-  const message = answer?.error ?? (text.trim().slice(0, 300) || `the answer has the HTTP status ${status}`);
+  const kind = answer?.kind ?? (needsLogin ? "unauthenticated" : status >= 502 ? "unreachable" : "other");
+  const message = answer?.error ?? plainRefusal(status, text);
   const wasRefused = answer?.happened ? answer.happened === "no" : status >= 400 && status < 424;
   throw new ApiError(message, kind, wasRefused);
 }
@@ -155,9 +158,10 @@ async function exchange(path, body, { signal, timeoutMs = TIMEOUT_MS, bearer }) 
   signal?.addEventListener("abort", abort);
   /** @type {Record<string, string>} */
   const headers = { "content-type": "application/json", "grpc-timeout": `${timeoutMs}m` };
-  if (bearer) headers["authorization"] = `Bearer ${bearer}`;
+  // A proxy may need `Authorization` for its own login. With this header, also an empty one, the member ignores that.
+  headers["token"] = bearer ?? "";
   try {
-    const response = await fetch(`/v1/${path}`, {
+    const response = await fetch(API + path, {
       method: "POST",
       headers,
       body: JSON.stringify(body),
@@ -173,6 +177,24 @@ async function exchange(path, body, { signal, timeoutMs = TIMEOUT_MS, bearer }) 
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
+}
+
+/**
+ * Explains an answer that is no JSON: that of a proxy, or the member's refusal of the whole page.
+ * @param {number} status
+ * @param {string} text
+ */
+function plainRefusal(status, text) {
+  if (status === 403 && text.includes("http-origins"))
+    return (
+      'a proxy must pass on the host with its port. In nginx, set "proxy_set_header Host $http_host;". ' +
+      `Or start the member with --http-origins ${location.origin}`
+    );
+  if (status === 401) return "a proxy asks for its own login; load the page again";
+  if (status === 404 || status === 405) return `a proxy must pass ${API} on to /v1/ of the member`;
+  const words = text.trim().startsWith("<") ? "" : text.trim().slice(0, 300);
+  if (status === 413 && !words) return "the request is too large for a proxy. In nginx, raise client_max_body_size";
+  return words || `the answer has the HTTP status ${status}`;
 }
 
 /** @param {string} text */

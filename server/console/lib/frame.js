@@ -1,5 +1,6 @@
 // Everything around a view: the navigation, the state of the connection, the user and the theme.
 
+import { BASE } from "./address.js";
 import { h, render } from "./dom.js";
 import { icon } from "./icons.js";
 import { href, viewName } from "./router.js";
@@ -52,7 +53,7 @@ export function mountFrame(destinations) {
       h(
         "a",
         { class: "brand", href: href("") },
-        h("img", { src: "/ui/logo.svg", alt: "", width: 28, height: 28 }),
+        h("img", { src: `${BASE}logo.svg`, alt: "", width: 28, height: 28 }),
         "Quorate",
       ),
       nav,

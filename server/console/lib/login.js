@@ -1,5 +1,6 @@
 // Asks for a password or an API token. The dialog covers the view without ending it, so an unsaved edit survives.
 
+import { BASE } from "./address.js";
 import { call, explain, isKind } from "./api.js";
 import { h, render } from "./dom.js";
 import { state, subscribe, update } from "./state.js";
@@ -59,7 +60,7 @@ function loginDialog() {
   const form = h(
     "form",
     { class: "stack", onsubmit },
-    h("img", { src: "/ui/logo.svg", alt: "", width: 44, height: 44 }),
+    h("img", { src: `${BASE}logo.svg`, alt: "", width: 44, height: 44 }),
     h("div", null, h("h1", { id: "login-title" }, "Log in to Quorate"), h("p", { class: "muted" }, reason)),
     method,
     fields,

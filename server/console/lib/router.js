@@ -1,6 +1,7 @@
 // Shows the view that the URL names: `/ui/VIEW?PARAMETERS`. User data is always in the query, because a browser
 // rewrites `.` and `..` in a path.
 
+import { BASE } from "./address.js";
 import { explain, isKind } from "./api.js";
 import { h, render } from "./dom.js";
 import { live } from "./live.js";
@@ -28,8 +29,6 @@ import { notice } from "./widgets.js";
  * @property {(next: URL) => boolean | Promise<boolean>} [guard]
  */
 /** @typedef {{ outlet: HTMLElement, routeOf: (name: string) => Route, onShow: () => void }} Setup */
-
-const BASE = "/ui/";
 
 /** @type {Setup | null} */
 let setup = null;

@@ -1,18 +1,17 @@
 // The leases with their remaining time, or the keys of one.
 
 import { call, isKind } from "../lib/api.js";
-import { field, fromBase64, toBase64, toBytes } from "../lib/bytes.js";
+import { fromBase64, toBase64, toBytes } from "../lib/bytes.js";
 import { h, render } from "../lib/dom.js";
 import { duration } from "../lib/format.js";
 import { Pager } from "../lib/pager.js";
-import { href } from "../lib/router.js";
 import { userText } from "../lib/text.js";
 import { card, emptyState, facts, loading, pageHeader, table } from "../lib/widgets.js";
-import { backLink, denied, leaseLink, rightsHint } from "./shared.js";
+import { backLink, denied, keyLink, leaseLink, rightsHint } from "./shared.js";
 
 /**
  * @typedef {{ lease_id: string, granted_ttl_ms: number, remaining_ms: number, keys?: string[], keys_base64?: string[],
- *   next_cursor: string }} Lease
+ *   next_cursor: string, session_api: string, session_name: string }} Lease
  */
 
 /** Each lease of a page costs one request. */
@@ -128,6 +127,7 @@ function leaseCards(lease, pager) {
     card(
       {},
       facts([
+        ["Kind", kind(lease)],
         ["Time to live", duration(lease.granted_ttl_ms)],
         ["Remaining", remaining(lease)],
       ]),
@@ -155,6 +155,7 @@ function leaseTable(rows) {
     key: (lease) => lease.lease_id,
     columns: [
       { title: "Id", cell: (lease) => leaseLink(lease.lease_id) },
+      { title: "Kind", class: "wide-only", cell: kind },
       { title: "Time to live", class: "num wide-only", cell: (lease) => duration(lease.granted_ttl_ms) },
       { title: "Remaining", cell: remaining },
       { title: "Keys", class: "wide-only", cell: keys },
@@ -185,9 +186,11 @@ function keysOf({ keys = [], keys_base64 }) {
   return keys_base64?.map(fromBase64) ?? keys.map(toBytes);
 }
 
-/** @param {Uint8Array} key */
-function keyLink(key) {
-  return h("a", { href: href("keys", field("key", key)) }, userText(key, { mono: true }));
+/** @param {Lease} lease */
+function kind({ session_api, session_name }) {
+  const label =
+    session_api === "zookeeper" ? "ZooKeeper session" : session_api === "consul" ? "Consul session" : "Lease";
+  return [label, session_name && h("div", { class: "detail" }, userText(session_name, { max: 60 }))];
 }
 
 function noLeases() {

@@ -1,4 +1,4 @@
-// All locks and elections that have a contender, or the holders and the queue of one.
+// The locks and elections of all APIs, or the holders and the queue of one.
 
 import { read, writeOnce } from "../lib/api.js";
 import { bytesOf, bytesParam, compareBytes, field, toBase64 } from "../lib/bytes.js";
@@ -22,12 +22,13 @@ import {
   table,
   toast,
 } from "../lib/widgets.js";
-import { backLink, chips, leaseLink, rightsHint } from "./shared.js";
+import { backLink, chips, keyLink, leaseLink, rightsHint } from "./shared.js";
 
 /**
  * @typedef {{ lease_id: string | null, mode: string, permits: number, owner: string, metadata: Record<string, string>,
  *   token: number, since_unix_ms: number, delaying: boolean }} Contender
- * @typedef {{ holders: Contender[], waiters: Contender[], waiting: number, is_election: boolean }} Lock
+ * @typedef {{ holders: Contender[], waiters: Contender[], waiting: number, is_election: boolean,
+ *   kind: 'contenders' | 'held_key' | 'node_queue' }} Lock
  * @typedef {import('../lib/router.js').Page} Page
  * @typedef {import('../lib/dom.js').Content} Content
  */
@@ -37,6 +38,17 @@ const PAGE_SIZE = 50;
 const LISTED_HOLDERS = 3;
 /** The page of a lock shows this many holders, and this many waiters. The API lists no more waiters. */
 const CONTENDERS_MAX = 100;
+/** The locks of other APIs. They have no token, and end only with their session. */
+const OTHER_KINDS = new Map([
+  ["held_key", { label: "Consul lock", note: "Consul's clients wait without a queue, so the waiters are unknown." }],
+  [
+    "node_queue",
+    {
+      label: "ZooKeeper queue",
+      note: "The first node holds a lock, or leads. With a read lock or a semaphore, later nodes may hold too.",
+    },
+  ],
+]);
 
 /** @type {import('../lib/router.js').Mount} */
 export function mount(root, page) {
@@ -90,11 +102,11 @@ function mountLock(root, page, name) {
       { ...field("prefix", name), limit: 1, waiters_max: CONTENDERS_MAX },
       { signal },
     );
-    /** @type {Lock | undefined} */
-    const lock = locks.find((/** @type {Lock} */ it) => compareBytes(bytesOf(it, "name"), name) === 0);
+    /** @type {Lock[]} */
+    const named = locks.filter((/** @type {Lock} */ it) => compareBytes(bytesOf(it, "name"), name) === 0);
     show(() =>
-      lock
-        ? [header(kind(lock)), holderCard(lock, updates.reload), queueCard(lock)]
+      named.length > 0
+        ? [header(named.map(kind)), named.map((lock) => [holderCard(lock, updates.reload), queueCard(lock)])]
         : [header(null), card({}, freeLock(name))],
     );
   });
@@ -128,7 +140,7 @@ function lockTable(locks, reload) {
   ];
   const action = (/** @type {Lock} */ lock) =>
     lock.holders.length === 1
-      ? releaseButton(lock, lock.holders[0], reload)
+      ? !OTHER_KINDS.has(lock.kind) && releaseButton(lock, lock.holders[0], reload)
       : button("Holders", () => navigate(urlOf(lock)), {
           small: true,
           label: `Holders of ${plainText(bytesOf(lock, "name"))}`,
@@ -136,7 +148,7 @@ function lockTable(locks, reload) {
   return table({
     label: "Locks and elections",
     rows: locks,
-    key: (lock) => toBase64(bytesOf(lock, "name")),
+    key: (lock) => lock.kind + toBase64(bytesOf(lock, "name")),
     columns: [
       {
         title: "Name",
@@ -144,7 +156,11 @@ function lockTable(locks, reload) {
       },
       { title: "Kind", class: "wide-only", cell: kind },
       { title: "Holder", cell: holders },
-      { title: "Token", class: "num wide-only", cell: perHolder((it) => h("span", { class: "mono" }, it.token)) },
+      {
+        title: "Token",
+        class: "num wide-only",
+        cell: perHolder((it) => h("span", { class: "mono" }, it.token || "–")),
+      },
       { title: "Age", class: "num", cell: perHolder(age) },
       { title: "Queue", class: "wide-only", cell: queue },
       { title: "Action", hideTitle: true, class: "num wide-only", cell: action },
@@ -158,8 +174,9 @@ function lockTable(locks, reload) {
  */
 function holderCard(lock, reload) {
   const title = lock.is_election ? "Leader" : lock.holders.length === 1 ? "Holder" : "Holders";
+  const other = OTHER_KINDS.get(lock.kind);
   return card(
-    { title, flush: true, key: "holders" },
+    { title, flush: true, key: `holders ${lock.kind}` },
     table({
       label: title,
       rows: lock.holders.slice(0, CONTENDERS_MAX),
@@ -167,20 +184,25 @@ function holderCard(lock, reload) {
       columns: [
         { title: lock.is_election ? "Value" : "Owner", cell: (it) => [holderName(it, lock), metadata(it)] },
         { title: "Lease", class: "wide-only", cell: (it) => leaseLink(it.lease_id) },
-        { title: "Token", class: "num", cell: (it) => h("span", { class: "mono" }, it.token) },
+        other
+          ? { title: "Key", cell: (it) => keyLink(bytesOf(it, "key")) }
+          : { title: "Token", class: "num", cell: (it) => h("span", { class: "mono" }, it.token) },
         { title: "Age", class: "num", cell: age },
-        { title: "Action", hideTitle: true, class: "num", cell: (it) => releaseButton(lock, it, reload) },
+        { title: "Action", hideTitle: true, class: "num", cell: (it) => !other && releaseButton(lock, it, reload) },
       ],
     }),
     omitted(lock.holders.length - CONTENDERS_MAX),
+    other && h("p", { class: "pager muted" }, other.note),
   );
 }
 
 /** @param {Lock} lock */
-function queueCard({ waiters, waiting, is_election }) {
-  if (waiting === 0) return card({ title: "Queue", key: "queue" }, h("p", { class: "muted" }, "No client waits."));
+function queueCard({ waiters, waiting, is_election, kind }) {
+  if (kind === "held_key") return null;
+  const key = `queue ${kind}`;
+  if (waiting === 0) return card({ title: "Queue", key }, h("p", { class: "muted" }, "No client waits."));
   return card(
-    { title: "Queue", flush: true, key: "queue" },
+    { title: "Queue", flush: true, key },
     table({
       label: "Queue",
       rows: waiters,
@@ -188,7 +210,9 @@ function queueCard({ waiters, waiting, is_election }) {
       columns: [
         { title: "Position", class: "position", cell: (it) => waiters.indexOf(it) + 1 },
         { title: "Owner", cell: (it) => [ownerName(it), metadata(it)] },
-        { title: "Mode", cell: (it) => (is_election ? "candidate" : it.mode) },
+        kind === "node_queue"
+          ? { title: "Key", cell: (it) => keyLink(bytesOf(it, "key")) }
+          : { title: "Mode", cell: (it) => (is_election ? "candidate" : it.mode) },
         { title: "Lease", class: "wide-only", cell: (it) => leaseLink(it.lease_id) },
         { title: "Waits for", class: "num", cell: age },
       ],
@@ -203,7 +227,7 @@ function omitted(rows) {
 }
 
 /** @param {Lock} lock */
-function kind({ is_election, holders }) {
+function kind({ is_election, holders, kind: stored }) {
   if (is_election) return badge("info", icon("crown"), "Election");
   const { mode, permits } = holders[0] ?? {};
   const label =
@@ -212,7 +236,7 @@ function kind({ is_election, holders }) {
       : mode === "shared"
         ? "Shared lock"
         : "Lock";
-  return badge("neutral", icon("lock"), label);
+  return badge("neutral", icon("lock"), OTHER_KINDS.get(stored)?.label ?? label);
 }
 
 /**
@@ -245,7 +269,8 @@ function age({ since_unix_ms }) {
 }
 
 /** @param {Lock} lock */
-function queue({ waiting, waiters: [next] }) {
+function queue({ waiting, waiters: [next], kind }) {
+  if (kind === "held_key") return h("span", { class: "muted" }, "unknown");
   if (waiting === 0) return h("span", { class: "muted" }, "empty");
   return [
     `${count(waiting)} waiting`,

@@ -1,6 +1,7 @@
 // Small parts that several views use.
 
 import { explain } from "../lib/api.js";
+import { field } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { icon } from "../lib/icons.js";
@@ -47,6 +48,11 @@ export function denied(thing, error) {
  */
 export function backLink(view, label) {
   return h("a", { class: "button", href: href(view) }, icon("left"), label);
+}
+
+/** @param {Uint8Array} key */
+export function keyLink(key) {
+  return h("a", { href: href("keys", field("key", key)) }, userText(key, { mono: true }));
 }
 
 /** @param {string | null} id */

@@ -99,9 +99,9 @@ export async function assertFits(page) {
 
 /**
  * @param {import("playwright-core").BrowserContext} context
- * @param {string} origin
+ * @param {string} base The URL of the member. Behind a proxy, it may have a path.
  */
-async function observe(context, origin) {
+async function observe(context, base) {
   /** @type {string[]} */
   const problems = [];
   /** @type {Call[]} */
@@ -112,8 +112,9 @@ async function observe(context, origin) {
   });
   context.on("request", (request) => {
     const url = new URL(request.url());
-    if (url.origin !== origin || !/^\/($|ui$|ui\/|v1\/)/.test(url.pathname)) problems.push(`request to ${url}`);
-    else if (url.pathname.startsWith("/v1/")) calls.push({ name: url.pathname.slice(4), body: request.postDataJSON() });
+    const path = url.href.startsWith(base) ? (url.origin + url.pathname).slice(base.length) : "";
+    if (!/^\/($|ui$|ui\/|v1\/)/.test(path)) problems.push(`request to ${url}`);
+    else if (path.startsWith("/v1/")) calls.push({ name: path.slice(4), body: request.postDataJSON() });
   });
   await context.addInitScript(() => {
     document.addEventListener("securitypolicyviolation", (event) => {
@@ -130,7 +131,7 @@ async function observe(context, origin) {
  */
 function serveFolder(context, origin, folder) {
   return context.route(`${origin}/ui/**`, (route) => {
-    const file = join(folder, new URL(route.request().url()).pathname.slice("/ui/".length));
+    const file = join(folder, route.request().url().slice(`${origin}/ui/`.length).split("?")[0]);
     const path = existsSync(file) && statSync(file).isFile() ? file : join(folder, "index.html");
     return route.fulfill({ path, headers: { "content-security-policy": POLICY } });
   });

@@ -138,11 +138,11 @@ export class Cluster {
   }
 
   /**
-   * Starts `quorate` in the background. `stop` kills it.
+   * Starts `quorate`, or another program, in the background. `stop` kills it.
    * @param {string[]} args
    */
-  background(args) {
-    return this.#adopt(spawn(PROGRAM, args, { ...this.#options(), detached: true }));
+  background(args, program = PROGRAM) {
+    return this.#adopt(spawn(program, args, { ...this.#options(), detached: true }));
   }
 
   /**

@@ -24,7 +24,7 @@ async fn only_pages_of_the_member_count_as_its_console() {
     let web = web(&cluster, 0);
     for line in ["GET /", "GET /ui"] {
         let moved = web.send(line, "").await.unwrap();
-        assert_eq!((moved.status, moved.headers["location"].to_str().unwrap()), (302, "/ui/"));
+        assert_eq!((moved.status, moved.headers["location"].to_str().unwrap()), (302, "ui/"));
     }
     for (path, content_type) in [("", "text/html"), ("keys?key=/a", "text/html"), ("main.js", "text/javascript")] {
         let file = web.send(&format!("GET /ui/{path}"), "").await.unwrap();
@@ -34,7 +34,11 @@ async fn only_pages_of_the_member_count_as_its_console() {
         );
         assert!(file.headers["content-security-policy"].to_str().unwrap().contains("frame-ancestors 'none'"));
     }
-    assert_eq!(web.text("GET /ui/../../Cargo.toml", "").await, web.text("GET /ui/", "").await);
+    assert_eq!(web.text("GET /ui/../../Cargo.toml", "").await, web.text("GET /ui/a/b/c", "").await);
+    assert!(web.text("GET /ui/keys/", "").await.1.contains(r#""./../main.js""#));
+    // A page behind a proxy gets its modules, but no page of another origin may read them.
+    let module = web.with_header("origin", "http://localhost:8080").send("GET /ui/main.js", "").await.unwrap();
+    assert!(module.status == 200 && !module.headers.contains_key("access-control-allow-origin"));
 
     for (origin, host) in [
         // DNS rebinding: the name of the page leads to the member.

@@ -1,4 +1,4 @@
-//! `quorate lock --list`: all locks and elections, as a table or as JSON.
+//! `quorate lock --list`: the locks and elections of all APIs, as a table or as JSON.
 //!
 //! Invariants:
 //! - Nothing is printed before the last page has arrived, so a failure never looks like a short list.
@@ -6,7 +6,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorate::{Client, Contender, ListedLock, Reason};
+use quorate::{Client, Contender, ListedLock, LockKind, Reason};
 use serde_json::{Value as Json, json};
 
 use super::{json_of, mode_text};
@@ -41,6 +41,25 @@ pub async fn run(prefix: &[u8], client: &Client, output: Output) -> Result<(), F
     output.table(&["NAME", "KIND", "HOLDER", "TOKEN", "AGE", "WAITING", "NEXT"], &rows)
 }
 
+/// Says so if a name without contenders is a lock of another API. This is only a hint, so it ignores errors.
+pub async fn note_other_api(name: &[u8], client: &Client) {
+    let Ok(page) = client.list_locks().prefix(name).limit(1).await else { return };
+    for api in page.locks.iter().filter(|lock| lock.name == name).filter_map(other_api) {
+        note(&format!(
+            "{} is a lock of the {api} port, and ends with its session; `quorate lock --list` shows its holder",
+            printable(name)
+        ));
+    }
+}
+
+fn other_api(lock: &ListedLock) -> Option<&'static str> {
+    match lock.kind {
+        LockKind::HeldKey => Some("consul"),
+        LockKind::NodeQueue => Some("zookeeper"),
+        _ => None,
+    }
+}
+
 async fn all_pages(prefix: &[u8], client: &Client) -> quorate::Result<Vec<ListedLock>> {
     let mut locks: Vec<ListedLock> = Vec::new();
     loop {
@@ -57,7 +76,7 @@ async fn all_pages(prefix: &[u8], client: &Client) -> quorate::Result<Vec<Listed
 fn lock_json(lock: &ListedLock) -> Json {
     let all = |contenders: &[Contender]| contenders.iter().map(json_of).collect::<Vec<_>>();
     let rest = json!({
-        "kind": if lock.leader_value.is_some() { "election" } else { "lock" },
+        "kind": if lock.leader_value.is_some() { "election" } else { other_api(lock).unwrap_or("lock") },
         "holders": all(&lock.holders), "waiters": all(&lock.waiters), "waiting": lock.waiting,
     });
     let leader_value = lock.leader_value.as_ref().map(|value| ("leader_value", &value[..]));
@@ -67,16 +86,20 @@ fn lock_json(lock: &ListedLock) -> Json {
 fn row(lock: &ListedLock, holder: &Contender, now: SystemTime) -> Vec<String> {
     let (kind, name) = match &lock.leader_value {
         Some(value) => ("election".to_owned(), render::short_value(value)),
-        None => (mode_text(holder.mode), owner(holder)),
+        None => (other_api(lock).map_or_else(|| mode_text(holder.mode), str::to_owned), owner(holder)),
     };
     let name = if holder.delaying { format!("{name} (lock delay)") } else { name };
     // The leader's clock may be ahead of this one.
     let age = age_text(now.duration_since(holder.since()).unwrap_or_default());
-    vec![printable(&lock.name), kind, name, render::id_text(holder.token), age, lock.waiting.to_string(), next(lock)]
+    // Clients of Consul wait without a trace in the store.
+    let waiting = if lock.kind == LockKind::HeldKey { "-".to_owned() } else { lock.waiting.to_string() };
+    vec![printable(&lock.name), kind, name, render::id_text(holder.token), age, waiting, next(lock)]
 }
 
 fn owner(contender: &Contender) -> String {
-    if contender.owner.is_empty() { "-".to_owned() } else { render::short_value(contender.owner.as_bytes()) }
+    let session = contender.metadata.get("session").filter(|_| contender.foreign);
+    let name = if contender.owner.is_empty() { session } else { Some(&contender.owner) };
+    name.map_or_else(|| "-".to_owned(), |name| render::short_value(name.as_bytes()))
 }
 
 /// The first waiters, unless none of them has a name.

@@ -4,6 +4,7 @@
 //! - The files hold no data and need no credentials. The console reads and writes only through `/v1`.
 //! - A page may load and call only this member, and no other page may frame it.
 //! - An origin counts as the console's only if a stranger cannot point its name at this member (DNS rebinding).
+//! - Links are relative, so a proxy may put the member below a path.
 
 use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -31,6 +32,10 @@ const HEADERS: [(HeaderName, &str); 5] = [
 ];
 const UNLISTED_HOST: &str = "Without TLS, the console works only at an IP address, at localhost, or at a name in the \
     setting http-hosts.\nOpen it by the IP address of the member, or start the member with --http-hosts NAME.\n";
+pub(super) const UNKNOWN_PAGE: &str = "There is no such path. The console is at /ui/, and /v1/openapi.json describes the \
+    API.\nA proxy must remove its own part of the path. In nginx, end both location and proxy_pass with a slash.\n";
+/// The page grows with the depth of its path. No view is deeper than one level.
+const DEPTH_MAX: usize = 16;
 
 impl Gateway {
     /// `path` is the part after `/ui/`. Each view has a path, so an unknown one gets the page.
@@ -40,7 +45,9 @@ impl Gateway {
         }
         if !head.uri.path().starts_with("/ui/") {
             let mut moved = text(StatusCode::FOUND, "the console is at /ui/\n");
-            moved.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/ui/"));
+            // After a doubled slash, a relative link would lead here again.
+            let to = if head.uri.path().starts_with("//") { "/ui/" } else { "ui/" };
+            moved.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
             return moved;
         }
         let Some(file) = files.get_file(path).or_else(|| files.get_file("index.html")) else {
@@ -53,7 +60,12 @@ impl Gateway {
             Some("svg") => "image/svg+xml",
             _ => "application/octet-stream",
         };
-        let mut served = response(StatusCode::OK, content_type, whole(file.contents()));
+        let body = if content_type.starts_with("text/html") {
+            whole(page_at(head.uri.path(), file.contents_utf8().unwrap_or_default()))
+        } else {
+            whole(file.contents())
+        };
+        let mut served = response(StatusCode::OK, content_type, body);
         served.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
         served
     }
@@ -75,6 +87,17 @@ impl Gateway {
         let host = host_of(host_header(head)).unwrap_or_default();
         self.has_tls || is_fixed(&host) || host != "*" && self.access.hosts.contains(&host)
     }
+}
+
+/// Whether a browser wants to show the answer as a page.
+pub(super) fn is_page_request(head: &Parts) -> bool {
+    head.headers.get(header::ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
+}
+
+/// The page, with links that lead from a path such as `/ui/keys/` to its files in `/ui/`.
+fn page_at(path: &str, page: &str) -> String {
+    let depth = path.matches('/').skip(2).take(DEPTH_MAX).count();
+    page.replace("\"./", &format!("\"./{}", "../".repeat(depth)))
 }
 
 /// The host and the port that the client has asked for.

@@ -76,7 +76,10 @@ impl Gateway {
         let ((mut head, body), slot) = (request.into_parts(), RoomSlot::default());
         head.extensions.insert(Arc::clone(&slot));
         let is_foreign = |origin: &&HeaderValue| !self.is_of_console(origin.to_str().unwrap_or_default(), &head);
-        let origin = head.headers.get(header::ORIGIN).filter(is_foreign);
+        // A browser names its origin when it loads a module. Behind a proxy that changes the host, the page must still
+        // load, so that it can say why the API refuses it.
+        let is_file = self.console.is_some() && head.method == Method::GET && head.uri.path().starts_with("/ui/");
+        let origin = head.headers.get(header::ORIGIN).filter(|_| !is_file).filter(is_foreign);
         if let Err(refusal) = self.web_rules().check_origin(&head, origin) {
             return refused(refusal);
         }
@@ -137,6 +140,9 @@ impl Gateway {
             ("metrics", "") if is_get => metrics::serve(&call).await,
             ("livez" | "readyz" | "health" | "version" | "metrics", "") => not_allowed("GET"),
             _ if self.grpc.is_none() => text(StatusCode::NOT_FOUND, ONLY_PROBES),
+            _ if self.console.is_some() && is_get && console::is_page_request(head) => {
+                text(StatusCode::NOT_FOUND, console::UNKNOWN_PAGE)
+            }
             _ => text(StatusCode::NOT_FOUND, "there is no such path; /v1/openapi.json describes the API\n"),
         }
     }

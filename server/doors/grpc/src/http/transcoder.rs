@@ -11,7 +11,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, ORIGIN};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
@@ -154,6 +154,10 @@ impl Gateway {
         for name in PASSED_ON {
             let value = head.headers.get(name).or_else(|| head.headers.get(format!("{METADATA_PREFIX}{name}")));
             headers.extend(value.map(|value| (HeaderName::from_static(name), value.clone())));
+        }
+        // The console always sends `token`, which is empty before the login. The other header then belongs to a proxy.
+        if head.headers.contains_key(ORIGIN) && head.headers.contains_key("token") {
+            headers.remove(AUTHORIZATION);
         }
         if self.connection.member().has_access_control()
             && let Some(login) =

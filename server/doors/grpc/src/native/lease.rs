@@ -9,10 +9,12 @@
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _};
 use quorate_base::runtime::due;
+use quorate_member::holds::{self, SessionId};
 use quorate_member::{Call, Freshness, Needs, StoreView, Weight, new_lease_id};
 use quorate_proto::v1::lease_server::Lease;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Command, LeaseEnd, Principal};
+use quorate_state::holds::SESSIONS_PREFIX;
 use quorate_state::outcome::{Done, Rejection};
 use quorate_state::view::ReadError;
 use tonic::{Request, Response, Status, Streaming};
@@ -65,11 +67,13 @@ async fn time_to_live(call: Call, request: v1::TimeToLiveRequest) -> Result<v1::
     let (granted_ttl_ms, remaining_ms) = call.time_to_live(Some(lease)).await?;
     let mut revision = call.member().revision();
     let (mut keys, mut next_cursor) = (Vec::new(), Bytes::new());
+    let (mut session_api, mut session_name) = ("", String::new());
     if request.with_keys {
         let read = call.read(Freshness::LINEARIZABLE, Needs::Lease(lease), Weight::Heavy, move |view| {
-            Ok((view.lease_keys(lease, after.as_ref(), limit + 1)?, view.revision()))
+            Ok((view.lease_keys(lease, after.as_ref(), limit + 1)?, view.revision(), session_of(view, lease)?))
         });
-        let (mut found, at) = read.await?;
+        let (mut found, at, session) = read.await?;
+        (session_api, session_name) = session.unwrap_or_default();
         let fits = fitting(&found).min(limit);
         if found.len() > fits {
             found.truncate(fits);
@@ -79,7 +83,28 @@ async fn time_to_live(call: Call, request: v1::TimeToLiveRequest) -> Result<v1::
         revision = at;
     }
     let header = Some(call.header(revision));
-    Ok(v1::TimeToLiveResponse { header, lease_id: lease.get(), granted_ttl_ms, remaining_ms, keys, next_cursor })
+    Ok(v1::TimeToLiveResponse {
+        header,
+        lease_id: lease.get(),
+        granted_ttl_ms,
+        remaining_ms,
+        keys,
+        next_cursor,
+        session_api: session_api.to_owned(),
+        session_name,
+    })
+}
+
+/// The API whose session a lease is, and the name of that session.
+fn session_of(view: &StoreView<'_>, lease: LeaseId) -> std::result::Result<Option<(&'static str, String)>, ReadError> {
+    if view.lease(lease)?.is_some_and(|record| record.claim.is_some()) {
+        return Ok(Some(("zookeeper", String::new())));
+    }
+    let record = view.lease_keys(lease, Key::new(SESSIONS_PREFIX).ok().as_ref(), 1)?.pop();
+    let id = record
+        .and_then(|key| SessionId::parse(std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(SESSIONS_PREFIX)?));
+    let Some(id) = id else { return Ok(None) };
+    Ok(holds::session(view, id)?.map(|session| ("consul", session.record.name)))
 }
 
 /// How many of these keys fit into one answer. At least one.

@@ -8,6 +8,7 @@ use prost::Message as _;
 use quorate_base::runtime::due;
 use quorate_member::locks::{self, AcquireSpec, LockDocument, LockHandle, LockMode, LockWait, Name, ReleaseTarget};
 use quorate_member::{Call, Freshness, Needs, Weight, new_lease_id};
+use quorate_proto::v1::list_locks_response::{Entry, Kind};
 use quorate_proto::v1::lock_server::Lock;
 use quorate_proto::{Key, LeaseId, Revision, v1};
 use quorate_state::command::{Owner, Put};
@@ -183,18 +184,27 @@ async fn list(call: Call, request: v1::ListLocksRequest) -> Result<v1::ListLocks
     let waiters_max = bounded("waiters_max", request.waiters_max, LISTED_WAITERS_DEFAULT, LISTED_WAITERS_MAX)?;
     call.wait_until_fresh(request.read.into()).await?;
     let mut page = v1::ListLocksResponse { header: Some(call.header(call.member().revision())), ..Default::default() };
-    let (mut after, mut bytes) = (request.after, 0);
+    let (mut after, mut bytes, mut listed) = (request.after, 0, 0);
     // A lock may be released between the two reads, so one list of names may not fill the page.
     loop {
         let names = call.lock_names(request.prefix.clone(), after.clone(), limit + 1).await?;
         let is_last = names.len() <= limit;
-        for name in names {
-            if let Some(entry) = listed(&call, name.clone(), waiters_max).await? {
-                bytes += entry.encoded_len();
-                if page.locks.len() == limit || bytes > ANSWER_BYTES_MAX && !page.locks.is_empty() {
+        for (name, kinds) in names {
+            let mut entries = Vec::<Entry>::new();
+            for kind in kinds {
+                entries.extend(match kind {
+                    Kind::Contenders => listed_contenders(&call, name.clone(), waiters_max).await?,
+                    Kind::HeldKey => call.listed_held_key(name.clone()).await?,
+                    Kind::NodeQueue => call.listed_node_queue(name.clone(), waiters_max).await?,
+                });
+            }
+            if !entries.is_empty() {
+                bytes += entries.iter().map(Entry::encoded_len).sum::<usize>();
+                if listed == limit || bytes > ANSWER_BYTES_MAX && listed > 0 {
                     return Ok(v1::ListLocksResponse { more: true, ..page });
                 }
-                page.locks.push(entry);
+                page.locks.extend(entries);
+                listed += 1;
             }
             after = name;
         }
@@ -204,7 +214,7 @@ async fn list(call: Call, request: v1::ListLocksRequest) -> Result<v1::ListLocks
     }
 }
 
-async fn listed(call: &Call, name: Bytes, waiters_max: usize) -> Result<Option<v1::list_locks_response::Entry>> {
+async fn listed_contenders(call: &Call, name: Bytes, waiters_max: usize) -> Result<Option<Entry>> {
     let v1::DescribeLockResponse { holders, waiters, waiting, .. } = queue_of(call, &name, waiters_max).await?;
     let Some(first) = holders.first().or(waiters.first()) else { return Ok(None) };
     let leader = if first.foreign { call.election(&name).leader().await?.0 } else { None };
@@ -212,7 +222,7 @@ async fn listed(call: &Call, name: Bytes, waiters_max: usize) -> Result<Option<v
     let value = leader.map(|kv| Bytes::copy_from_slice(&kv.value[..kv.value.len().min(LEADER_VALUE_BYTES_MAX)]));
     let leader_value = value.unwrap_or_default();
     let is_election = !leader_value.is_empty();
-    Ok(Some(v1::list_locks_response::Entry { name, holders, waiters, waiting, is_election, leader_value }))
+    Ok(Some(Entry { name, holders, waiters, waiting, is_election, leader_value, kind: Kind::Contenders.into() }))
 }
 
 async fn queue_of(call: &Call, name: &[u8], waiters_max: usize) -> Result<v1::DescribeLockResponse> {
