@@ -26,9 +26,10 @@ use crate::output_file::{OutputFile, is_stdout, write_failure};
 use crate::{candidates, input};
 
 pub const EXAMPLES: &str = "\
-Each directory becomes a mapping, and each value a string. `quorate import file` reads the result back without loss.
-A key with an ACL, flags or other attributes has them in the field $attributes.
-Locks, instances and other keys with a lease are left out. Exit code 3 if there is no key to export.
+Each directory becomes a mapping, and each value a string. `quorate import file` reads the result back.
+A key with an ACL, flags or other attributes has them in the field $attributes. A sequence counter alone is not kept.
+Locks, instances and other keys with a lease are left out. A key that outlives its Consul session has no holder.
+Exit code 3 if there is no key to export.
 
 Examples:
   quorate export /config                                 JSON on stdout

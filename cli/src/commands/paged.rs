@@ -14,9 +14,11 @@ use quorate::{Client, Delete, Error, Fence, InspectedKey, Key, Range, Reason, Re
 
 use super::diff::apply::refusal;
 use super::diff::changes::Change;
-use super::diff::owners::{LeftOut, NEVER_COPIED, in_use, is_never_copied, is_never_moved, unknown_attributes};
+use super::diff::owners::{
+    LeftOut, NEVER_COPIED, in_use, is_never_copied, is_never_moved, refuse_below_ephemeral, unknown_attributes,
+};
 use super::diff::send::{Purpose, hidden_attributes, is_too_old, send};
-use super::diff::subtree::{Pages, ancestors, inspect_key};
+use super::diff::subtree::{Pages, ancestors, inspect_key, inspect_parent};
 use super::diff::wanted::{Wanted, has_unknown_attributes};
 use crate::failure::Failure;
 use crate::output::{note, printable};
@@ -100,12 +102,16 @@ pub struct Survey {
     pub with_attributes: Option<InspectedKey>,
     /// One key whose attributes the user may not read.
     hidden: Option<Bytes>,
-    has_unknown_attributes: bool,
+    pub has_unknown_attributes: bool,
+    /// A key has Consul's flags, which a cluster below state version 7 does not move.
+    pub has_flags: bool,
 }
 
 impl Transfer<'_> {
     /// Reads the source without its values. Refuses the move of a key that is in use, before anything has changed.
     pub async fn survey(&self) -> Result<Survey, Failure> {
+        let parent = inspect_parent(self.to.as_bytes(), self.client).await?;
+        refuse_below_ephemeral([self.to.as_bytes()].into_iter(), parent.iter())?;
         let mut survey = Survey::default();
         let mut restricted: HashMap<Bytes, InspectedKey> = HashMap::new();
         let mut pages = Pages::of_path(self.from, None, self.client).await?.keys_only();
@@ -118,6 +124,7 @@ impl Transfer<'_> {
                     survey.left_out.add_owned(&key, NEVER_COPIED);
                     continue;
                 }
+                survey.has_flags |= key.details.iter().any(|(name, _)| name == "Consul flags");
                 survey.has_unknown_attributes |= has_unknown_attributes(&key);
                 if key.attributes_hidden {
                     survey.hidden = Some(key.kv.key.clone());

@@ -222,6 +222,7 @@ pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
                 document["stopped_at_revision"] = rewound.revision.get().into();
                 document["keys_of_ended_leases"] = rewound.keys_of_ended_leases.into();
                 document["keys_of_unknown_attributes"] = rewound.keys_of_unknown_attributes.into();
+                document["keys_protected_later"] = rewound.keys_protected_later.into();
             }
             document
         },
@@ -244,6 +245,13 @@ fn explain(restored: &Restored) {
                 "deleted keys that are back without their ACL, if they had one: {}. History from before state version 7 \
                  has no ACLs; set them again before clients reach the ZooKeeper port",
                 rewound.keys_of_unknown_attributes
+            ));
+        }
+        if rewound.keys_protected_later > 0 {
+            note(&format!(
+                "keys that have lost an ACL which they got after that revision: {}; set these ACLs again before clients \
+                 reach the ZooKeeper port",
+                rewound.keys_protected_later
             ));
         }
         if rewound.keys_of_ended_leases > 0 {

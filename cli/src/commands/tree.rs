@@ -358,8 +358,14 @@ async fn copy_or_move(args: &CopyArgs, remove_source: bool, client: &Client, out
 async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failure> {
     let Transfer { client, from, to, keep_leases, remove_source } = paged;
     let has_locks = survey.left_out.count() > 0;
-    let is_old = (has_locks || survey.with_attributes.is_some())
+    let is_old = (has_locks || survey.has_flags || survey.with_attributes.is_some())
         && client.apply([KeyEdit::put(to, "")]).dry_run().await.is_err_and(|error| is_too_old(&error));
+    if is_old && remove_source && survey.has_flags {
+        return Err(Failure::Failed(format!(
+            "keys of {from} have Consul flags, which a move loses below state version 7; nothing was changed. Run \
+             `quorate upgrade finish` first, or use cp and delete"
+        )));
+    }
     let cause = if is_old && has_locks {
         "below state version 7, one transaction would copy the locks too"
     } else {
@@ -369,7 +375,7 @@ async fn transfer(paged: Transfer<'_>, survey: &Survey) -> Result<Changed, Failu
             Err(error) if paged::is_too_large(&error) => "there are too many keys for one transaction",
             Err(error) => return Err(error.into()),
             Ok(answer) => {
-                if is_old {
+                if is_old || survey.has_unknown_attributes {
                     note("below state version 7, the new keys get their ACLs, but no Consul flags");
                 }
                 return Ok(Changed { keys: answer.keys, revision: answer.header.revision, first_page: None });

@@ -73,6 +73,8 @@ pub struct InspectedKey {
     pub owner: Option<KeyOwner>,
     /// The key has an ACL other than the open one.
     pub restricted: bool,
+    /// The key got another such ACL after the revision of this read. To bring this version back may open it.
+    pub protected_later: bool,
 }
 
 /// What a key has besides its value, such as an ACL or Consul's flags. The default is those of a plain key.
@@ -149,6 +151,7 @@ impl From<v1::InspectResponse> for InspectResponse {
             details: key.details.into_iter().map(|detail| (detail.name, detail.text)).collect(),
             owner: key.owner.map(Into::into),
             restricted: key.restricted,
+            protected_later: key.protected_later,
         });
         Self { header: answer.header.into(), keys: keys.collect(), more: answer.more }
     }
@@ -179,6 +182,14 @@ impl From<KeyValue> for InspectedKey {
             never_copied: false,
             never_moved: false,
         });
-        Self { kv, attributes: None, attributes_hidden: false, details: Vec::new(), owner, restricted: false }
+        Self {
+            kv,
+            attributes: None,
+            attributes_hidden: false,
+            details: Vec::new(),
+            owner,
+            restricted: false,
+            protected_later: false,
+        }
     }
 }

@@ -11,8 +11,9 @@ import { userText } from "../lib/text.js";
  * @property {string} [attributes] Opaque, and empty for a plain key. Missing if they are hidden or unknown.
  * @property {boolean} attributes_hidden
  * @property {boolean} restricted The key has an ACL other than the open one.
+ * @property {boolean} protected_later The key got another such ACL after this revision.
  * @property {{ name: string, text: string }[]} details
- * @property {{ kind: string, description: string }} [owner]
+ * @property {{ kind: string, description: string, never_copied: boolean }} [owner]
  */
 
 /**

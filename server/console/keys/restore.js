@@ -45,6 +45,7 @@ export async function planRestore(key, replacedAt) {
   const notes = [
     old.kv.lease_id ? LOSES_LEASE : "",
     old.attributes === undefined ? UNKNOWN : "",
+    old.protected_later ? "The key got another ACL after this version, and returns without that one." : "",
     old.details.length > 0 ? `The key returns with ${described(old)}.` : "",
     parent && `${parent} had an ACL, and is deleted too. Restore it first, or each ZooKeeper client can list it.`,
   ];
@@ -99,8 +100,9 @@ function planChange(old, now) {
 function whyNotCreate(key, old) {
   if (old.attributes_hidden) return HIDDEN;
   const isQueued = old.kv.lease_id && SEQUENTIAL.test(pathOf(key) ?? "");
-  // A key of Consul's API outlives its holder, so it may return without one.
-  const user = old.owner?.kind === "consul_lock" ? "" : userOf(old) || (isQueued ? "a session" : "");
+  // A key of Consul's API may return without its holder, unless it ends with the session.
+  const outlives = old.owner?.kind === "consul_lock" && !old.owner.never_copied;
+  const user = outlives ? "" : userOf(old) || (isQueued ? "a session" : "");
   return user && `This version belonged to ${user}, and cannot return without it.`;
 }
 

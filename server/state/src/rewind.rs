@@ -47,6 +47,8 @@ pub struct Rewound {
     pub keys_of_ended_leases: u64,
     /// Deleted paths that are back with the open access list, because the history is too old to have theirs.
     pub keys_of_unknown_attributes: u64,
+    /// Keys that have lost an access list which they got after the revision.
+    pub keys_protected_later: u64,
     /// The snapshot has no put after the time that was asked for. It may be older than that time.
     pub has_no_later_put: bool,
 }
@@ -85,7 +87,13 @@ pub fn rewind<S: Store>(store: &S, point: Point) -> Result<Rewound, RewindError>
     let has_no_later_put = matches!(point, Point::Time(_)) && !has_later_put;
     let (mut machine, mut rewound) = (
         Machine::open(store)?,
-        Rewound { revision, keys_of_ended_leases: 0, keys_of_unknown_attributes: 0, has_no_later_put },
+        Rewound {
+            revision,
+            keys_of_ended_leases: 0,
+            keys_of_unknown_attributes: 0,
+            keys_protected_later: 0,
+            has_no_later_put,
+        },
     );
     let mut new_leases = (1..=i64::MAX).rev().filter_map(LeaseId::new);
     for part in by_age.chunks(COMMANDS_MAX) {
@@ -178,7 +186,7 @@ fn undo<R: Read>(
         Some(_) => Owner::Lease(lease),
         None if present.is_some() => Owner::Keep,
         None => {
-            rewound.keys_of_ended_leases += 1;
+            rewound.keys_of_ended_leases += u64::from(!is_of_cluster(key.as_bytes()));
             return Ok(delete);
         }
     };
@@ -194,6 +202,9 @@ fn put<R: Read>(view: &View<R>, old: KeyValue, lease: Owner, rewound: &mut Rewou
     }
     if view.state_version() < versions::ATTRIBUTES || is_of_cluster(key.as_bytes()) {
         return Ok(Command::Put(Put::new(key, value, lease)));
+    }
+    if let Some(then) = &attributes {
+        rewound.keys_protected_later += u64::from(view.was_protected_after(&key, rewound.revision, &then.access)?);
     }
     let (value, expect) = (Some(value), Expect::Anything);
     Ok(Command::Edit(vec![KeyEdit { key, value, lease, expect, attributes, force: true }]))

@@ -13,13 +13,13 @@ use std::path::Path;
 
 use quorate_tests::cluster::Cluster;
 use quorate_tests::process::{binary, released};
-use quorate_zookeeper_wire::Mode;
+use quorate_zookeeper_wire::{ANY_VERSION, Acl, Create, Mode, Request, permission};
 
 use self::clients::Clients;
 use self::steps::{KINDS, Kind, OUTSIDE, Place, Step, TOOLS, Tool};
 use self::tools::Run;
 use crate::sequences::{seeds, shorten};
-use crate::support::command;
+use crate::support::{command, json};
 
 const SEEDS: u64 = 6;
 /// A cluster serves this many sequences. Its history makes each snapshot larger.
@@ -127,6 +127,30 @@ async fn the_checks_find_the_faults_of_a_released_program() {
         let broken = run(&cluster, &cluster, &steps).await.expect_err(promise);
         assert!(broken.promises.iter().any(|text| text.starts_with(promise)), "{promise}: {broken:?}");
     }
+}
+
+#[tokio::test]
+async fn no_tool_undoes_a_later_acl_in_silence_or_keeps_an_ephemeral_key_alive() {
+    let cluster = start(prepare(&binary())).await;
+    let mut clients = Clients::connect(&cluster).await;
+    let session = clients.consul.ok("PUT /v1/session/create", r#"{"Behavior": "delete"}"#).await;
+    clients.consul.ok(&format!("PUT /v1/kv/w/alive?acquire={}", session["ID"].as_str().unwrap()), "").await;
+    let before = clients.native.put("/w/late", "1").await.unwrap().header.revision.to_string();
+    clients.create(Create::new("/here", None, Mode::Ephemeral)).await;
+    let acl = vec![Acl::new(permission::ALL, "auth", "")];
+    let protect = Request::SetAcl { path: "/w/late".to_owned(), acl, aversion: ANY_VERSION };
+    clients.owner.call(&protect).await.unwrap().result.unwrap();
+
+    let file = cluster.dir().join("w.json").display().to_string();
+    assert_eq!(json(&cluster, &["export", "/w", "--to", &file])["keys"], 1);
+    assert_eq!(json(&cluster, &["cp", "/w", "/copy"])["copied"], 1);
+    for refused in [&["cp", "/w", "/here/w"][..], &["import", "file", &file, "--to", "/here", "--yes"]] {
+        assert_eq!(crate::support::run(&cluster, refused).0, 4, "{refused:?}");
+    }
+    json(&cluster, &["rm", "-r", "/w"]);
+    let reverted = json(&cluster, &["revert", "-r", "/w", "--revision", &before, "--yes"]);
+    assert_eq!(reverted["acl_replaced"][0], "/w/late");
+    assert_eq!(reverted["left_out"][0]["key"], "/w/alive");
 }
 
 #[tokio::test]

@@ -116,11 +116,7 @@ impl<'a> Run<'a> {
             }
             Tool::ImportEtcd => drop(self.after_dry_run(&import(&self.source.places[0].client), "").await),
             Tool::ImportConsul => drop(self.after_dry_run(&import(self.source.consul(0)), "").await),
-            Tool::ImportZookeeper => {
-                // A node that it replaces gets the ACL of the source.
-                let output = self.after_dry_run(&import(self.source.zookeeper(0)), "").await;
-                self.said.extend(keys(&output["changes"]).into_iter().filter(|key| key.ends_with("/Secret")));
-            }
+            Tool::ImportZookeeper => drop(self.after_dry_run(&import(self.source.zookeeper(0)), "").await),
             Tool::ConsulCopy => self.copy_as_consul(&path, &to).await,
             Tool::RestoreSnapshot => self.restore_snapshot(&earlier).await,
             Tool::ConsoleSave | Tool::ConsoleDelete | Tool::ConsoleRestore => {
@@ -207,10 +203,9 @@ impl<'a> Run<'a> {
                 self.clients.http.text(&format!("DELETE /v1/keys{path}?recursive"), "").await;
             }
             (Tool::ConsoleRestore, None, Some(old))
-                if old
-                    .owner
-                    .as_ref()
-                    .is_none_or(|owner| matches!(owner.kind, OwnerKind::Lease | OwnerKind::ConsulLock)) =>
+                if old.owner.as_ref().is_none_or(|owner| {
+                    !owner.never_copied && matches!(owner.kind, OwnerKind::Lease | OwnerKind::ConsulLock)
+                }) =>
             {
                 let edit = KeyEdit::put(path, old.kv.value).attributes(&old.attributes.unwrap()).expect_absent();
                 native.apply([edit]).await.unwrap();

@@ -15,9 +15,9 @@ use quorate_member::discovery;
 use serde_json::{Value as Json, json};
 
 use super::changes::{Change, Changes};
-use super::owners::{LeftOut, in_use, is_never_copied, note_keys, unknown_attributes};
+use super::owners::{LeftOut, in_use, is_never_copied, note_keys, refuse_below_ephemeral, unknown_attributes};
 use super::send::{Purpose, hidden_attributes, is_too_old, send};
-use super::subtree::{Subtree, ancestors, counted};
+use super::subtree::{Subtree, ancestors, counted, inspect_parent};
 use super::wanted::{WantedAttributes, has_unknown_attributes};
 use crate::commands::paged::is_too_large;
 use crate::failure::Failure;
@@ -70,6 +70,11 @@ impl ApplyArgs {
         output: Output,
     ) -> Result<(), Failure> {
         let leased_kept = self.spare_keys_in_use(&mut changes, &mut left_out)?;
+        if !self.include_leased {
+            let parent = inspect_parent(&now.key(b""), client).await?;
+            let added = changes.0.iter().filter(|change| change.before.is_none());
+            refuse_below_ephemeral(added.map(|change| &change.key[..]), now.keys.values().chain(&parent))?;
+        }
         spare_parents(&mut changes, now, &mut left_out);
         check_keys(&changes)?;
         self.show(&changes, output)?;
@@ -253,8 +258,10 @@ fn note_attributes(changes: &Changes) -> (Json, Json) {
     note_keys(keys(|change| change.before.as_ref().is_some_and(has_unknown_attributes)), |keys| {
         format!("the member is too old to tell whether a Consul lock, an instance or an ACL depends on {keys}")
     });
-    let replaced =
-        keys(|change| change.changes_attributes() && change.before.as_ref().is_some_and(|key| key.restricted));
+    let replaced = keys(|change| match &change.before {
+        Some(key) => key.restricted && change.changes_attributes(),
+        None => change.after.as_ref().is_some_and(|after| after.is_protected_later),
+    });
     let unknown =
         keys(|change| change.after.as_ref().is_some_and(|after| after.attributes == WantedAttributes::Unknown));
     (

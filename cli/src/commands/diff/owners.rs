@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate::{InspectedKey, OwnerKind};
 use serde_json::{Value as Json, json};
 
-use super::subtree::counted;
+use super::subtree::{ancestors, counted};
 use crate::failure::Failure;
 use crate::output::{note, printable};
 use crate::render::with_bytes;
@@ -81,6 +81,17 @@ pub fn belongs_to(key: &InspectedKey) -> String {
 pub fn in_use(key: &InspectedKey, advice: &str) -> Failure {
     let name = printable(&key.kv.key);
     Failure::Precondition(format!("{name} {}, so a running program may use it; {advice}", belongs_to(key)))
+}
+
+/// A key below an ephemeral node would keep that node in existence after its session, and so block a lock.
+pub fn refuse_below_ephemeral<'a>(
+    added: impl Iterator<Item = &'a [u8]>,
+    present: impl Iterator<Item = &'a InspectedKey>,
+) -> Result<(), Failure> {
+    let nodes = present.filter(|key| key.owner.as_ref().is_some_and(|owner| owner.kind == OwnerKind::ZookeeperSession));
+    let nodes: BTreeMap<&[u8], &InspectedKey> = nodes.map(|key| (&key.kv.key[..], key)).collect();
+    let parent = added.flat_map(ancestors).find_map(|path| nodes.get(path));
+    parent.map_or(Ok(()), |node| Err(in_use(node, "a key below it would keep it for ever. Choose another path")))
 }
 
 pub fn reason_json(key: &[u8], reason: &str) -> Json {

@@ -167,6 +167,12 @@ async fn newest_revision(path: &str, client: &Client) -> Result<Revision, Error>
     Ok(client.prefix(prefix_below(path)).keys_only().limit(1).await?.header.revision)
 }
 
+/// The key above a path, if the user may read it.
+pub async fn inspect_parent(path: &[u8], client: &Client) -> Result<Option<InspectedKey>, Error> {
+    let Some(parent) = ancestors(path).skip(1).last() else { return Ok(None) };
+    unless_denied(Box::pin(inspect_key(parent, None, client)).await)
+}
+
 fn unless_denied<T>(read: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(error) if error.reason() == Some(Reason::PermissionDenied) => Ok(None),

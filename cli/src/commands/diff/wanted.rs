@@ -18,6 +18,8 @@ pub struct Wanted {
     pub details: Vec<String>,
     /// `None`: the key keeps its lease, if it has one.
     pub lease: Option<LeaseId>,
+    /// The source is an old version, from before its key got another ACL.
+    pub is_protected_later: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -33,7 +35,13 @@ pub enum WantedAttributes {
 
 impl Wanted {
     pub fn value(value: Bytes) -> Self {
-        Self { value, attributes: WantedAttributes::Unstated, details: Vec::new(), lease: None }
+        Self {
+            value,
+            attributes: WantedAttributes::Unstated,
+            details: Vec::new(),
+            lease: None,
+            is_protected_later: false,
+        }
     }
 
     /// The value and the attributes of this key, without its owner.
@@ -43,7 +51,13 @@ impl Wanted {
             None if key.attributes_hidden => WantedAttributes::Hidden,
             None => WantedAttributes::Unknown,
         };
-        Self { value: key.kv.value.clone(), attributes, details: details(key), lease: None }
+        Self {
+            value: key.kv.value.clone(),
+            attributes,
+            details: details(key),
+            lease: None,
+            is_protected_later: key.protected_later,
+        }
     }
 
     /// The text of the attributes in a file. A counter alone needs none: the server raises it above the children.

@@ -12,7 +12,7 @@
 //! - A target that has keys is changed only with `--merge` or `--overwrite`.
 //! - A dry run and a real run make the same plan, and refuse it before the first write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate::{Client, Key, Revision};
@@ -41,6 +41,8 @@ pub struct Plan<'a> {
     occupied: BTreeMap<Bytes, u32>,
     /// The keys that `--overwrite` does not delete, with the reason.
     spared: BTreeMap<Bytes, String>,
+    /// The common keys that have an ACL here.
+    restricted: BTreeSet<Bytes>,
     /// Only a dry run notes the keys that are added.
     changes: BTreeMap<Bytes, KeyChange>,
 }
@@ -58,13 +60,14 @@ impl<'a> Plan<'a> {
     pub fn new(target: &Target<'a>, present: PresentKeys, source_has: impl Fn(&[u8]) -> bool) -> Result<Self, Failure> {
         let (args, foreign) = (target.args, foreign_directories(target, &present, &source_has));
         let (common, occupied) = (BTreeMap::new(), BTreeMap::new());
-        let (spared, changes) = (BTreeMap::new(), BTreeMap::new());
-        let mut plan = Self { args, revision: present.revision, common, occupied, spared, changes };
+        let (spared, restricted, changes) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let mut plan = Self { args, revision: present.revision, common, occupied, spared, restricted, changes };
         // In this order, a key comes after the keys below it.
-        for PresentKey { key, owner, .. } in present.keys.into_iter().rev() {
+        for PresentKey { key, owner, restricted, .. } in present.keys.into_iter().rev() {
             let is_record = is_of_cluster(&key);
             let owner = owner.filter(|_| is_record || !args.include_leased);
             if source_has(&key) {
+                plan.restricted.extend(restricted.then(|| key.clone()));
                 plan.common.insert(key, owner);
             } else if args.merge || is_record || foreign.iter().any(|path| is_within(&key, path)) {
                 plan.occupy_above(&key);
@@ -138,6 +141,11 @@ impl<'a> Plan<'a> {
     /// The lowest sequence number that comes after the children which stay below a key. `None`: no child stays.
     pub fn number_after_kept_children(&self, key: &[u8]) -> Option<u32> {
         self.occupied.get(key).copied()
+    }
+
+    /// The replaced keys that had an ACL here.
+    pub fn replaced_with_acl(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys_with(KeyChange::Changed).filter(|key| self.restricted.contains(*key))
     }
 
     pub fn deleted(&self) -> usize {
@@ -220,6 +228,7 @@ mod tests {
         let settings = roots.map(|(name, root)| (name.to_owned(), root.to_owned())).into();
         let target = Target { args: &args, kind: SourceKind::Etcd, directory: directory.to_owned(), settings };
         let present = |key: &str| PresentKey {
+            restricted: false,
             key: key.to_owned().into(),
             lease: None,
             owner: key.ends_with('!').then(String::new),

@@ -21,6 +21,8 @@ pub struct PresentKey {
     pub lease: Option<LeaseId>,
     /// It completes "the key belongs to".
     pub owner: Option<String>,
+    /// It has an ACL other than the open one.
+    pub restricted: bool,
 }
 
 impl PresentKeys {
@@ -66,7 +68,7 @@ impl PresentKeys {
 }
 
 impl From<InspectedKey> for PresentKey {
-    fn from(InspectedKey { kv, owner, .. }: InspectedKey) -> Self {
-        Self { key: kv.key, lease: kv.lease, owner: owner.map(|owner| owner.description) }
+    fn from(InspectedKey { kv, owner, restricted, .. }: InspectedKey) -> Self {
+        Self { key: kv.key, lease: kv.lease, owner: owner.map(|owner| owner.description), restricted }
     }
 }

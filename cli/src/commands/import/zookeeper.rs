@@ -25,6 +25,7 @@ use super::access::{SourceLoginArgs, SourceTlsArgs};
 use super::plan::Plan;
 use super::present::PresentKeys;
 use super::target::{SourceKind, Target, TargetArgs};
+use crate::commands::diff::owners::note_keys;
 use crate::commands::diff::subtree::counted;
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -90,9 +91,10 @@ pub async fn run(args: ZooKeeperArgs, connection: &Connection, output: Output) -
     ];
     lines.extend(gaps.iter().map(|gap| format!("! {gap}")));
     let revision_above = (revision < zxid).then_some(zxid);
+    let replaced = note_keys(plan.replaced_with_acl(), |keys| format!("ZooKeeper's ACL replaces the ACL of {keys}"));
     let document = json!({
         "zxid": zxid, "root": root, "nodes": nodes, "written": written, "deleted": deleted, "ephemeral": ephemeral,
-        "revision_above": revision_above, "differences": gaps,
+        "revision_above": revision_above, "differences": gaps, "acl_replaced": replaced,
     });
     plan.report(lines.join("\n"), document, output)?;
     advise(&tree, revision_above);

@@ -3197,9 +3197,11 @@ type InspectedKey struct {
 	// Missing if the key is not in use.
 	Owner *KeyOwner `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The key has an ACL other than the open one.
-	Restricted    bool `protobuf:"varint,6,opt,name=restricted,proto3" json:"restricted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Restricted bool `protobuf:"varint,6,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	// The key got another such ACL after the revision of this read. To bring this version back may open it.
+	ProtectedLater bool `protobuf:"varint,7,opt,name=protected_later,json=protectedLater,proto3" json:"protected_later,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *InspectedKey) Reset() {
@@ -3270,6 +3272,13 @@ func (x *InspectedKey) GetOwner() *KeyOwner {
 func (x *InspectedKey) GetRestricted() bool {
 	if x != nil {
 		return x.Restricted
+	}
+	return false
+}
+
+func (x *InspectedKey) GetProtectedLater() bool {
+	if x != nil {
+		return x.ProtectedLater
 	}
 	return false
 }
@@ -3998,7 +4007,7 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x0fInspectResponse\x12*\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.quorate.v1.HeaderR\x06header\x12,\n" +
 	"\x04keys\x18\x02 \x03(\v2\x18.quorate.v1.InspectedKeyR\x04keys\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x92\x02\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xbb\x02\n" +
 	"\fInspectedKey\x12$\n" +
 	"\x02kv\x18\x01 \x01(\v2\x14.quorate.v1.KeyValueR\x02kv\x12#\n" +
 	"\n" +
@@ -4009,7 +4018,8 @@ const file_quorate_v1_kv_proto_rawDesc = "" +
 	"\x05owner\x18\x05 \x01(\v2\x14.quorate.v1.KeyOwnerR\x05owner\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\x06 \x01(\bR\n" +
-	"restrictedB\r\n" +
+	"restricted\x12'\n" +
+	"\x0fprotected_later\x18\a \x01(\bR\x0eprotectedLaterB\r\n" +
 	"\v_attributes\"3\n" +
 	"\tKeyDetail\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +

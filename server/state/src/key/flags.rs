@@ -42,6 +42,11 @@ impl StoredFlags {
     pub(super) fn holder(&self) -> Option<String> {
         session_id(self.rest.split_once(BEFORE_SESSION)?.1.as_bytes())
     }
+
+    /// Whether the key is deleted when the session of its holder ends.
+    pub(super) fn ends_with_holder(&self) -> bool {
+        self.rest.contains(r#""behavior":"delete""#)
+    }
 }
 
 /// The id of a session at the start of a text.

@@ -40,6 +40,8 @@ pub enum KeyOwner {
     Session(LeaseId),
     /// This Consul session holds the key, or contends for its semaphore.
     ConsulLock(String),
+    /// This Consul session holds the key, and takes it along when it ends.
+    ConsulEphemeral(String),
     /// The key holds or awaits a lock or an election.
     Contender,
     /// The key is an instance of a service, which has a lease or whose health the cluster writes.
@@ -53,7 +55,7 @@ impl KeyOwner {
     pub fn is_copied(&self) -> bool {
         match self {
             Self::Lease(_) | Self::ConsulLock(_) | Self::Registration => true,
-            Self::Session(_) | Self::Contender | Self::Cluster => false,
+            Self::Session(_) | Self::ConsulEphemeral(_) | Self::Contender | Self::Cluster => false,
         }
     }
 
@@ -68,7 +70,7 @@ impl fmt::Display for KeyOwner {
         match self {
             Self::Lease(lease) => write!(f, "the lease {lease}"),
             Self::Session(lease) => write!(f, "the ZooKeeper session {:#x}", lease.get()),
-            Self::ConsulLock(session) => write!(f, "the Consul session {session}"),
+            Self::ConsulLock(session) | Self::ConsulEphemeral(session) => write!(f, "the Consul session {session}"),
             Self::Contender => f.write_str("a lock or an election"),
             Self::Registration => f.write_str("a registered instance"),
             Self::Cluster => f.write_str("the cluster"),
@@ -113,12 +115,12 @@ pub(crate) fn of<R: Read>(read: &R, key: &Key, meta: &Meta, at: Revision) -> Res
         }
     }
     if let Some(session) = consul_session(read, key, meta, at)? {
-        return Ok(Some(KeyOwner::ConsulLock(session)));
+        return Ok(Some(session));
     }
     Ok(if is_registration(read, key, meta)? { Some(KeyOwner::Registration) } else { meta.lease.map(KeyOwner::Lease) })
 }
 
-fn consul_session<R: Read>(read: &R, key: &Key, meta: &Meta, at: Revision) -> Result<Option<String>, Fault> {
+fn consul_session<R: Read>(read: &R, key: &Key, meta: &Meta, at: Revision) -> Result<Option<KeyOwner>, Fault> {
     let Some(record) = flags::in_force(read, key, meta, at)? else { return Ok(None) };
     let mut session = record.holder();
     if session.is_none()
@@ -133,7 +135,7 @@ fn consul_session<R: Read>(read: &R, key: &Key, meta: &Meta, at: Revision) -> Re
             Ok(session.is_none())
         })?;
     }
-    Ok(session)
+    Ok(session.map(if record.ends_with_holder() { KeyOwner::ConsulEphemeral } else { KeyOwner::ConsulLock }))
 }
 
 /// The cluster writes a document without spaces, with the address first and the health in it.

@@ -16,6 +16,7 @@ use quorate_proto::{Key, Revision};
 use crate::codec::keys;
 use crate::codec::records::read_number;
 use crate::draft::Draft;
+use crate::nodes::AccessList;
 use crate::nodes::records::{self, NodeRecord};
 use crate::outcome::{Fault, Meta};
 use crate::store::{Read, visit_prefix};
@@ -69,6 +70,19 @@ pub(crate) fn changes<R: Read>(read: &R, after: Revision, last: Revision) -> Res
 }
 
 impl<R: Read> View<R> {
+    /// Whether the path has had a restricting access list other than `then` since the revision `at`. To bring back the
+    /// state of that revision may open it.
+    pub fn was_protected_after(&self, key: &Key, at: Revision, then: &AccessList) -> Result<bool, Fault> {
+        let differs = |later: &AccessList| !later.is_open() && later != then;
+        let mut found = records::read(&self.read, key)?.is_some_and(|(_, stored)| differs(&stored.node.access));
+        let start = keys::past(key.as_bytes(), at.next());
+        visit_prefix(&self.read, &start, keys::history_prefix(&start), |_, value| {
+            found |= differs(&PastNode::decode(value)?.record.access);
+            Ok(!found)
+        })?;
+        Ok(found)
+    }
+
     /// The revision at which state version 7 came into force, or the current one before that.
     pub(crate) fn attributes_since(&self) -> Result<Revision, Fault> {
         let stored = self.read.get(keys::ATTRIBUTES_SINCE)?.map(|bytes| read_number(&bytes)).transpose()?;

@@ -181,6 +181,17 @@ fn every_attribute_survives_a_copy_a_move_and_a_restore() {
 }
 
 #[test]
+fn a_restore_counts_the_keys_that_were_protected_later() {
+    let keys = Keys::at_version(7);
+    let protect = |name| write(name, every_attribute());
+    keys.edit(vec![write("/a", Attributes::default()), write("/b", Attributes::default()), protect("/c")]).unwrap();
+    let before = keys.view().revision();
+    keys.edit(vec![protect("/a"), protect("/b"), protect("/c")]).unwrap();
+    keys.remove("/b");
+    assert_eq!(rewind(&keys.0, Point::Revision(before)).unwrap().keys_protected_later, 2);
+}
+
+#[test]
 fn older_history_has_unknown_attributes() {
     let keys = Keys::at_version(6);
     for name in ["/gone", "/kept"] {

@@ -46,7 +46,11 @@ pub struct TargetDirectory<'c> {
 impl<'c> TargetDirectory<'c> {
     /// Fails if the caller is not root, or if a member is too old.
     pub async fn open(client: &'c Client, root: String, dry_run: bool) -> Result<Self, Failure> {
-        let page = client.list_nodes(v1::ListNodesRequest { root: root.clone(), cursor: Bytes::new() }).await?;
+        let page = client.list_nodes(v1::ListNodesRequest { root: root.clone(), cursor: Bytes::new() }).await;
+        let page = page.map_err(|error| match Failure::from(error) {
+            Failure::Denied(cause) => Failure::Denied(format!("this import needs the role root: {cause}")),
+            other => other,
+        })?;
         let size = |bytes: i64| usize::try_from(bytes).unwrap_or(0);
         let batch_bytes_max = size(page.request_bytes_max / 2).min(BATCH_BYTES_MAX);
         Ok(Self { client, root, value_bytes_max: size(page.value_bytes_max), batch_bytes_max, dry_run })

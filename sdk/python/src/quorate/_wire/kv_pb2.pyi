@@ -268,20 +268,22 @@ class InspectResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., keys: _Optional[_Iterable[_Union[InspectedKey, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
 class InspectedKey(_message.Message):
-    __slots__ = ["attributes", "attributes_hidden", "details", "kv", "owner", "restricted"]
+    __slots__ = ["attributes", "attributes_hidden", "details", "kv", "owner", "protected_later", "restricted"]
     ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
     KV_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    PROTECTED_LATER_FIELD_NUMBER: _ClassVar[int]
     RESTRICTED_FIELD_NUMBER: _ClassVar[int]
     attributes: str
     attributes_hidden: bool
     details: _containers.RepeatedCompositeFieldContainer[KeyDetail]
     kv: _common_pb2.KeyValue
     owner: KeyOwner
+    protected_later: bool
     restricted: bool
-    def __init__(self, kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., attributes: _Optional[str] = ..., attributes_hidden: bool = ..., details: _Optional[_Iterable[_Union[KeyDetail, _Mapping]]] = ..., owner: _Optional[_Union[KeyOwner, _Mapping]] = ..., restricted: bool = ...) -> None: ...
+    def __init__(self, kv: _Optional[_Union[_common_pb2.KeyValue, _Mapping]] = ..., attributes: _Optional[str] = ..., attributes_hidden: bool = ..., details: _Optional[_Iterable[_Union[KeyDetail, _Mapping]]] = ..., owner: _Optional[_Union[KeyOwner, _Mapping]] = ..., restricted: bool = ..., protected_later: bool = ...) -> None: ...
 
 class KeyDetail(_message.Message):
     __slots__ = ["name", "text"]

@@ -49,6 +49,7 @@ pub async fn inspect(call: Call, request: v1::InspectRequest) -> Result<v1::Insp
 fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result<v1::InspectResponse, ReadError> {
     let done = view.range(query)?;
     let (mut page, mut bytes) = (v1::InspectResponse { more: done.more, ..Default::default() }, 0);
+    let past = query.revision.filter(|at| *at < view.revision());
     for kv in done.kvs {
         let attributes = view.attributes(&kv, query.revision)?;
         let attributes_hidden = !shows_secrets && attributes.as_ref().is_some_and(Attributes::has_secret);
@@ -59,6 +60,10 @@ fn page(view: &StoreView<'_>, query: &RangeQuery, shows_secrets: bool) -> Result
             details: details.map(|(name, text)| v1::KeyDetail { name: name.to_owned(), text }).collect(),
             owner: view.owner(&kv, query.revision)?.as_ref().map(owner),
             restricted: attributes.as_ref().is_some_and(|attributes| !attributes.access.is_open()),
+            protected_later: match (past, &attributes) {
+                (Some(at), Some(then)) => view.was_protected_after(&kv.key, at, &then.access)?,
+                _ => false,
+            },
             kv: Some(convert::key_value(kv)),
         };
         bytes += key.encoded_len();
@@ -76,7 +81,7 @@ fn owner(owner: &KeyOwner) -> v1::KeyOwner {
     let kind = match owner {
         KeyOwner::Lease(_) => Kind::Lease,
         KeyOwner::Session(_) => Kind::ZookeeperSession,
-        KeyOwner::ConsulLock(_) => Kind::ConsulLock,
+        KeyOwner::ConsulLock(_) | KeyOwner::ConsulEphemeral(_) => Kind::ConsulLock,
         KeyOwner::Contender => Kind::LockContender,
         KeyOwner::Registration => Kind::Registration,
         KeyOwner::Cluster => Kind::Cluster,
