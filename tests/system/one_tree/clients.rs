@@ -79,22 +79,24 @@ impl Clients {
             Kind::Plain => drop(self.native.put(path, value).await.unwrap()),
             Kind::Etcd => drop(self.http.ok("POST /v3/kv/put", json!({"key": key, "value": "/w=="}).to_string()).await),
             Kind::Leased => {
-                drop(self.http.ok("POST /v3/kv/put", json!({"key": key, "lease": lease}).to_string()).await)
+                drop(self.http.ok("POST /v3/kv/put", json!({"key": key, "lease": lease}).to_string()).await);
             }
             Kind::Lock => {
-                self.guards.extend(self.native.lock(path).ttl(Duration::from_hours(1)).try_acquire().await.unwrap())
+                self.guards.extend(self.native.lock(path).ttl(Duration::from_hours(1)).try_acquire().await.unwrap());
             }
             // A campaign would wait for each key in the directory.
             Kind::Election if !self.native.prefix(format!("{path}/")).await.unwrap().kvs.is_empty() => {}
             Kind::Election => {
-                drop(self.http.ok("POST /v3/election/campaign", json!({"name": key, "lease": lease}).to_string()).await)
+                drop(
+                    self.http.ok("POST /v3/election/campaign", json!({"name": key, "lease": lease}).to_string()).await,
+                );
             }
             Kind::Instance => {
-                drop(self.http.text(&format!("PUT /v1{path}?ttl=1h"), r#"{"address": "::1", "port": 1}"#).await)
+                drop(self.http.text(&format!("PUT /v1{path}?ttl=1h"), r#"{"address": "::1", "port": 1}"#).await);
             }
             Kind::Flagged => drop(self.consul.ok(&format!("PUT /v1/kv{path}?flags={value}"), value).await),
             Kind::ConsulLock => {
-                drop(self.consul.ok(&format!("PUT /v1/kv{path}?flags=7&acquire={}", self.consul_session), value).await)
+                drop(self.consul.ok(&format!("PUT /v1/kv{path}?flags=7&acquire={}", self.consul_session), value).await);
             }
             Kind::ConsulInstance => self.change_health(path.rsplit('/').next().unwrap()).await,
             Kind::Secret

@@ -21,7 +21,8 @@ use self::tools::Run;
 use crate::sequences::{seeds, shorten};
 use crate::support::{command, json};
 
-const SEEDS: u64 = 6;
+const SEEDS: u64 = 8;
+const FAILURES_MAX: usize = 5;
 /// A cluster serves this many sequences. Its history makes each snapshot larger.
 const SEEDS_OF_A_CLUSTER: usize = 25;
 
@@ -36,7 +37,7 @@ fn prepare(program: &Path) -> Cluster {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.places[0].open_zookeeper_port();
     cluster.places[0].open_consul_port();
-    cluster.places[0].program = program.to_owned();
+    program.clone_into(&mut cluster.places[0].program);
     cluster
 }
 
@@ -77,6 +78,7 @@ async fn run(cluster: &Cluster, source: &Cluster, steps: &[Step]) -> Result<(), 
 async fn random_tools_respect_what_the_doors_have_stored() {
     quorate_tests::turn::half();
     let (source, seeds) = (start_source().await, seeds(SEEDS, SEEDS));
+    let mut failures = Vec::new();
     for some in seeds.collect::<Vec<_>>().chunks(SEEDS_OF_A_CLUSTER) {
         let cluster = start(prepare(&binary())).await;
         for seed in some {
@@ -84,10 +86,16 @@ async fn random_tools_respect_what_the_doors_have_stored() {
             let short =
                 shorten(broken, |broken| &broken.steps, async |steps| run(&cluster, &source, steps).await).await;
             let steps: Vec<String> = short.steps.iter().map(|step| format!("{step:?}")).collect();
-            panic!("QUORATE_SEED={seed}, shortened:\n{}\n{}", steps.join("\n"), short.promises.join("\n"));
+            failures.push(format!(
+                "QUORATE_SEED={seed}, shortened:\n{}\n{}",
+                steps.join("\n"),
+                short.promises.join("\n")
+            ));
+            assert!(failures.len() < FAILURES_MAX, "{}", failures.join("\n\n"));
         }
-        println!("passed: {some:?}");
+        println!("{} failures after the seeds {some:?}", failures.len());
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 /// Short sequences for the faults of release 0.3.0, each with the promise that it broke there.

@@ -92,7 +92,13 @@ pub fn sequence(seed: u64) -> Vec<Step> {
         Step { tool, place, other: rng.below(12), back: rng.below(100), is_undone: rng.happens(300) }
     };
     let with_traffic = |tool: &Tool| [Some(*tool), rng.happens(400).then_some(Tool::Traffic)];
-    tools.iter().flat_map(with_traffic).flatten().map(step).collect()
+    // A tool that goes back needs something to repair.
+    let with_damage = |step: Step| {
+        let goes_back = matches!(step.tool, Tool::Revert | Tool::Import | Tool::ConsoleRestore | Tool::RestoreSnapshot);
+        let damage = Step { tool: *rng.choose(&[Tool::Remove, Tool::Prune]), is_undone: false, ..step };
+        [(goes_back && rng.happens(700)).then_some(damage), Some(step)]
+    };
+    tools.iter().flat_map(with_traffic).flatten().map(step).flat_map(with_damage).flatten().collect()
 }
 
 impl Step {

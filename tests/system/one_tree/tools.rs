@@ -13,6 +13,9 @@ use super::steps::{KINDS, Place, Step, Tool};
 use super::view::View;
 use crate::support::without_settings;
 
+/// Refusals with another exit code than 3 or 4. The checks hold after them too.
+const REFUSALS: [&str; 4] = ["has no keys", "is not text", "has the instances of services", "to another key alone"];
+
 pub struct Run<'a> {
     pub clients: Clients,
     cluster: &'a Cluster,
@@ -76,7 +79,13 @@ impl<'a> Run<'a> {
         self.broken.extend(self.named.take().iter().flat_map(|named| checks::dry_run(before, &after, named)));
         self.broken.extend(checks::guards(&mut self.clients, &after).await);
         self.broken.extend(checks::queues(&mut self.clients, &after).await);
-        self.views.push(after);
+        // A new item turns a queue that was only a directory into a key.
+        let is_stale = after
+            .keys
+            .keys()
+            .filter_map(|key| key.split_once("/item-"))
+            .any(|(queue, _)| !after.keys.contains_key(queue));
+        self.views.push(if is_stale { View::read(&mut self.clients).await } else { after });
     }
 
     async fn act(&mut self, step: &Step) {
@@ -84,7 +93,7 @@ impl<'a> Run<'a> {
         // A file has names of its own, which belong into no queue.
         let directory =
             if let Place::Thing(area, _) = step.place { self.clients.path(Place::Area(area)) } else { path.clone() };
-        let earlier = self.views[step.back % self.views.len()].clone();
+        let earlier = self.views[step.back % (self.views.len() - 1).max(1)].clone();
         let (verb, revision) = (step.tool.command().replace('-', " "), earlier.revision);
         let flag = |flag| if step.back.is_multiple_of(2) { flag } else { "" };
         let mode = ["--overwrite", "--merge", "--overwrite", ""][step.other % 4];
@@ -112,7 +121,7 @@ impl<'a> Run<'a> {
                 }
             }
             Tool::Prune => {
-                drop(self.after_dry_run(&format!("import file small.json --to {directory} --prune"), "--yes").await)
+                drop(self.after_dry_run(&format!("import file small.json --to {directory} --prune"), "--yes").await);
             }
             Tool::ImportEtcd => drop(self.after_dry_run(&import(&self.source.places[0].client), "").await),
             Tool::ImportConsul => drop(self.after_dry_run(&import(self.source.consul(0)), "").await),
@@ -120,21 +129,20 @@ impl<'a> Run<'a> {
             Tool::ConsulCopy => self.copy_as_consul(&path, &to).await,
             Tool::RestoreSnapshot => self.restore_snapshot(&earlier).await,
             Tool::ConsoleSave | Tool::ConsoleDelete | Tool::ConsoleRestore => {
-                self.console(step.tool, &path, revision).await
+                self.console(step.tool, &path, revision).await;
             }
         }
     }
 
-    /// Returns the exit code and the output. The only failures are refusals, and an empty file with `--prune`.
+    /// Returns the exit code and the output. The only failures are refusals.
     fn command(&mut self, line: &str) -> (i32, Json) {
         let member = &self.cluster.places[0];
         let mut command = without_settings(Command::new(&member.program));
         command.args(line.split_whitespace()).args(["-o", "json"]).env("QUORATE_ENDPOINTS", &member.client);
-        command.env("VISUAL", "sed -i s/[0-9]/9/").env("XDG_STATE_HOME", self.files.path());
+        command.env("VISUAL", "sed -i s/[0-9ni]/99/").env("XDG_STATE_HOME", self.files.path());
         let output = command.current_dir(self.files.path()).stdin(Stdio::null()).output().unwrap();
         let (code, errors) = (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr));
-        if !matches!(code, 0 | 3 | 4) && !["has no keys", "is not text"].iter().any(|refusal| errors.contains(refusal))
-        {
+        if !matches!(code, 0 | 3 | 4) && !REFUSALS.iter().any(|refusal| errors.contains(refusal)) {
             self.broken.push(format!("command: `{line}` ends with {code}: {errors}"));
         }
         (code, serde_json::from_slice(&output.stdout).unwrap_or_default())
