@@ -64,6 +64,9 @@ struct WorkLook {
     arrival: Option<Instant>,
     /// This member leads, and the fit members are a quorum without it.
     is_replaceable: bool,
+    /// This member leads, a quorum of others answers, and a fit voter lacks entries. The rest may be unfit only because
+    /// this leader's entries do not reach them.
+    fails_fit_voter: bool,
     /// This member leads, and the calls of most voters do not reach it.
     is_unreached: bool,
     /// While entries wait for their commit: the commit index, and when a voter last received a part of them.
@@ -143,14 +146,21 @@ impl Consensus {
         let now = metrics.borrow();
         let (membership, committed) = (now.membership_config.membership(), now.local_committed.map(|id| id.index));
         let delivery = membership.voter_ids().filter_map(|voter| progress.arrival_at(voter)).max();
+        let recent = self.election_timeout();
+        let is_failed = |voter: u64| {
+            let matched = now.replication.as_ref().and_then(|all| all.get(&voter));
+            matched.is_some_and(|at| at.map(|id| id.index) < now.last_log_index)
+                && progress.of_fit(voter, recent).is_some()
+        };
         WorkLook {
             log_write: self.parts.log.write_in_progress(),
             applied_next: self.applied_now().next_index,
             applying_next: self.parts.applied.applying_next.load(Ordering::Relaxed),
             applied_elsewhere: progress.applied_elsewhere(pause * AHEAD_LOOKS),
             arrival: progress.arrival_here(),
-            is_replaceable: now.state.is_leader() && progress.others_can_lead(membership, self.election_timeout()),
-            is_unreached: now.state.is_leader() && progress.most_miss_leader(membership, self.election_timeout()),
+            is_replaceable: now.state.is_leader() && progress.others_can_lead(membership, recent),
+            fails_fit_voter: progress.most_answer(membership, recent) && membership.voter_ids().any(is_failed),
+            is_unreached: now.state.is_leader() && progress.most_miss_leader(membership, recent),
             uncommitted: (now.last_log_index > committed).then_some((committed.unwrap_or_default(), delivery)),
         }
     }
@@ -166,7 +176,8 @@ impl StallJudge {
         let is_behind = look.applied_elsewhere >= look.applying_next.max(look.applied_next + 1);
         let arrival = look.arrival.filter(|_| applying == 0 && writing < NOTICED);
         let behind = self.behind.see(is_behind.then_some((look.applied_next, arrival)));
-        let is_undelivered = self.undelivered.see(look.uncommitted.filter(|_| look.is_replaceable)) >= STALL_LOOKS;
+        let is_to_blame = look.is_replaceable || (look.fails_fit_voter && writing < NOTICED);
+        let is_undelivered = self.undelivered.see(look.uncommitted.filter(|_| is_to_blame)) >= STALL_LOOKS;
         // The first reports to a new leader may still concern the one before.
         let is_unreached = self.unreached.see(look.is_unreached.then_some(())) >= DISK_LOOKS;
         let link_fault = is_undelivered.then_some(Stall::Undelivered).or(is_unreached.then_some(Stall::Unreached));

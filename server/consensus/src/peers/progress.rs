@@ -112,6 +112,11 @@ impl Progress {
         is_majority(membership, |voter| self.of_fit(voter, recent).is_some())
     }
 
+    /// Whether the members that report, fit or not, are a quorum without this one.
+    pub(crate) fn most_answer(&self, membership: &Membership, recent: Duration) -> bool {
+        is_majority(membership, |voter| self.others.borrow().get(&voter).is_some_and(|last| last.at.elapsed() < recent))
+    }
+
     /// Whether most voters work, but apply more slowly than this leader. A minority never holds the leader back.
     pub(crate) fn has_backlog(&self, membership: &Membership, applied_next: u64, recent: Duration) -> bool {
         let due = applied_next.saturating_sub(BACKLOG_ENTRIES_MAX).max(self.applied_earlier.lock()[0]);

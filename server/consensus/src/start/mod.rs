@@ -236,8 +236,8 @@ fn config(timing: &Timing) -> Config {
         enable_pre_vote: Some(true),
         // A restarted leader would campaign without a pre-vote, and so could depose its successor.
         enable_leader_restore: Some(false),
-        // Otherwise a leader that reaches only a minority would keep the others from electing a new one.
-        quorum_loss_probe_interval: Some(ms(timing.election_max * 2)),
+        // A leader without a quorum is silent this long. The others need two timeouts to elect; one is for late messages.
+        quorum_loss_probe_interval: Some(ms(timing.election_max * 3)),
         // An entry is a whole batch, so the snapshotter counts bytes instead of entries.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX >> 1,

@@ -198,3 +198,23 @@ fn the_leader_waits_for_a_slow_majority_but_not_for_one_slow_member() {
     });
     assert_eq!(report.wrong, [""; 0]);
 }
+
+/// The follower stalled first. So the leader saw no fit quorum, and stayed.
+#[test]
+fn a_leader_that_loses_large_packets_gives_way_although_a_follower_lags() {
+    let report = run_as(Plan { faults: false, ..crate::plan(1) }, None, async |world| {
+        world.settle().await;
+        let (leader, others) = roles(world);
+        let (net, at) = (&world.environment.net, |id: u64| &*world.running[&id].consensus);
+        net.lose_large(between(&[leader], &others[..1]).into_iter());
+        assert!(submit(at(leader), idle_write(2 * PACKET_BYTES), PAUSE_MAX).await);
+        until(world, "the follower has stalled", || at(others[0]).condition().stall.is_some()).await;
+        net.lose_large(between(&[leader], &others).into_iter());
+        assert!(!submit(at(leader), idle_write(2 * PACKET_BYTES), PROBE).await);
+        assert_eq!(probe_writes(at(others[1]), PAUSE_MAX, Instant::now() + PAUSE_MAX + 4 * PROBE).await, Ok(()));
+        net.heal();
+        world.settle().await;
+        Watches::begin()
+    });
+    assert_eq!(report.wrong, [""; 0]);
+}
