@@ -197,6 +197,13 @@ fn scenarios_pass_with_further_seeds() {
     assert_scenarios_pass(None, &(2..=SCENARIO_SEEDS).collect::<Vec<_>>(), Keep::Tail);
 }
 
+/// In this seed, both followers have long election timeouts, and the leader's last heartbeat is late.
+#[test]
+#[ignore = "slow: simulates a minute"]
+fn a_leader_that_receives_nothing_is_silent_until_the_others_have_elected() {
+    assert_scenarios_pass(Some(Scenario::Grey), &[405], Keep::Tail);
+}
+
 fn assert_scenarios_pass(only: Option<Scenario>, seeds: &[u64], keep: Keep) {
     let mut wrong = Vec::new();
     for scenario in Scenario::ALL.into_iter().filter(|scenario| only.is_none_or(|only| only == *scenario)) {
